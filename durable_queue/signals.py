@@ -166,8 +166,10 @@ class _Dispatcher:
             signal.raise_signal(number)
             return
         is_forwarded = _is_of_program(previous)
+        # A server that expects SIGHUP to end its process would otherwise keep serving with a closed queue.
+        sends_sigterm = number in _HANDLED_IF_FREE and _is_of_program(self._previous.get(signal.SIGTERM))
         for receiver in receivers:
-            receiver.record(received, is_forwarded=is_forwarded)
+            receiver.record(received, is_forwarded=is_forwarded or sends_sigterm)
         is_third = any(len(receiver.signals) > 2 for receiver in receivers)
         if is_third or all(receiver.is_overdue for receiver in receivers):
             for receiver in receivers:
@@ -175,6 +177,9 @@ class _Dispatcher:
             os._exit(exit_status(received))
         if is_forwarded:
             previous(number, frame)
+        elif sends_sigterm:
+            # Raised, because the handlers of an event loop are not reached by a call.
+            signal.raise_signal(signal.SIGTERM)
 
 
 _dispatcher = _Dispatcher()
@@ -325,7 +330,8 @@ def stop_on_signals(
     ignored, as under `nohup`, stays ignored. On Windows a closed console ends the process without a stop.
 
     A handler that the program or its server has set before is called at each signal, too. The queue is then closed when
-    the block is left, so that requests which the server still finishes can enqueue.
+    the block is left, so that requests which the server still finishes can enqueue. A program that handles SIGTERM but
+    not SIGHUP or SIGBREAK receives those as SIGTERM.
 
     Args:
         queue: the queue; ``async with`` for a `DurableQueue`, ``with`` for a `BlockingQueue`.

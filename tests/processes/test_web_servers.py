@@ -29,8 +29,8 @@ def listening():
         yield made
 
 
-def ask_and_stop(command, listening, file):
-    """Send SIGTERM to a server while it answers a request; return the answer once the server has ended."""
+def ask_and_stop(command, listening, file, number):
+    """Send a signal to a server while it answers a request; return the answer once the server has ended."""
     fd = listening.fileno()
     arguments = [part.format(fd=fd) for part in command]
     environment = {**os.environ, "QUEUE_FILE": str(file)}
@@ -45,7 +45,7 @@ def ask_and_stop(command, listening, file):
             answer = b""
             while b"running" not in answer and (more := client.recv(4096)):
                 answer += more
-            server.send_signal(signal.SIGTERM)
+            server.send_signal(number)
             while more := client.recv(4096):
                 answer += more
             server.wait(PATIENCE)
@@ -55,17 +55,19 @@ def ask_and_stop(command, listening, file):
 
 
 @pytest.mark.parametrize(
-    "command",
+    ("command", "name"),
     [
-        ["uvicorn", APP, "--fd", "{fd}"],
-        ["hypercorn", APP, "--bind", "fd://{fd}", "--workers", "0"],
-        ["gunicorn", APP, "--bind", "fd://{fd}", "--worker-class", "asgi"],
+        (["uvicorn", APP, "--fd", "{fd}"], "SIGTERM"),
+        (["uvicorn", APP, "--fd", "{fd}"], "SIGHUP"),
+        (["hypercorn", APP, "--bind", "fd://{fd}", "--workers", "0"], "SIGTERM"),
+        (["hypercorn", APP, "--bind", "fd://{fd}", "--workers", "0"], "SIGHUP"),
+        (["gunicorn", APP, "--bind", "fd://{fd}", "--worker-class", "asgi"], "SIGTERM"),
     ],
-    ids=lambda command: command[0],
+    ids=lambda value: value[0] if isinstance(value, list) else value,
 )
-async def test_a_web_server_finishes_its_requests(file, command, listening):
-    """SIGTERM stops queue and server; a request that is under way can still enqueue, and nothing is interrupted."""
-    assert b"enqueued" in ask_and_stop(command, listening, file)
+async def test_a_web_server_finishes_its_requests(file, command, name, listening):
+    """A signal stops queue and server; a request that is under way can still enqueue, and nothing is interrupted."""
+    assert b"enqueued" in ask_and_stop(command, listening, file, signal.Signals[name])
     async with SqliteQueueStorage(file) as storage:
         tasks = await storage.get_all()
     assert [(task.payload["n"], task.status, task.attempts) for task in tasks] == [
