@@ -7,6 +7,7 @@ direction. Durations such as timeouts and grace periods are measured by `monoton
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Container
@@ -20,6 +21,8 @@ LONGEST_WAIT = timedelta(days=365)
 FAKE_START = datetime(2030, 1, 1, tzinfo=UTC)
 """The default start time of a `FakeQueueClock`."""
 _ZERO = timedelta(0)
+# A Qt timer under qasync overflows at 25 days, and a cancelled one is kept until it is due.
+_LONGEST_LOOP_TIMER = 60.0
 T = TypeVar("T")
 
 
@@ -57,6 +60,7 @@ class SystemQueueClock(QueueClock):
     """The system clock.
 
     Wall-clock timers reread the clock while they wait, so they stay accurate after a suspend or a clock change.
+    Durations exclude the time that the computer was suspended.
 
     Args:
         recheck: the longest interval between those readings, above zero and at most 30 seconds.
@@ -72,8 +76,8 @@ class SystemQueueClock(QueueClock):
         return datetime.now(UTC)
 
     def monotonic(self) -> float:
-        """Return `time.monotonic`."""
-        return time.monotonic()
+        """Return seconds on a monotonic clock that stops while the computer is suspended."""
+        return (_time_awake or time.monotonic)()
 
     def call_at(self, when: datetime, callback: Callable[[], object]) -> TimerHandle:
         """Call `callback` in the running loop once the wall clock has reached `when`."""
@@ -81,7 +85,63 @@ class SystemQueueClock(QueueClock):
 
     def call_later(self, delay: timedelta, callback: Callable[[], object]) -> TimerHandle:
         """Call `callback` in the running loop after a duration."""
-        return asyncio.get_running_loop().call_later(max(0.0, delay.total_seconds()), callback)
+        # The loop's time, because freezegun can stop `time.monotonic` while the loop goes on.
+        read = _time_awake or asyncio.get_running_loop().time
+        return _DurationTimer(read, max(0.0, delay.total_seconds()), callback)
+
+
+def _windows_time_awake() -> Callable[[], float] | None:
+    """Return a substitute for `time.monotonic` on Windows, where that includes suspends; None elsewhere."""
+    if sys.platform != "win32":
+        return None
+    import ctypes  # noqa: PLC0415 - some builds for other systems lack it
+
+    try:
+        query = ctypes.WinDLL("kernelbase").QueryUnbiasedInterruptTimePrecise
+    except (AttributeError, OSError):
+        # Before Windows 10; the resolution is about 16 ms.
+        query = ctypes.WinDLL("kernel32").QueryUnbiasedInterruptTime
+
+    def read() -> float:
+        ticks = ctypes.c_uint64()
+        query(ctypes.byref(ticks))
+        return ticks.value / 10_000_000
+
+    return read
+
+
+_time_awake = _windows_time_awake()
+
+
+class _DurationTimer:
+    """A timer of `SystemQueueClock` that is armed again when the loop's timer fires early (S12.4).
+
+    That happens after a suspend on Windows, and by up to 5% in Qt's loop.
+    """
+
+    def __init__(self, read: Callable[[], float], seconds: float, callback: Callable[[], object]) -> None:
+        self._read = read
+        self._due = read() + seconds
+        self._handle: asyncio.Handle | None = None
+        self._arm(seconds, callback)
+
+    def cancel(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+
+    def _arm(self, seconds: float, callback: Callable[[], object]) -> None:
+        # Only the handle refers to the callback, so no reference cycle remains once it is cancelled or has fired.
+        self._handle = asyncio.get_running_loop().call_later(
+            min(seconds, _LONGEST_LOOP_TIMER), self._check, callback
+        )
+
+    def _check(self, callback: Callable[[], object]) -> None:
+        self._handle = None
+        if (left := self._due - self._read()) > 0:
+            # Some loops round down to milliseconds.
+            self._arm(max(left, 0.001), callback)
+        else:
+            callback()
 
 
 class _WallTimer:

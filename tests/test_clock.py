@@ -1,15 +1,18 @@
 """The computer's clock: leaps in both directions, early wake-ups, freezegun."""
 
 import asyncio
+import ctypes
+import sys
 import time
 from datetime import UTC, datetime, timedelta, timezone
-from unittest.mock import Mock
+from types import SimpleNamespace
+from unittest.mock import Mock, patch
 
 import pytest
 from freezegun import freeze_time
 
 from durable_queue import SystemQueueClock
-from durable_queue.clock import check_instant, later
+from durable_queue.clock import _windows_time_awake, check_instant, later
 from durable_queue.testing import FAKE_START
 
 MINUTE = timedelta(minutes=1)
@@ -42,7 +45,7 @@ def test_the_system_clock_shows_aware_utc():
 
     assert before <= shown <= after
     assert shown.tzinfo is UTC
-    assert time.monotonic() <= clock.monotonic() <= time.monotonic()
+    assert sys.platform == "win32" or time.monotonic() <= clock.monotonic() <= time.monotonic()
 
 
 @pytest.mark.parametrize("recheck", [seconds(0), seconds(-1), seconds(30.001)])
@@ -136,6 +139,52 @@ async def test_a_duration_does_not_follow_the_wall_clock():
     at_once = asyncio.Event()
     clock.call_later(seconds(-5), at_once.set)
     await asyncio.wait_for(at_once.wait(), 10)
+
+
+@pytest.mark.parametrize(
+    ("library", "function"),
+    [("kernelbase", "QueryUnbiasedInterruptTimePrecise"), ("kernel32", "QueryUnbiasedInterruptTime")],
+)
+async def test_a_suspend_on_windows_counts_towards_no_duration(monkeypatch, library, function):
+    """S12.4: the loop's time passes, while the simulated system call reports that the computer was not awake."""
+    ticks = 70_000_000
+
+    @ctypes.CFUNCTYPE(None, ctypes.POINTER(ctypes.c_uint64))
+    def query(result):
+        result[0] = ticks
+
+    libraries = {library: SimpleNamespace(**{function: query})}
+    with patch("sys.platform", "win32"), patch("ctypes.WinDLL", libraries.get, create=True):
+        monkeypatch.setattr("durable_queue.clock._time_awake", _windows_time_awake())
+    clock, fired, cancelled = SystemQueueClock(), asyncio.Event(), Mock()
+    timer = clock.call_later(seconds(0.01), cancelled)
+    clock.call_later(seconds(0.01), fired.set)
+    await asyncio.sleep(0.03)
+    assert (clock.monotonic(), fired.is_set()) == (7, False)
+
+    timer.cancel()
+    ticks += 110_000
+    await asyncio.wait_for(fired.wait(), 10)
+
+    cancelled.assert_not_called()
+
+
+async def test_the_time_that_the_loop_was_blocked_counts():
+    """S12.4: an overdue timer fires before any that is armed after the block."""
+    fired = Mock()
+    SystemQueueClock().call_later(seconds(0.05), fired)
+    time.sleep(0.08)  # noqa: ASYNC251
+    await asyncio.sleep(0.001)
+
+    fired.assert_called_once()
+
+
+async def test_a_duration_passes_while_freezegun_stops_the_time():
+    """S12.4: with `real_asyncio=True` durations follow the loop."""
+    with freeze_time("2030-01-01", real_asyncio=True):
+        fired = asyncio.Event()
+        SystemQueueClock().call_later(seconds(0.01), fired.set)
+        await asyncio.wait_for(fired.wait(), 10)
 
 
 async def test_the_system_clock_follows_freezegun():
