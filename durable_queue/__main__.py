@@ -6,6 +6,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -24,10 +25,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return run_file(options.file, options.db, options.jobs)
 
 
+class _PrintVersion(argparse.Action):
+    """Like argparse's "version" action, but reads the package's metadata only when the option is given."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: Any, **__: Any) -> None:
+        from importlib import metadata
+
+        try:
+            version = metadata.version("durable-queue")
+        except metadata.PackageNotFoundError:
+            version = "(version unknown: the package is not installed)"
+        sys.stdout.write(f"durable-queue {version}\n")
+        parser.exit()
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="durable_queue", description="Durable tasks with dependencies, kept in SQLite."
     )
+    parser.add_argument("--version", action=_PrintVersion, nargs=0, help="show the version and exit")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     run = commands.add_parser(
         "run",
