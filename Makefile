@@ -6,6 +6,8 @@ BENCH_VENV ?= .venv-bench
 AUDIT_VENV ?= .venv-audit
 DIST ?= dist
 SECONDS ?= 60
+# `EXTRA=test` leaves out the linters, GUI toolkits and web frameworks; name TESTS that need none of them.
+EXTRA ?= dev
 # At least four, because many tests wait for processes and the disk.
 WORKERS ?= $(shell $(PYTHON) -c "import os; print(max(4, os.cpu_count() or 1))")
 BIN := $(VENV)/bin
@@ -16,7 +18,7 @@ INSTALL := -m pip install --quiet --disable-pip-version-check
 
 # Installed again only when pyproject.toml has changed or another Python is asked for.
 RUN_READY := $(VENV)/.ready-to-run-$(VERSION)
-TEST_READY := $(VENV)/.ready-to-test-$(VERSION)
+TEST_READY := $(VENV)/.ready-to-test-$(EXTRA)-$(VERSION)
 BENCH_READY := $(BENCH_VENV)/.ready-to-bench-$(VERSION)
 AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 
@@ -24,17 +26,20 @@ AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test lint types check build torture soak bench audit clean
+.PHONY: help run test system-packages lint types check build torture soak bench audit clean
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 run: $(RUN_READY) ## Run sample jobs, kill the run, and watch it resume
 	@$(BIN)/python docs/examples/kill_and_resume.py
 
 # Some of them: `make test TESTS=tests/queue`. One after the other: `make test WORKERS=0`.
-test: $(TEST_READY) ## Run all tests
+test: $(TEST_READY) $(if $(TESTS),,system-packages) ## Run all tests
 	$(BIN)/python -m pytest --numprocesses $(WORKERS) --dist loadfile $(TESTS)
+
+system-packages: $(VENV)/.made-by-$(VERSION) ## Install the system packages that the tests need, or name them
+	@.ci/system-packages $(BIN)/python
 
 lint: $(TEST_READY) ## Check style and format
 	$(BIN)/ruff check .
@@ -52,6 +57,9 @@ build: $(TEST_READY) ## Build the wheel and the source archive
 # The same draws again: `make torture SEED=1234`.
 torture: $(TEST_READY) ## Kill processes at every write and look for what was lost (minutes)
 	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))
+ifndef ONLY
+	$(BIN)/python -m tests.torture.crowd --seconds 300
+endif
 
 # For ten minutes, and into docs/explanation/performance.md: `make soak SECONDS=600 WRITE=1`.
 soak: $(TEST_READY) ## Run everything at once for a minute and look for growth
@@ -83,7 +91,7 @@ $(RUN_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	@touch $@
 
 $(TEST_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
-	$(BIN)/python $(INSTALL) --editable ".[dev]"
+	$(BIN)/python $(INSTALL) --editable ".[$(EXTRA)]"
 	@touch $(RUN_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
