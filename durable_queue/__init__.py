@@ -28,6 +28,7 @@ from durable_queue.errors import (
     TaskAlreadyExistsError,
     TaskCancelledError,
     TaskExpiredError,
+    TaskFailedError,
     TaskInterruptedError,
     TaskNotFoundError,
     TaskParkedError,
@@ -43,6 +44,7 @@ from durable_queue.events import (
     TaskCancelled,
     TaskCompleted,
     TaskEnqueued,
+    TaskEvent,
     TaskFailed,
     TaskHandedOff,
     TaskProgress,
@@ -51,6 +53,7 @@ from durable_queue.events import (
 )
 from durable_queue.health import (
     AttemptDurations,
+    Consumer,
     DeadLetter,
     DeadReason,
     DrainResult,
@@ -77,6 +80,7 @@ from durable_queue.memory import MemoryQueueStorage
 from durable_queue.queue import DurableQueue
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
+from durable_queue.serialization import Task
 from durable_queue.signals import stop_on_signals
 from durable_queue.storage import Delete, QueueStorage, Save, Update
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskFailure, TaskStatus
@@ -88,6 +92,7 @@ __all__ = [
     "BlockingSubscription",
     "ConcurrencyDecision",
     "ConcurrencyReason",
+    "Consumer",
     "CorruptRecordError",
     "DeadLetter",
     "DeadReason",
@@ -135,14 +140,17 @@ __all__ = [
     "Subscription",
     "SystemLoad",
     "SystemQueueClock",
+    "Task",
     "TaskAlreadyExistsError",
     "TaskCancelled",
     "TaskCancelledError",
     "TaskCompleted",
     "TaskContext",
     "TaskEnqueued",
+    "TaskEvent",
     "TaskExpiredError",
     "TaskFailed",
+    "TaskFailedError",
     "TaskFailure",
     "TaskGraph",
     "TaskHandedOff",

@@ -292,3 +292,8 @@ class Reader:
         if not isinstance(value, kind) or is_stray_bool:
             raise CorruptRecordError(f"must be {what}, not {type(value).__name__}", field=key)
         return value
+
+
+def optional_text(result: object) -> JsonText | None:
+    """Return a JSON value as canonical text, or None for None."""
+    return result if result is None or isinstance(result, JsonText) else encode(result)

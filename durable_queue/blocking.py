@@ -5,29 +5,33 @@ from __future__ import annotations
 import atexit
 import inspect
 import weakref
-from collections import deque
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial, wraps
 from threading import RLock
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from durable_queue._checks import check_optional_delay
+from durable_queue._checks import check_name, check_optional_delay
+from durable_queue._engine.blocking_events import BlockingSubscription as BlockingSubscription
+from durable_queue._engine.context import TaskContext
 from durable_queue._engine.loop_thread import LoopThread
 from durable_queue._engine.registry import RegisterOptions
-from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.threads import Process
-from durable_queue.clock import QueueClock, SystemQueueClock, within
+from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueClosedError
 from durable_queue.events import QueueEvent
+from durable_queue.health import ProgressReport
 from durable_queue.limits import ConcurrencyDecision
 from durable_queue.queue import DurableQueue, RunState
+from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
 
 P = ParamSpec("P")
 T = TypeVar("T")
-Handler = TypeVar("Handler", bound=Callable[..., Any])
+_Task = TypeVar("_Task", bound=Task)
+_Event = TypeVar("_Event", bound=QueueEvent)
 
 _EXIT_SECONDS = 5.0
 """How long an exiting program waits, in total, for the queues that it has not closed."""
@@ -192,16 +196,50 @@ class BlockingQueue:
                 coroutine.close()
             raise
 
-    def handler(self, task_class: type, **options: Unpack[RegisterOptions]) -> Callable[[Handler], Handler]:
+    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Start a coroutine in the queue's event loop without waiting for it, for calls that must not hold a window.
+
+        For example ``queue.begin(queue.asynchronous.cancel(task_id))``. Calls start in their order. The first call of a
+        queue waits until the storage is open.
+
+        Returns:
+            A future of its result or error. Cancelling it cancels the coroutine; its callbacks run in the loop.
+
+        Raises:
+            QueueClosedError: the queue is closed.
+            QueueStateError: called from a forked process.
+        """
+        if not inspect.iscoroutine(coroutine):
+            raise TypeError("begin takes a coroutine, for example queue.asynchronous.cancel(task_id)")
+        try:
+            return self._open().begin(coroutine)
+        except Exception:
+            coroutine.close()
+            raise
+
+    def progress_of(self, task_id: str) -> ProgressReport | None:
+        """Return the latest progress report of a task's current attempt, or None; see `DurableQueue.progress`."""
+        queue, is_in_loop = self.asynchronous, self._thread is not None and self._thread.is_current
+        if self.run_state in (RunState.IDLE, RunState.STANDBY) and self._storage.mailbox and not is_in_loop:
+            return self.progress().get(check_name(task_id, "task_id"))
+        return self._call_sync(lambda: queue.progress_of(task_id))
+
+    def handler(
+        self, task_class: type[_Task], **options: Unpack[RegisterOptions]
+    ) -> Callable[[Callable[[_Task, TaskContext], T]], Callable[[_Task, TaskContext], T]]:
         """Register the decorated function; the options are those of `register`."""
 
-        def decorate(function: Handler) -> Handler:
+        def decorate(function: Callable[[_Task, TaskContext], T]) -> Callable[[_Task, TaskContext], T]:
             self.register(task_class, function, **options)
             return function
 
         return decorate
 
-    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> BlockingSubscription:
+    @overload
+    def subscribe(self, *, buffer: int = 1024) -> BlockingSubscription[QueueEvent]: ...
+    @overload
+    def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> BlockingSubscription[_Event]: ...
+    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> BlockingSubscription[Any]:
         """Subscribe to events from now on; see `DurableQueue.subscribe`.
 
         Args:
@@ -213,7 +251,7 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         events = self._call_sync(lambda: queue.subscribe(*event_types, buffer=buffer))
-        return BlockingSubscription(self, events)
+        return BlockingSubscription(events, self._clock, self._open, self._call_sync)
 
     add_gate = _verb(DurableQueue.add_gate)
     add_rate_limit = _verb(DurableQueue.add_rate_limit)
@@ -237,12 +275,13 @@ class BlockingQueue:
     health = _verb(DurableQueue.health)
     hold = _verb(DurableQueue.hold)
     pause = _verb(DurableQueue.pause)
-    progress_of = _verb(DurableQueue.progress_of)
+    progress = _verb(DurableQueue.progress)
     purge = _verb(DurableQueue.purge)
     register = _verb(DurableQueue.register)
     release = _verb(DurableQueue.release)
     replay = _verb(DurableQueue.replay)
     report_progress = _verb(DurableQueue.report_progress)
+    result = _verb(DurableQueue.result)
     resume = _verb(DurableQueue.resume)
     retry = _verb(DurableQueue.retry)
     retry_group = _verb(DurableQueue.retry_group)
@@ -250,6 +289,7 @@ class BlockingQueue:
     schedules = _verb(DurableQueue.schedules)
     unschedule = _verb(DurableQueue.unschedule)
     wait = _verb(DurableQueue.wait)
+    wait_all = _verb(DurableQueue.wait_all)
 
     def __enter__(self) -> Self:
         self.start()
@@ -315,81 +355,6 @@ class BlockingQueue:
             if self._thread is None and not self._is_closed:
                 return function()
         return cast(T, self._open().call(function, is_async=False))
-
-
-class BlockingSubscription:
-    """The events that one subscriber has not taken yet: a context manager and an iterator.
-
-    Iteration waits for the next event and ends when the queue is closed, after what was delivered before. As with
-    `Subscription`, an `EventsMissed` replaces the events that overflowed the buffer.
-    """
-
-    def __init__(self, queue: BlockingQueue, events: Subscription) -> None:
-        self._events = events
-        self._clock, self._open, self._call_sync = queue._clock, queue._open, queue._call_sync  # noqa: SLF001
-        # Filled in the loop, so that no event is lost when the reader is interrupted before it has the reply.
-        self._taken: deque[QueueEvent] = deque()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc_info: object) -> None:
-        with suppress(QueueClosedError):
-            self._call_sync(self._events.end)
-        self._events.take()
-        self._taken.clear()
-
-    def __iter__(self) -> Self:
-        return self
-
-    def __next__(self) -> QueueEvent:
-        try:
-            return self.get()
-        except QueueClosedError:
-            raise StopIteration from None
-
-    def get(self, *, timeout: timedelta | None = None) -> QueueEvent:
-        """Wait for the next event and return it.
-
-        Args:
-            timeout: how long to wait; None for no limit.
-
-        Raises:
-            TimeoutError: `timeout` passed first.
-            QueueClosedError: the queue is closed, or this subscription has been left, and nothing is buffered.
-        """
-        check_optional_delay(timeout, "timeout")
-        while True:
-            with suppress(IndexError):
-                return self._taken.popleft()
-            try:
-                self._open().call(lambda: self._fill(timeout))
-            except QueueClosedError:
-                self._collect()
-                if not self._taken:
-                    raise
-
-    def take(self) -> list[QueueEvent]:
-        """Return the buffered events without waiting."""
-        try:
-            self._call_sync(self._collect)
-        except QueueClosedError:
-            self._collect()
-        return [self._taken.popleft() for _ in range(len(self._taken))]
-
-    def _collect(self) -> None:
-        # Runs in the loop, or in any thread once no more events are delivered.
-        self._taken.extend(self._events.take())
-
-    async def _fill(self, timeout: timedelta | None) -> None:
-        try:
-            event = await within(self._clock, timeout, anext(self._events), f"no event came within {timeout}")
-        except StopAsyncIteration:
-            raise QueueClosedError(
-                "no more events come: the queue is closed, or the subscription left"
-            ) from None
-        self._taken.append(event)
-        self._collect()
 
 
 _unclosed: dict[LoopThread, DurableQueue] = {}

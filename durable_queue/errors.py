@@ -7,7 +7,10 @@ No message contains a payload, a result, a key or a group.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal, TypeAlias
+
+if TYPE_CHECKING:
+    from durable_queue.tasks import StoredTask
 
 StorageErrorKind: TypeAlias = Literal["full", "locked", "denied", "damaged", "missing", "other"]
 
@@ -25,7 +28,7 @@ class QueueClosedError(QueueStateError):
 
 
 class QueueInUseError(DurableQueueError):
-    """Another live queue consumes this storage; nothing was changed."""
+    """Another live queue consumes this storage and could not be asked; nothing was changed."""
 
 
 class TaskNotFoundError(DurableQueueError, LookupError):
@@ -54,6 +57,23 @@ class TaskAlreadyExistsError(DurableQueueError, ValueError):
 
 class TaskStateError(DurableQueueError):
     """The task's status does not allow this; the message says which status it has and what would be needed."""
+
+
+class TaskFailedError(DurableQueueError):
+    """The task whose result was asked for has failed or was cancelled.
+
+    Attributes:
+        task: its record, with `status` and `last_failure`.
+    """
+
+    def __init__(self, task: StoredTask) -> None:
+        super().__init__(task)
+        self.task = task
+
+    def __str__(self) -> str:
+        failure = self.task.last_failure
+        why = "" if failure is None else f" ({failure.error_type})"
+        return f"task {self.task.id!r} has no result: it is {self.task.status}{why}; see its last_failure"
 
 
 class UnknownTaskTypeError(DurableQueueError, LookupError):

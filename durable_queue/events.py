@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from typing import Any
 
 import attrs
 
+from durable_queue import _json
+from durable_queue._json import JsonText, optional_text
 from durable_queue.errors import DurableQueueError
-from durable_queue.tasks import TaskFailure
+from durable_queue.tasks import TaskFailure, format_instant
 
 
 @attrs.frozen(kw_only=True)
@@ -20,9 +23,33 @@ class QueueEvent:
 
     at: datetime
 
+    def to_json(self) -> dict[str, Any]:
+        """Return a JSON object: the name of the class as "event", camelCase keys, durations in seconds.
+
+        Unlike the repr it includes results, messages and the texts of errors.
+        """
+        data = {"event": type(self).__name__}
+        for field in attrs.fields(type(self)):
+            head, *words = field.alias.replace("duration", "duration_seconds").split("_")
+            data[head + "".join(map(str.title, words))] = _plain(getattr(self, field.alias))
+        return data
+
+
+def _plain(value: object) -> Any:
+    match value:
+        case datetime():
+            return format_instant(value)
+        case timedelta():
+            return value.total_seconds()
+        case TaskFailure():
+            return value.to_json()
+        case BaseException():
+            return type(value).__name__
+    return value
+
 
 @attrs.frozen(kw_only=True)
-class _TaskEvent(QueueEvent):
+class TaskEvent(QueueEvent):
     """Base of the events about one task.
 
     Attributes:
@@ -35,12 +62,12 @@ class _TaskEvent(QueueEvent):
 
 
 @attrs.frozen(kw_only=True)
-class TaskEnqueued(_TaskEvent):
+class TaskEnqueued(TaskEvent):
     """A task was stored; not sent for a call that deduplication answered with an existing id."""
 
 
 @attrs.frozen(kw_only=True)
-class TaskStarted(_TaskEvent):
+class TaskStarted(TaskEvent):
     """A task was claimed and its handler is about to be called.
 
     Attributes:
@@ -51,7 +78,7 @@ class TaskStarted(_TaskEvent):
 
 
 @attrs.frozen(kw_only=True)
-class TaskRetryScheduled(_TaskEvent):
+class TaskRetryScheduled(TaskEvent):
     """An attempt failed and a retry is scheduled.
 
     Attributes:
@@ -68,20 +95,29 @@ class TaskRetryScheduled(_TaskEvent):
 
 
 @attrs.frozen(kw_only=True)
-class TaskCompleted(_TaskEvent):
+class TaskCompleted(TaskEvent):
     """A task completed.
 
     Attributes:
         attempt: which attempt completed, from 1.
         duration: how long it took, on the monotonic clock; None where it was not measured (external work).
+        result_text: the result as JSON text, or None. Not compared.
     """
 
     attempt: int
     duration: timedelta | None = None
+    result_text: JsonText | None = attrs.field(
+        alias="result", default=None, converter=optional_text, repr=False, eq=False
+    )
+
+    @property
+    def result(self) -> Any:
+        """The result, decoded afresh; None if there is none."""
+        return None if self.result_text is None else _json.decode(self.result_text)
 
 
 @attrs.frozen(kw_only=True)
-class TaskFailed(_TaskEvent):
+class TaskFailed(TaskEvent):
     """A task failed permanently.
 
     Attributes:
@@ -96,7 +132,7 @@ class TaskFailed(_TaskEvent):
 
 
 @attrs.frozen(kw_only=True)
-class TaskCancelled(_TaskEvent):
+class TaskCancelled(TaskEvent):
     """A task was cancelled: on request, because of a dependency, or because it expired.
 
     Attributes:
@@ -107,7 +143,7 @@ class TaskCancelled(_TaskEvent):
 
 
 @attrs.frozen(kw_only=True)
-class TaskHandedOff(_TaskEvent):
+class TaskHandedOff(TaskEvent):
     """A handler returned after handing its task off to external work.
 
     Attributes:
@@ -120,7 +156,7 @@ class TaskHandedOff(_TaskEvent):
 
 
 @attrs.frozen(kw_only=True)
-class TaskProgress(_TaskEvent):
+class TaskProgress(TaskEvent):
     """A running task reported its progress.
 
     Attributes:
@@ -158,7 +194,7 @@ class QueueStorageFailure(QueueEvent):
 
 @attrs.frozen(kw_only=True)
 class EventsMissed(QueueEvent):
-    """A subscriber was too slow: events that it asked for were dropped here, oldest first.
+    """Events that a subscriber asked for were dropped here: it was too slow, or others stored many tasks at once.
 
     Attributes:
         count: the number of dropped events.

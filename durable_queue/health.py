@@ -22,6 +22,43 @@ class RunState(Enum):
     """Running handlers continue; no new task starts."""
     STOPPING = "stopping"
     """Waiting for running handlers to end."""
+    STANDBY = "standby"
+    """Started while another queue consumes the storage; it takes over when that one has gone."""
+
+
+@attrs.frozen(kw_only=True)
+class Consumer:
+    """The process that holds the consumer claim; the fields are None if it has not said, as release 0.1 does not.
+
+    Attributes:
+        pid: its process id.
+        host: the name of its computer or container.
+        since: when it took the claim.
+        program: the name of its script, without arguments.
+        is_borrowed: whether it holds the claim for one call, and runs no tasks.
+    """
+
+    pid: int | None = None
+    host: str | None = None
+    since: datetime | None = None
+    program: str | None = None
+    is_borrowed: bool = False
+
+    def __str__(self) -> str:
+        if self.since is None:
+            return "an unknown process"
+        return f"process {self.pid} ({self.program} on {self.host}, since {self.since:%Y-%m-%d %H:%M:%S %Z})"
+
+    def to_json(self) -> dict[str, Any]:
+        """Return a JSON object."""
+        since = self.since and format_instant(self.since)
+        return {
+            "pid": self.pid,
+            "host": self.host,
+            "since": since,
+            "program": self.program,
+            "borrowed": self.is_borrowed,
+        }
 
 
 @attrs.frozen(kw_only=True)
@@ -150,30 +187,40 @@ class QueueHealth:
         log_bytes: the size of the write-ahead log beside it.
         warning: a warning about the storage for the operator, or None; for example, a SQLite version that can
             corrupt a file with several writers.
+        consumer: the other process that consumes the storage, if there is one. Run state, slots, throughput, durations,
+            failures and recovery are then its own, unless `is_storage_only`.
     """
 
     at: datetime
     run_state: RunState
     slots_used: int
     slots_allowed: int
-    ready: int | None
-    scheduled: int | None
-    waiting: int | None
-    held: int | None
-    handed_off: int | None
-    oldest_ready_age: timedelta | None
+    ready: int | None = None
+    scheduled: int | None = None
+    waiting: int | None = None
+    held: int | None = None
+    handed_off: int | None = None
+    oldest_ready_age: timedelta | None = None
     throughput: float
     durations: Mapping[str, AttemptDurations]
     storage_failures: int
     recovery: RecoveryReport | None
-    file_bytes: int | None
-    log_bytes: int | None
+    file_bytes: int | None = None
+    log_bytes: int | None = None
     warning: str | None = None
+    consumer: Consumer | None = None
+
+    @property
+    def is_storage_only(self) -> bool:
+        """Whether no queue that runs tasks has answered, so that this is only what the storage tells."""
+        return self.run_state in (RunState.IDLE, RunState.STANDBY)
 
     def to_json(self) -> dict[str, Any]:
         """Return a JSON object, for a health endpoint: camelCase keys, durations in seconds."""
         age = self.oldest_ready_age
-        warning = {} if self.warning is None else {"warning": self.warning}
+        optional: dict[str, Any] = {} if self.warning is None else {"warning": self.warning}
+        if self.consumer is not None:
+            optional |= {"consumer": self.consumer.to_json(), "storageOnly": self.is_storage_only}
         return {
             "at": format_instant(self.at),
             "runState": self.run_state.value,
@@ -191,7 +238,7 @@ class QueueHealth:
             "recovery": None if self.recovery is None else self.recovery.to_json(),
             "fileBytes": self.file_bytes,
             "logBytes": self.log_bytes,
-            **warning,
+            **optional,
         }
 
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, Unpack
+from typing import Any, Literal, Self, TypeVar, Unpack, overload
 
+import attrs
 import cattrs
 
 from durable_queue._checks import (
@@ -23,11 +22,13 @@ from durable_queue._checks import (
     check_optional_delay,
     check_plain,
 )
-from durable_queue._core import explaining, requests, scheduling
+from durable_queue._core import explaining, scheduling, sentences
 from durable_queue._core.explaining import Situation
-from durable_queue._core.scheduling import TaskFactory
+from durable_queue._core.failures import failure_of
 from durable_queue._core.step import Step
-from durable_queue._engine.context import calling_task
+from durable_queue._engine import verbs
+from durable_queue._engine.context import TaskContext, calling_task
+from durable_queue._engine.dispatch import Dispatcher
 from durable_queue._engine.drafts import (
     FIRST,
     Drafter,
@@ -36,6 +37,7 @@ from durable_queue._engine.drafts import (
     TaskGraph,
     chained_nodes,
     graph_nodes,
+    label,
     listed_nodes,
     one_node,
 )
@@ -43,12 +45,19 @@ from durable_queue._engine.faults import Faults
 from durable_queue._engine.handoffs import HandOffs
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.lifecycle import Lifecycle
-from durable_queue._engine.queries import Queries, Retention
+from durable_queue._engine.queries import Queries, Retention, Status
 from durable_queue._engine.registry import ErrorGates, Migrate, RegisterOptions, Registry
 from durable_queue._engine.subscriptions import Listeners, Subscription
+from durable_queue._engine.waits import Waits
 from durable_queue._engine.worker import Worker
 from durable_queue.clock import QueueClock, SystemQueueClock, TimerHandle, check_instant
-from durable_queue.errors import QueueClosedError, QueueStateError, TaskNotFoundError
+from durable_queue.errors import (
+    HandOffError,
+    QueueClosedError,
+    QueueInUseError,
+    QueueStateError,
+    TaskFailedError,
+)
 from durable_queue.events import QueueEvent
 from durable_queue.health import (
     DeadLetter,
@@ -64,11 +73,13 @@ from durable_queue.health import RunState as RunState
 from durable_queue.limits import AdaptiveConcurrency, ConcurrencyDecision, ManualGate, RateLimit
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
-from durable_queue.storage import QueueStorage, check_limit
+from durable_queue.serialization import Task, encode_result
+from durable_queue.storage import QueueStorage, TaskFilter, check_limit
 from durable_queue.tasks import StoredTask, TaskStatus
 
-_Handler = TypeVar("_Handler", bound=Callable[..., Any])
-
+_Task = TypeVar("_Task", bound=Task)
+_Event = TypeVar("_Event", bound=QueueEvent)
+_Explained = TypeVar("_Explained", Explanation, GroupExplanation)
 _T = TypeVar("_T")
 
 MAX_SLOTS = 1_000_000
@@ -85,6 +96,9 @@ class DurableQueue:
 
     The queue is bound to the event loop that first uses it, until it is stopped. A call from another loop raises;
     from another thread, use `asyncio.run_coroutine_threadsafe`. ``async with`` starts the queue and closes it.
+
+    One queue at a time consumes a storage. On a SQLite file, the other processes send it their calls that change stored
+    tasks, and get the same answers and errors; `explain`, `health` and `progress` ask it too.
 
     Args:
         storage: where tasks are stored; the caller owns it and closes it after the queue.
@@ -105,6 +119,8 @@ class DurableQueue:
         failure_history: how many failures a task keeps on its record, at most 100.
         rerun_interrupted: whether an interruption by a crash uses up no attempt, for every type whose `register` does
             not set the option.
+        standby: whether `start` makes this queue a standby where another one consumes the storage, instead of raising.
+            It takes over within two seconds after that one has gone.
 
     Raises:
         TypeError: an argument has the wrong type.
@@ -127,6 +143,7 @@ class DurableQueue:
         on_unknown_type: Literal["fail", "hold"] | None = None,
         failure_history: int = 0,
         rerun_interrupted: bool = False,
+        standby: bool = False,
     ) -> None:
         if not isinstance(storage, QueueStorage):
             raise TypeError(
@@ -145,6 +162,7 @@ class DurableQueue:
         if on_unknown_type not in (None, "fail", "hold"):
             raise ValueError('on_unknown_type must be "fail" or "hold"')
         check_kind(rerun_interrupted, bool, "rerun_interrupted", "a bool")
+        check_kind(standby, bool, "standby", "a bool")
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
         check_optional_delay(retention, "retention")
         self._stop_grace = check_optional_delay(stop_grace, "stop_grace")
@@ -171,8 +189,13 @@ class DurableQueue:
         )
         self._ledger = ledger = Ledger(storage, clock, worker, faults, listeners)
         worker.wake = ledger.wake
-        self._queries = Queries(storage, clock, ledger, worker, faults)
-        self._hand_offs = HandOffs(ledger, worker, registry, clock)
+        self._status = status = Status()
+        self._queries = Queries(storage, clock, ledger, worker, faults, status=status)
+        self._hand_offs = HandOffs(ledger, worker)
+        self._waits = Waits(storage, clock, ledger, worker=worker, listeners=listeners, status=status)
+        engine = verbs.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
+        self._dispatcher = Dispatcher(storage, ledger, faults, engine)
+        ledger.on_requests = self._dispatcher.notice_requests
         self._retention = Retention(
             clock, retention, lambda keep: self.purge(older_than=keep), lambda: not worker.attempts, faults
         )
@@ -184,6 +207,10 @@ class DurableQueue:
             listeners=listeners,
             faults=faults,
             retention=self._retention,
+            status=status,
+            waits=self._waits,
+            dispatcher=self._dispatcher,
+            standby=standby,
         )
 
     def __repr__(self) -> str:
@@ -194,8 +221,8 @@ class DurableQueue:
 
     def register(
         self,
-        task_class: type,
-        handler: Callable[..., Any] | None = None,
+        task_class: type[_Task],
+        handler: Callable[[_Task, TaskContext], object] | None = None,
         *,
         type: str | None = None,
         retry_policy: RetryPolicy | None = None,
@@ -268,10 +295,12 @@ class DurableQueue:
         self._worker.wakeups.has_chores = True
         self._worker.claim_again()
 
-    def handler(self, task_class: type, **options: Unpack[RegisterOptions]) -> Callable[[_Handler], _Handler]:
+    def handler(
+        self, task_class: type[_Task], **options: Unpack[RegisterOptions]
+    ) -> Callable[[Callable[[_Task, TaskContext], _T]], Callable[[_Task, TaskContext], _T]]:
         """Register the decorated function; the options are those of `register`."""
 
-        def decorate(function: _Handler) -> _Handler:
+        def decorate(function: Callable[[_Task, TaskContext], _T]) -> Callable[[_Task, TaskContext], _T]:
             self.register(task_class, function, **options)
             return function
 
@@ -330,7 +359,7 @@ class DurableQueue:
 
     # Enqueue
 
-    async def enqueue(self, task: object, **options: Unpack[EnqueueOptions]) -> str:
+    async def enqueue(self, task: Task, **options: Unpack[EnqueueOptions]) -> str:
         """Store a task; it starts no earlier than `start`, its time, and the end of its dependencies.
 
         Args:
@@ -347,6 +376,7 @@ class DurableQueue:
                 * ``depends_on``: ids of tasks that must end first.
                 * ``on_dependency_failure``: what to do when one of them does not complete; cancel by default.
                 * ``group``: a name to list and cancel by.
+                * ``name``: a label for people, cut at 200 characters; the library never logs it.
                 * ``run_at`` or ``delay``: the earliest start, as an aware datetime or from now; a delay is
                   at most 365 days.
                 * ``expires_at`` or ``expires_in``: when to cancel it if it has not started.
@@ -367,7 +397,7 @@ class DurableQueue:
         ids = await self._drafter.enqueue(one_node(task, options), self._ledger, self._begin_call)
         return ids[FIRST]
 
-    async def enqueue_all(self, tasks: Iterable[object], **options: Unpack[SharedOptions]) -> list[str]:
+    async def enqueue_all(self, tasks: Iterable[Task], **options: Unpack[SharedOptions]) -> list[str]:
         """Store several independent tasks with the same options, all or none.
 
         Args:
@@ -383,7 +413,7 @@ class DurableQueue:
         ids = await self._drafter.enqueue(listed_nodes(tasks, options), self._ledger, self._begin_call)
         return list(ids.values())
 
-    async def enqueue_chain(self, tasks: Iterable[object], **options: Unpack[SharedOptions]) -> list[str]:
+    async def enqueue_chain(self, tasks: Iterable[Task], **options: Unpack[SharedOptions]) -> list[str]:
         """Store several tasks of which each depends on the one before, all or none.
 
         Args:
@@ -400,8 +430,16 @@ class DurableQueue:
         ids = await self._drafter.enqueue(chained_nodes(tasks, options), self._ledger, self._begin_call)
         return list(ids.values())
 
-    async def enqueue_graph(self, graph: TaskGraph) -> dict[str, str]:
+    async def enqueue_graph(
+        self, graph: TaskGraph, *, key: str | None = None, group: str | None = None
+    ) -> dict[str, str]:
         """Store a graph of tasks, all or none.
+
+        Args:
+            graph: the tasks.
+            key: makes the call safe to repeat, from any process. The ids are made from it and the names of the nodes,
+                which all need one; while any of those tasks is stored, the call stores nothing.
+            group: the group of the nodes that have none.
 
         Returns:
             The id of each node by its name; for a node that was deduplicated by an active task with the same key, that
@@ -411,12 +449,12 @@ class DurableQueue:
             DependencyCycleError: nodes depend on each other in a cycle; `cycle` names them.
             Exception: as for `enqueue`; nothing is stored then.
         """
-        return await self._drafter.enqueue(graph_nodes(graph), self._ledger, self._begin_call)
+        return await self._drafter.enqueue(graph_nodes(graph, key, group), self._ledger, self._begin_call)
 
     async def schedule(
         self,
         name: str,
-        task: object,
+        task: Task | Callable[[datetime], Task],
         *,
         every: timedelta | None = None,
         cron: str | None = None,
@@ -453,7 +491,7 @@ class DurableQueue:
             PayloadError: the task cannot be stored as JSON.
             TypeError: an argument has the wrong type.
             ValueError: an argument has an impossible value, or not exactly one of `every` and `cron` is given.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         self._begin_call()
         check_name(name, "name")
@@ -466,13 +504,16 @@ class DurableQueue:
         rule = ScheduleRule(name=name, every=every, cron=cron, timezone=timezone or "UTC")
         # Validate the rule now: `set_up` does not evaluate it when the stored time is kept.
         rule.next_after(self._clock.now())
-        factory, is_function = self._drafter.factory(
-            task, {"retry_policy": retry_policy, "priority": priority}
-        )
-        run = await self._change(
-            lambda step: scheduling.set_up(step, rule, factory, expires_in),
-            on_written=lambda _: self._set_factory(name, factory if is_function else None),
-        )
+        factory = self._drafter.factory(task, {"retry_policy": retry_policy, "priority": priority})
+        if isinstance(factory, StoredTask):
+            return _schedule_of(await self._call(verbs.SetSchedule(rule, factory, expires_in)), rule)
+        try:
+            run = await self._ledger.change(
+                lambda step: scheduling.set_up(step, rule, factory, expires_in),
+                lambda _: self._worker.chores.factories.update({name: factory}),
+            )
+        except QueueInUseError as error:
+            raise QueueInUseError(f"{error}; a function cannot be sent there, so schedule a task") from None
         return _schedule_of(run, rule)
 
     async def unschedule(self, name: str) -> bool:
@@ -482,12 +523,10 @@ class DurableQueue:
             Whether there was a schedule with this name.
 
         Raises:
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(name, "name")
-        return await self._change(
-            lambda step: scheduling.remove(step, name), on_written=lambda _: self._set_factory(name, None)
-        )
+        return await self._call(verbs.Unschedule(name))
 
     async def schedules(self) -> list[Schedule]:
         """Return the schedules, the one that runs next first.
@@ -509,7 +548,7 @@ class DurableQueue:
 
         Raises:
             QueueStateError: the queue is not idle.
-            QueueInUseError: another live queue consumes this storage.
+            QueueInUseError: another live queue consumes this storage, and `standby` is not set.
             Exception: what the storage raised; the queue stays idle and can be started again.
         """
         self._begin_call()
@@ -570,13 +609,14 @@ class DurableQueue:
     # Wait
 
     async def drain(
-        self, *, within: timedelta = timedelta(0), timeout: timedelta | None = None
+        self, *, within: timedelta = timedelta(0), timeout: timedelta | None = None, retries: bool = False
     ) -> DrainResult:
         """Wait until no handler is running and no task is ready.
 
         Args:
             within: also wait for tasks that become ready within this time.
             timeout: how long to wait at most; None for as long as it takes.
+            retries: also wait for tasks that are scheduled for a retry, unless they are held or their gate is closed.
 
         Returns:
             The remaining tasks: scheduled, waiting, handed-off and held tasks.
@@ -590,7 +630,7 @@ class DurableQueue:
         check_delay(within, "within")
         check_optional_delay(timeout, "timeout")
         self._begin_call()
-        return await self._lifecycle.drain(within, timeout)
+        return await self._waits.drain(within, timeout, retries=retries)
 
     async def wait(self, task_id: str, *, timeout: timedelta | None = None) -> StoredTask:
         """Wait until a task is terminal; a stop does not end the wait, `close` does.
@@ -605,19 +645,73 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored, or was deleted meanwhile.
             TimeoutError: `timeout` passed first.
-            QueueStateError: the queue is idle, so the wait might never end, or the call comes from inside a
-                handler of this queue.
+            QueueStateError: the call comes from inside a handler of this queue, or the wait might never end: the queue
+                is idle and, on a SQLite file, no process has consumed it for 10 seconds.
             QueueClosedError: the queue was closed meanwhile.
         """
         self._check_can_wait("wait")
         check_name(task_id, "task_id")
         check_optional_delay(timeout, "timeout")
         self._begin_call()
-        return await self._ledger.read(
-            self._listeners.wait(task_id, timeout, self._storage, self._can_end_a_wait)
-        )
+        return (await self._ledger.read(self._waits.wait_all([task_id], timeout)))[0]
 
-    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> Subscription:
+    async def wait_all(
+        self,
+        task_ids: Iterable[str] | None = None,
+        *,
+        group: str | None = None,
+        timeout: timedelta | None = None,
+    ) -> list[StoredTask]:
+        """Wait until several tasks are terminal, however they end.
+
+        Args:
+            task_ids: their ids.
+            group: instead of ids, a group: its members at the time of the call, oldest first.
+            timeout: how long at most for all; None for as long as it takes.
+
+        Returns:
+            Their terminal records, in the order given.
+
+        Raises:
+            TypeError: neither or both of ids and group are given.
+            Exception: as for `wait`.
+        """
+        self._check_can_wait("wait_all")
+        if (task_ids is None) is (group is None):
+            raise TypeError("give the ids of tasks or group=, one of them")
+        if isinstance(task_ids, str | Mapping):
+            raise TypeError(
+                "task_ids must be a list of ids; for one use wait, and of a graph's ids their .values()"
+            )
+        check_optional_delay(timeout, "timeout")
+        self._begin_call()
+        if task_ids is None:
+            task_ids = [task.id for task in await self.get_tasks(group=group)]
+        ids = [check_name(task_id, "task_id") for task_id in task_ids]
+        return await self._ledger.read(self._waits.wait_all(ids, timeout))
+
+    async def result(self, task_id: str, *, timeout: timedelta | None = None) -> Any:
+        """Wait until a task has completed, and return its result as a JSON value.
+
+        Args:
+            task_id: the id of the task.
+            timeout: how long at most; None for as long as it takes.
+
+        Raises:
+            TaskFailedError: it has failed or was cancelled; `task` has the status and the reason.
+            Exception: as for `wait`.
+        """
+        self._check_can_wait("result")
+        task = await self.wait(task_id, timeout=timeout)
+        if task.status is not TaskStatus.COMPLETED:
+            raise TaskFailedError(task)
+        return task.result
+
+    @overload
+    def subscribe(self, *, buffer: int = 1024) -> Subscription[QueueEvent]: ...
+    @overload
+    def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> Subscription[_Event]: ...
+    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> Subscription[Any]:
         """Return a subscription to the events from now on.
 
         Args:
@@ -631,22 +725,22 @@ class DurableQueue:
 
     # Change stored tasks
 
-    async def cancel(self, task_id: str, *, force: bool = False) -> None:
+    async def cancel(self, task_id: str, *, force: bool = False) -> bool:
         """Cancel a task that has not started, or ask a running one to stop; a terminal one is left alone.
 
         Args:
             task_id: the id of the task.
             force: whether to cancel the coroutine of a running handler too.
 
+        Returns:
+            True if it is cancelled, or will be unless its handler returns first; False if it has completed or failed.
+
         Raises:
             TaskNotFoundError: the id is not stored.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(task_id, "task_id")
-        await self._change(
-            lambda step: requests.cancel(step, task_id),
-            on_written=lambda running: self._worker.request_cancellation(running, force=force),
-        )
+        return await self._call(verbs.Cancel(task_id, bool(force)))
 
     async def cancel_group(self, group: str) -> int:
         """Cancel every active member of a group; dependents outside follow their policy.
@@ -655,14 +749,10 @@ class DurableQueue:
             How many members were active.
 
         Raises:
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(group, "group")
-        count, _ = await self._change(
-            lambda step: requests.cancel_group(step, group),
-            on_written=lambda answer: self._worker.request_cancellation(answer[1], force=False),
-        )
-        return count
+        return await self._call(verbs.CancelGroup(group))
 
     async def retry(
         self, task_id: str, *, retry_policy: RetryPolicy | None = None, dependents: bool = False
@@ -683,13 +773,11 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored.
             TaskStateError: the task is neither failed, cancelled nor scheduled for a retry, an active task holds its
                 key, or a dependency did not complete; nothing has changed then.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(task_id, "task_id")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
-        return await self._change(
-            lambda step: requests.reopen(step, task_id, retry_policy=retry_policy, dependents=dependents)
-        )
+        return await self._call(verbs.Retry(task_id, retry_policy, bool(dependents)))
 
     async def retry_group(
         self,
@@ -715,21 +803,13 @@ class DurableQueue:
         Raises:
             QueueStateError: a member was asked to end and this queue is not started, or the call comes from inside a
                 handler of this queue.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         self._check_can_wait("retry_group")
         check_name(group, "group")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
         since = self._instant(newer_than, "newer_than")
-        while True:
-            count, ending = await self._change(
-                lambda step: requests.reopen_group(step, group, newer_than=since, retry_policy=retry_policy)
-            )
-            if not ending:
-                return count
-            for task_id in ending:
-                with suppress(TaskNotFoundError):
-                    await self.wait(task_id)
+        return await self._call(verbs.RetryGroup(group, since, retry_policy))
 
     async def replay(
         self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = False
@@ -751,14 +831,13 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored.
             TaskStateError: the one task cannot be replayed.
             TypeError: neither or both of id and reason are given.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
             Exception: what the storage raised; the tasks that were replayed before it stay so.
         """
         check_choice(task_id, reason, "reason")
         if reason is not None:
             check_kind(reason, DeadReason, "reason", "a DeadReason")
-            self._begin_call()
-            return await self._queries.replay(reason, partial(self.retry, dependents=dependents))
+            return await self._call(verbs.Replay(reason, bool(dependents), ReplayResult()))
         await self.retry(task_id or "", dependents=dependents)
         return ReplayResult(replayed=1)
 
@@ -778,10 +857,10 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored.
             TypeError: neither or both are given.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         _check_id_or_group(task_id, group)
-        return await self._change(lambda step: requests.hold(step, task_id, group))
+        return await self._call(verbs.Hold(task_id, group))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """Release a held task, or the held members of a group; they keep their place in the order.
@@ -796,10 +875,10 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored.
             TypeError: neither or both are given.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         _check_id_or_group(task_id, group)
-        return await self._change(lambda step: requests.release(step, task_id, group))
+        return await self._call(verbs.Release(task_id, group))
 
     async def delete(self, task_id: str) -> None:
         """Delete a terminal task that no waiting task depends on.
@@ -807,10 +886,10 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored.
             TaskStateError: the task is active or needed.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(task_id, "task_id")
-        await self._change(lambda step: requests.delete(step, task_id))
+        await self._call(verbs.DeleteTask(task_id))
 
     async def purge(
         self,
@@ -829,24 +908,14 @@ class DurableQueue:
 
         Raises:
             ValueError: a status is not terminal.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         not_after = self._instant(older_than, "older_than")
         check_kind(statuses, Collection, "statuses", "a set of TaskStatus")
         for status in statuses:
             if not isinstance(status, TaskStatus) or not status.is_terminal:
                 raise ValueError("statuses must be terminal ones: completed, failed, cancelled")
-        total = 0
-        for status in statuses:
-            after: StoredTask | None = None
-            while True:
-                count, after = await self._change(
-                    partial(requests.purge_batch, status=status, not_after=not_after, after=after)
-                )
-                total += count
-                if after is None:
-                    break
-        return total
+        return await self._call(verbs.Purge(list(statuses), not_after)) if statuses else 0
 
     # Hand-offs
 
@@ -865,10 +934,13 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored.
             HandOffError: the task is not handed off, or under another reference.
             PayloadError: the result cannot be stored as JSON.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         self._begin_call()
-        return await self._hand_offs.complete(task_id, reference, result)
+        check_name(task_id, "task_id")
+        check_name(reference, "reference")
+        text = encode_result(self._registry.converter, result)
+        return await self._call(verbs.CompleteHandOff(task_id, reference, text))
 
     async def fail_hand_off(self, task_id: str, error: BaseException | str, *, reference: str) -> bool:
         """Report that outside work has failed; retried by the task's rules.
@@ -884,10 +956,16 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored.
             HandOffError: the task is not handed off, or under another reference.
-            QueueInUseError: the queue is idle and another one consumes the storage.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         self._begin_call()
-        return await self._hand_offs.fail(task_id, reference, error)
+        check_name(task_id, "task_id")
+        check_name(reference, "reference")
+        cause = HandOffError(error) if isinstance(error, str) else error
+        if not isinstance(cause, BaseException):
+            raise TypeError(f"error must be an exception or a text, not {type(error).__name__}")
+        trace = failure_of(cause, at=self._clock.now(), attempt=0).stack_trace
+        return await self._call(verbs.FailHandOff(task_id, reference, cause, trace))
 
     async def hand_offs(self) -> list[StoredTask]:
         """Return the tasks that are handed off and not reported yet, oldest first."""
@@ -911,13 +989,15 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored.
             HandOffError: the task is not handed off, or under another reference.
-            QueueStateError: the queue is idle.
+            QueueStateError: the queue is idle, or a standby.
             TypeError: an argument has the wrong type.
             ValueError: `fraction` is not from 0 to 1.
         """
         self._begin_call()
-        if self.run_state is RunState.IDLE:
-            raise QueueStateError("the queue is idle; it knows the progress of tasks while it is started")
+        if self.run_state in (RunState.IDLE, RunState.STANDBY):
+            raise QueueStateError(
+                f"the queue is {self.run_state.value}; report progress to the one that runs the tasks"
+            )
         await self._hand_offs.progress(task_id, fraction, message, reference)
 
     # Read
@@ -935,30 +1015,39 @@ class DurableQueue:
     async def get_tasks(
         self,
         *,
-        status: TaskStatus | None = None,
+        status: TaskStatus | Collection[TaskStatus] | None = None,
+        type: str | type | None = None,
         group: str | None = None,
+        name: str | None = None,
+        newest_first: bool = False,
         limit: int | None = None,
         after: StoredTask | None = None,
     ) -> list[StoredTask]:
         """Return tasks in order: oldest first.
 
         Args:
-            status: only tasks with this status.
+            status: only tasks with this status, or with one of several.
+            type: only this type name or task class.
             group: only this group.
+            name: only tasks with this name.
+            newest_first: whether to reverse the order.
             limit: the maximum number of tasks.
-            after: only tasks after this record.
+            after: only tasks that follow this record in the chosen order: the last of the previous page.
 
         Raises:
             CorruptRecordError: a record among them cannot be read.
             ValueError: `limit` is below 1.
         """
         check_limit(limit)
-        check_kind(status, TaskStatus, "status", "a TaskStatus")
         check_kind(after, StoredTask, "after", "a StoredTask")
-        if group is not None:
-            check_name(group, "group")
+        wanted = TaskFilter(
+            _statuses(status),
+            None if type is None else self._registry.name_of(type),
+            None if group is None else check_name(group, "group"),
+            label(name),
+        )
         self._lifecycle.bind()
-        return await self._queries.get_tasks(status=status, group=group, limit=limit, after=after)
+        return await self._queries.get_tasks(wanted, newest_first=newest_first, limit=limit, after=after)
 
     async def counts(self) -> dict[TaskStatus, int]:
         """Return how many tasks there are of each status; every status is a key."""
@@ -988,10 +1077,21 @@ class DurableQueue:
         self._lifecycle.bind()
         return await self._queries.dead_letters(limit, after, reason)
 
+    async def progress(self) -> dict[str, ProgressReport]:
+        """Return the latest progress report of each running task that has made one, by id, from any process."""
+        self._lifecycle.bind()
+        return await self._dispatcher.progress()
+
     def progress_of(self, task_id: str) -> ProgressReport | None:
-        """Return the latest progress report of a task's current attempt, or None."""
+        """Return the latest progress report of a task's current attempt, or None.
+
+        It never waits. Where another process consumes, it asks that one and returns the answer to an earlier call;
+        `progress` waits for a fresh one.
+        """
         check_name(task_id, "task_id")
-        return self._worker.progress.find(task_id)
+        if self._worker.is_started or self._storage.mailbox is None or self.is_closed:
+            return self._worker.progress.find(task_id)
+        return self._dispatcher.progress_of(task_id)
 
     async def health(self) -> QueueHealth:
         """Return a snapshot of the queue's state and load.
@@ -1000,7 +1100,8 @@ class DurableQueue:
         million unfinished tasks, and other calls wait meanwhile.
         """
         self._lifecycle.bind()
-        return await self._queries.health(self.run_state, self._lifecycle.recovery)
+        (told, consumer), counts = await self._dispatcher.ask(verbs.Health()), await self._queries.survey()
+        return attrs.evolve(told or self._queries.health(), consumer=consumer, **counts)
 
     async def explain(self, task_id: str) -> Explanation:
         """Return why a task is not running, or how it ended.
@@ -1017,7 +1118,7 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored.
             CorruptRecordError: the record cannot be read.
         """
-        return await self._explain(explaining.explain, check_name(task_id, "task_id"))
+        return await self._explain(verbs.Explain, explaining.explain, check_name(task_id, "task_id"))
 
     async def explain_group(self, group: str) -> GroupExplanation:
         """Return the progress of a group and what its unfinished members wait for.
@@ -1030,12 +1131,12 @@ class DurableQueue:
         Returns:
             Numbers, the explanations of the first unfinished members, and a sentence, which does not name the group.
         """
-        return await self._explain(explaining.explain_group, check_name(group, "group"))
+        return await self._explain(verbs.ExplainGroup, explaining.explain_group, check_name(group, "group"))
 
     @property
     def run_state(self) -> RunState:
         """What the queue is doing."""
-        return self._lifecycle.state
+        return self._status.state
 
     @property
     def is_closed(self) -> bool:
@@ -1045,8 +1146,9 @@ class DurableQueue:
     @property
     def background_timers(self) -> list[TimerHandle]:
         """The armed housekeeping timers, for tools that move a clock from one timer to the next."""
-        poll = self._worker.wakeups.poll_timer
-        return self._retention.timers + ([] if poll is None else [poll])
+        standby = self._lifecycle.standby
+        polls = (self._worker.wakeups.poll_timer, None if standby is None else standby.timer)
+        return [*self._retention.timers, *filter(None, polls)]
 
     @property
     def concurrency_decisions(self) -> list[ConcurrencyDecision]:
@@ -1081,33 +1183,35 @@ class DurableQueue:
                 "enqueue a task that depends on the other one, or call it from outside"
             )
 
-    def _can_end_a_wait(self) -> bool:
-        return self._lifecycle.state is not RunState.IDLE or self._ledger.is_closing
-
     def _end_waits(self) -> None:
         self._listeners.close()
 
-    async def _change(
-        self, decide: Callable[[Step], Awaitable[_T]], *, on_written: Callable[[_T], object] | None = None
-    ) -> _T:
-        self._begin_call()
-        return await self._ledger.change(decide, on_written)
+    async def _call(self, verb: verbs.Verb[_T]) -> _T:
+        return await self._dispatcher.call(verb, self._begin_call)
 
-    async def _explain(self, explain: Callable[[Step, str, Situation], Awaitable[_T]], name: str) -> _T:
+    async def _explain(
+        self,
+        question: Callable[[str], verbs.Question[_Explained]],
+        rule: Callable[[Step, str, Situation], Awaitable[_Explained]],
+        subject: str,
+    ) -> _Explained:
         self._lifecycle.bind()
-        situation = self._queries.situation(self.run_state)
-        return await self._ledger.read(explain(Step(self._storage, situation.now), name, situation))
+        told, consumer = await self._dispatcher.ask(question(subject))
+        if told is not None:
+            return told
+        # A program that knows no type at all only looks at the file.
+        is_onlooker = self._storage.mailbox is not None and not (
+            self._registry.types or self._worker.is_started
+        )
+        found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or is_onlooker)
+        if consumer is None:
+            return found
+        return attrs.evolve(found, sentence=sentences.unanswered(found.sentence, consumer))
 
     def _instant(self, when: timedelta | datetime | None, what: str) -> datetime | None:
         if when is None or isinstance(when, datetime):
             return when and check_instant(when, what)
         return self._clock.now() - check_delay(when, what)
-
-    def _set_factory(self, name: str, factory: TaskFactory | None) -> None:
-        if factory is None:
-            self._worker.chores.factories.pop(name, None)
-        else:
-            self._worker.chores.factories[name] = factory
 
 
 def _check_id_or_group(task_id: str | None, group: str | None) -> None:
@@ -1118,3 +1222,13 @@ def _check_id_or_group(task_id: str | None, group: str | None) -> None:
 
 def _schedule_of(run: StoredTask, rule: ScheduleRule) -> Schedule:
     return Schedule(rule=rule, next_at=run.next_attempt_at, task_type=run.type, task_id=run.id, held=run.held)
+
+
+def _statuses(status: TaskStatus | Collection[TaskStatus] | None) -> frozenset[TaskStatus]:
+    if status is None:
+        return frozenset(TaskStatus)
+    several = list(status) if isinstance(status, Collection) and not isinstance(status, str) else [status]
+    for one in several:
+        if not isinstance(one, TaskStatus):
+            raise TypeError(f"status must be a TaskStatus, not {type(one).__name__}")
+    return frozenset(one for one in TaskStatus if one in several)

@@ -8,7 +8,9 @@ from typing import Any, Literal
 
 import attrs
 
+from durable_queue._json import Reader, as_object
 from durable_queue.clock import LONGEST_WAIT
+from durable_queue.errors import CorruptRecordError
 
 _MICROSECOND = timedelta(microseconds=1)
 _LONGEST = LONGEST_WAIT // _MICROSECOND
@@ -123,3 +125,48 @@ class RetryPolicy:
 
 
 _NONE = RetryPolicy(kind="none")
+
+
+def policy_to_json(policy: RetryPolicy) -> dict[str, Any]:
+    """Return the canonical JSON object of a retry policy."""
+    if policy.kind == "none":
+        return {"type": "none"}
+    delay = policy.initial_delay // _MICROSECOND
+    if policy.kind == "fixed":
+        return {"type": "fixed", "maxAttempts": policy.max_attempts, "delayMicros": delay}
+    return {
+        "type": "exponential",
+        "maxAttempts": policy.max_attempts,
+        "initialDelayMicros": delay,
+        "maxDelayMicros": None if policy.max_delay is None else policy.max_delay // _MICROSECOND,
+        "jitter": policy.jitter,
+        "jitterFactor": policy.jitter_factor,
+    }
+
+
+def policy_from_json(data: object) -> RetryPolicy:
+    """Read the canonical JSON object of a retry policy.
+
+    Raises:
+        CorruptRecordError: it is malformed; the message names the key.
+    """
+    reader = Reader(as_object(data))
+    kind = reader.text("type")
+    try:
+        if kind == "none":
+            return RetryPolicy.none()
+        if kind == "fixed":
+            return RetryPolicy.fixed(
+                max_attempts=reader.integer("maxAttempts"), delay=reader.micros("delayMicros")
+            )
+        if kind == "exponential":
+            return RetryPolicy.exponential(
+                max_attempts=reader.integer("maxAttempts"),
+                initial_delay=reader.micros("initialDelayMicros"),
+                max_delay=reader.micros("maxDelayMicros", default=None),
+                jitter=reader.boolean("jitter", default=False),
+                jitter_factor=reader.number("jitterFactor", default=0.2),
+            )
+    except (ValueError, TypeError, OverflowError) as error:
+        raise CorruptRecordError(str(error)) from None
+    raise CorruptRecordError("must be one of none, fixed, exponential", field="type")

@@ -13,7 +13,19 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count, cycle
 from types import UnionType
-from typing import Annotated, Any, Final, Generic, TypeVar, Union, get_args, get_origin
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+)
 
 import attrs
 import cattrs
@@ -44,6 +56,19 @@ _T = TypeVar("_T")
 
 _SCALARS = frozenset({str, int, float, bool, type(None)})
 _CONTAINERS = frozenset({list, tuple, dict})
+
+
+class _AttrsTask(Protocol):
+    # Not `attrs.AttrsInstance`, which is empty for pyright and so accepts everything.
+    __attrs_attrs__: ClassVar[Any]
+
+
+class _DataclassTask(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+Task: TypeAlias = _AttrsTask | _DataclassTask
+"""For annotations: an instance of an attrs class or a dataclass."""
 
 
 def make_converter() -> cattrs.Converter:

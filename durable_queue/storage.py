@@ -13,11 +13,12 @@ The numbered clauses are in ``docs/reference/storage-contract.md``; `contract_te
 
 from __future__ import annotations
 
+import operator
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Collection, Sequence
 from datetime import datetime
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar, NamedTuple, TypeAlias
 
 import attrs
 
@@ -25,6 +26,7 @@ from durable_queue._json import JsonText
 from durable_queue._ordering import counted, is_eligible, order_key, ready_key
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageError, TaskAlreadyExistsError
 from durable_queue.health import Survey as Survey
+from durable_queue.mailbox import Mailbox
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 PAGE_SIZE = 100
@@ -74,6 +76,24 @@ class ReadyHead:
     with_dependents: Collection[str]
 
 
+class TaskFilter(NamedTuple):
+    """Which records `QueueStorage.get_matching` returns; None matches any value."""
+
+    statuses: frozenset[TaskStatus] = frozenset(TaskStatus)
+    type: str | None = None
+    group: str | None = None
+    name: str | None = None
+
+    def matches(self, task: StoredTask) -> bool:
+        """Whether a record is among them."""
+        return (
+            task.status in self.statuses
+            and self.type in (None, task.type)
+            and self.group in (None, task.group)
+            and self.name in (None, task.name)
+        )
+
+
 class QueueStorage(ABC):
     """The base class of storage adapters. See the module for the rules that hold for every method.
 
@@ -85,10 +105,12 @@ class QueueStorage(ABC):
         atomic: whether `apply` is all-or-nothing; the queue then puts a whole step into one call.
         consumed_by: the queue that has claimed this object, held weakly. Queues set it, so that another one of the same
             program can wake it; an adapter leaves it alone.
+        mailbox: carries calls from other processes to the consumer; without one they raise QueueInUseError.
     """
 
     atomic: ClassVar[bool] = False
     consumed_by: weakref.ref[Any] | None = None
+    mailbox: Mailbox | None = None
 
     @abstractmethod
     async def save(self, task: StoredTask) -> None:
@@ -276,6 +298,39 @@ class QueueStorage(ABC):
             if task is not None:
                 found[task_id] = task
         return found
+
+    async def get_matching(
+        self,
+        wanted: TaskFilter,
+        *,
+        newest_first: bool = False,
+        limit: int | None = None,
+        after: StoredTask | None = None,
+    ) -> list[StoredTask]:
+        """Return the records that match a filter, in order or in reverse. The default walks the wanted statuses.
+
+        Args:
+            wanted: the filter.
+            newest_first: whether to reverse the order.
+            limit: the maximum number of records; None for all.
+            after: only what follows this record in the chosen direction, whether or not it is still stored.
+
+        Raises:
+            ValueError: `limit` is below 1.
+        """
+        check_limit(limit)
+        follows = operator.lt if newest_first else operator.gt
+        found: list[StoredTask] = []
+        for status in wanted.statuses:
+            async for page in pages(self, status):
+                found += (
+                    task
+                    for task in filter(wanted.matches, page)
+                    if after is None or follows(order_key(task), order_key(after))
+                )
+                if limit is not None:
+                    found = sorted(found, key=order_key, reverse=newest_first)[:limit]
+        return sorted(found, key=order_key, reverse=newest_first)
 
     async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
         """Return the waiting records whose `depends_on` holds any of these ids, each once, in order."""

@@ -31,6 +31,7 @@ from durable_queue._engine.registry import Registry
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.queue import DurableQueue
+from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
@@ -119,7 +120,7 @@ class Submitter:
         """The storage of the queue that was given, or None."""
         return self._queue._storage if self._queue else None  # noqa: SLF001 - one package
 
-    def register(self, task_class: type, **options: Unpack[RegisterOptions]) -> None:
+    def register(self, task_class: type[Task], **options: Unpack[RegisterOptions]) -> None:
         """Register a task class; see `DurableQueue.register`.
 
         Raises:
@@ -129,21 +130,23 @@ class Submitter:
             raise QueueStateError("the types are those of the queue that was given; register this one there")
         self._drafter.registry.register(task_class, **options)
 
-    def enqueue(self, task: object, options: EnqueueOptions) -> Submission[str]:
+    def enqueue(self, task: Task, options: EnqueueOptions) -> Submission[str]:
         """See `DurableQueue.enqueue`."""
         return self._submission(one_node(task, options), itemgetter(FIRST))
 
-    def enqueue_all(self, tasks: Iterable[object], options: SharedOptions) -> Submission[list[str]]:
+    def enqueue_all(self, tasks: Iterable[Task], options: SharedOptions) -> Submission[list[str]]:
         """See `DurableQueue.enqueue_all`."""
         return self._submission(listed_nodes(tasks, options), lambda ids: list(ids.values()))
 
-    def enqueue_chain(self, tasks: Iterable[object], options: SharedOptions) -> Submission[list[str]]:
+    def enqueue_chain(self, tasks: Iterable[Task], options: SharedOptions) -> Submission[list[str]]:
         """See `DurableQueue.enqueue_chain`."""
         return self._submission(chained_nodes(tasks, options), lambda ids: list(ids.values()))
 
-    def enqueue_graph(self, graph: TaskGraph) -> Submission[dict[str, str]]:
+    def enqueue_graph(
+        self, graph: TaskGraph, *, key: str | None = None, group: str | None = None
+    ) -> Submission[dict[str, str]]:
         """See `DurableQueue.enqueue_graph`."""
-        return self._submission(graph_nodes(graph), dict)
+        return self._submission(graph_nodes(graph, key, group), dict)
 
     def _submission(self, nodes: Sequence[Node], answer: Callable[[Mapping[str, str]], T]) -> Submission[T]:
         if self._queue is not None and self._queue.is_closed:

@@ -11,10 +11,12 @@ from typing import Any, Literal
 import attrs
 
 from durable_queue import _json
-from durable_queue._json import JsonText, Reader, as_object, text_list
+from durable_queue._json import JsonText, Reader, as_object, optional_text, text_list
 from durable_queue.clock import EPOCH, check_instant
 from durable_queue.errors import CorruptRecordError, PayloadError, TaskParkedError
 from durable_queue.retry import RetryPolicy
+from durable_queue.retry import policy_from_json as policy_from_json
+from durable_queue.retry import policy_to_json as policy_to_json
 from durable_queue.schedules import ScheduleRule
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -38,6 +40,9 @@ class TaskStatus(Enum):
 
     # Every step looks statuses up in dicts and sets, and Enum computes its hash in Python.
     __hash__ = object.__hash__
+
+    def __str__(self) -> str:
+        return self.value
 
     @property
     def is_terminal(self) -> bool:
@@ -124,10 +129,6 @@ def _object_text(payload: object) -> JsonText:
     return _json.encode(dict(payload))
 
 
-def _value_text(result: object) -> JsonText | None:
-    return result if result is None or isinstance(result, JsonText) else _json.encode(result)
-
-
 def _folded(ids: Iterable[str]) -> tuple[str, ...]:
     if isinstance(ids, str):
         raise TypeError("depends_on must be a list of task ids, not one string")
@@ -138,7 +139,7 @@ class _BrokenRuleError(ValueError):
     """A field breaks a rule of S1.5; the message is its name, then the reason."""
 
 
-# No weak references: `_core.copying` requires that.
+# No weak references: `transitions.freeze` requires that.
 @attrs.frozen(kw_only=True, repr=False, weakref_slot=False)
 class StoredTask:
     """One task as it is stored: immutable, compared field by field, free of payload in its repr.
@@ -177,6 +178,7 @@ class StoredTask:
         skipped: whether it was completed without running because its effect was found done.
         schedule: for the next run of a schedule, the rule that it hands on when it starts; None otherwise.
         started_at: the start of the latest attempt; None before the first, or if the storage drops it. Not compared.
+        name: a label for people; None without one, or if the storage drops it. Not compared.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -206,7 +208,7 @@ class StoredTask:
     hand_off_reference: str | None = None
     hand_off_deadline: datetime | None = None
     expires_at: datetime | None = None
-    result_text: JsonText | None = attrs.field(alias="result", default=None, converter=_value_text)
+    result_text: JsonText | None = attrs.field(alias="result", default=None, converter=optional_text)
     interruptions: int = 0
     payload_version: int = 1
     failures: tuple[TaskFailure, ...] = attrs.field(default=(), converter=tuple)
@@ -214,6 +216,7 @@ class StoredTask:
     skipped: bool = False
     schedule: ScheduleRule | None = None
     started_at: datetime | None = attrs.field(default=None, eq=False)
+    name: str | None = attrs.field(default=None, eq=False)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
@@ -235,8 +238,8 @@ class StoredTask:
         return attrs.asdict(self, recurse=False)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        # An adapter may hold records that were pickled before the field existed.
-        for name, value in {"started_at": None, **state}.items():
+        # An adapter may hold records that were pickled before these fields existed.
+        for name, value in {"started_at": None, "name": None, **state}.items():
             object.__setattr__(self, name, value)
 
     def __repr__(self) -> str:
@@ -308,6 +311,7 @@ class StoredTask:
             # Only when set, so that other records keep the form that earlier releases wrote.
             **({} if self.schedule is None else {"schedule": self.schedule.to_json()}),
             **({} if self.started_at is None else {"startedAt": format_instant(self.started_at)}),
+            **({} if self.name is None else {"name": self.name}),
         }
 
     @classmethod
@@ -361,6 +365,7 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
         "skipped": reader.boolean("skipped", default=False),
         "schedule": reader.converted("schedule", ScheduleRule.from_json, default=None),
         "started_at": reader.instant("startedAt", default=None),
+        "name": reader.text("name", default=None),
     }
     try:
         return cls(**fields)
@@ -368,51 +373,6 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
         field, _, reason = str(error).partition(" ")
         head, *words = field.split("_")
         raise CorruptRecordError(reason, field=head + "".join(map(str.title, words))) from None
-
-
-def policy_to_json(policy: RetryPolicy) -> dict[str, Any]:
-    """Return the canonical JSON object of a retry policy."""
-    if policy.kind == "none":
-        return {"type": "none"}
-    delay = policy.initial_delay // _MICROSECOND
-    if policy.kind == "fixed":
-        return {"type": "fixed", "maxAttempts": policy.max_attempts, "delayMicros": delay}
-    return {
-        "type": "exponential",
-        "maxAttempts": policy.max_attempts,
-        "initialDelayMicros": delay,
-        "maxDelayMicros": None if policy.max_delay is None else policy.max_delay // _MICROSECOND,
-        "jitter": policy.jitter,
-        "jitterFactor": policy.jitter_factor,
-    }
-
-
-def policy_from_json(data: object) -> RetryPolicy:
-    """Read the canonical JSON object of a retry policy.
-
-    Raises:
-        CorruptRecordError: it is malformed; the message names the key.
-    """
-    reader = Reader(as_object(data))
-    kind = reader.text("type")
-    try:
-        if kind == "none":
-            return RetryPolicy.none()
-        if kind == "fixed":
-            return RetryPolicy.fixed(
-                max_attempts=reader.integer("maxAttempts"), delay=reader.micros("delayMicros")
-            )
-        if kind == "exponential":
-            return RetryPolicy.exponential(
-                max_attempts=reader.integer("maxAttempts"),
-                initial_delay=reader.micros("initialDelayMicros"),
-                max_delay=reader.micros("maxDelayMicros", default=None),
-                jitter=reader.boolean("jitter", default=False),
-                jitter_factor=reader.number("jitterFactor", default=0.2),
-            )
-    except (ValueError, TypeError, OverflowError) as error:
-        raise CorruptRecordError(str(error)) from None
-    raise CorruptRecordError("must be one of none, fixed, exponential", field="type")
 
 
 def effect_key(task: StoredTask) -> str:

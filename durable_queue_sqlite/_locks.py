@@ -1,4 +1,4 @@
-"""File locks: one protects the write-ahead log from deletion, one admits a single consumer.
+"""The file locks that protect the write-ahead log from deletion.
 
 SQLite deletes the log when it closes a database that no other process has locked. But POSIX drops all of a process's
 locks on a file when it closes *any* descriptor of it. After one `shutil.copy` of the database, or a read through
@@ -10,24 +10,19 @@ that its log is still in place.
 from __future__ import annotations
 
 import os
-import stat
 import struct
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from durable_queue.errors import QueueInUseError, StorageError
+from durable_queue.errors import StorageError
 from durable_queue_sqlite import _opening
-from durable_queue_sqlite._opening import MEMORY, Identity, identity
+from durable_queue_sqlite._opening import Identity, identity
 
 if sys.platform != "win32":
     import fcntl
-
-if TYPE_CHECKING:
-    from filelock import FileLock
 
 
 class _Part(NamedTuple):
@@ -214,109 +209,3 @@ def _leads_to(descriptor: int, file: tuple[int, int]) -> bool:
     except OSError:
         return False
     return (found.st_dev, found.st_ino) == file
-
-
-class ConsumerClaim:
-    """The exclusive right to consume (S7.9): a lock on a file beside the database, or a flag for ``:memory:``.
-
-    The operating system drops the lock with the process. A forked child does not keep it: filelock closes the
-    inherited descriptor there.
-
-    Args:
-        path: the resolved path of the database.
-    """
-
-    def __init__(self, path: str) -> None:
-        self._path = path
-        self._lock_path = MEMORY if path == MEMORY else f"{path}.lock"
-        self._lock: FileLock | None = None
-        self._locked: Identity = None
-        self._is_held = False
-
-    def acquire(self) -> None:
-        """Take the claim.
-
-        Raises:
-            QueueInUseError: it is taken, through this object, another one, or by another process.
-        """
-        if self._is_held:
-            name = "this storage" if self._path == MEMORY else self._path
-            raise QueueInUseError(f"{name}: a live queue consumes it through this object already")
-        self._take()
-        self._is_held = True
-
-    def needs_renewal(self) -> bool:
-        """Whether it is held by a lock whose file is no longer there."""
-        return self._is_held and identity(self._lock_path) != self._locked
-
-    def renew(self) -> None:
-        """Acquire the claim again if its lock file was deleted.
-
-        A lock on a deleted file has no effect: the next queue creates a new file and locks that.
-
-        Raises:
-            QueueInUseError: another queue has had the claim meanwhile, and with it the tasks; this claim has ended.
-        """
-        if not self.needs_renewal():
-            return
-        deleted = self._lock
-        try:
-            if identity(self._lock_path) is not None:
-                raise QueueInUseError(
-                    f"{self._path}: another queue has consumed this file since its lock was deleted"
-                )
-            self._take()
-        except QueueInUseError:
-            self.release()
-            raise
-        if deleted is not None:
-            deleted.release()
-
-    @contextmanager
-    def held(self) -> Iterator[None]:
-        """Hold the claim during a block, acquiring it if necessary.
-
-        Raises:
-            QueueInUseError: another queue has it.
-        """
-        if self._is_held:
-            self.renew()
-            yield
-            return
-        self.acquire()
-        try:
-            yield
-        finally:
-            self.release()
-
-    def release(self) -> None:
-        """Release the claim, if it is held."""
-        self._is_held = False
-        if self._lock is not None:
-            self._lock.release()
-            self._lock = None
-
-    def _take(self) -> None:
-        if self._path == MEMORY:
-            return
-        from filelock import FileLock, Timeout  # noqa: PLC0415 - slow to load, and only for a consumer
-
-        # Every user who may write to the database may consume it.
-        mode = stat.S_IMODE(os.stat(self._path).st_mode) & 0o666 | 0o600  # noqa: PTH116 - the path is text
-        # Not per thread: a queue takes the claim in one thread and may close in another.
-        lock = FileLock(self._lock_path, mode=mode, thread_local=False)
-        try:
-            lock.acquire(timeout=0)
-        except Timeout:
-            raise QueueInUseError(
-                f"{self._path}: another live queue consumes this file, in this or another process"
-            ) from None
-        except PermissionError as error:
-            raise StorageError(
-                f"{self._path}: {self._lock_path}, by which one queue consumes at a time, belongs to another user who "
-                f"keeps this one out: {error.strerror}; delete it while no queue runs, or keep the queue in a folder "
-                "that is not open to all",
-                kind="denied",
-            ) from error
-        self._lock = lock
-        self._locked = identity(self._lock_path)

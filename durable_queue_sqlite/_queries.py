@@ -6,13 +6,14 @@ a wrong guess of the planner would only show once a million tasks are stored.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 _COLUMNS: Final = """
 SELECT task."row", task.id, task.type, task.status, task.stage, task.rank, task.created_at, task.sequence,
     task.updated_at, task.attempts, task.next_attempt_at, task.expires_at, task.held, task.deduplication_key,
     task.group_name, task.on_dependency_failure, task.depends_on, task.retry_policy, task.details,
-    task.started_at, payload.text, result.text
+    task.started_at, task.name, payload.text, result.text
 """
 
 _BODIES: Final = """
@@ -59,6 +60,31 @@ GET_BY_GROUP_AND_STATUS: Final = _records(
     ORDER BY task.created_at, task.sequence, task.id
     """,
 )
+
+
+def _matching(index: str, key: str) -> Mapping[bool, str]:
+    """Return the statements, by `newest_first`, that walk the part of an index that `key` selects."""
+    return {
+        newest_first: _records(
+            f"FROM tasks AS task INDEXED BY {index}",
+            f"""
+            WHERE {key} AND (1 << task.status) & ? AND task.type = ifnull(?, task.type)
+                AND task.group_name IS ifnull(?, task.group_name)
+                AND (task.created_at, task.sequence, task.id) {follows} (?, ?, ?)
+            ORDER BY task.created_at {order}, task.sequence {order}, task.id {order}
+            LIMIT ?
+            """,
+        )
+        for newest_first, follows, order in ((False, ">", "ASC"), (True, "<", "DESC"))
+    }
+
+
+MATCHING_BY_NAME: Final = _matching("by_task_name", "task.name = ?")
+MATCHING_BY_TYPE: Final = _matching("by_task_type", "task.type = ?")
+MATCHING_BY_GROUP: Final = _matching("by_group", "task.group_name = ? AND task.status = ?")
+MATCHING_BY_STATUS: Final = _matching("by_status", "task.status = ?")
+
+IS_FREQUENT_TYPE: Final = "SELECT 1 FROM tasks INDEXED BY by_task_type WHERE type = ? LIMIT 1 OFFSET 10000"
 
 GET_ACTIVE_BY_KEY: Final = _records(
     "FROM tasks AS task INDEXED BY by_active_key",

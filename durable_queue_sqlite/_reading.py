@@ -6,13 +6,13 @@ import json
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
-from durable_queue.storage import ReadyHead, Survey
-from durable_queue.tasks import StoredTask, from_micros
+from durable_queue.storage import ReadyHead, Survey, TaskFilter
+from durable_queue.tasks import StoredTask, from_micros, to_micros
 from durable_queue_sqlite import _queries
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._opening import sizes, warning
 from durable_queue_sqlite._row_cache import Known
-from durable_queue_sqlite._rows import Row, fixed_fields, read
+from durable_queue_sqlite._rows import STATUS_CODES, Row, fixed_fields, read
 from durable_queue_sqlite._session import Session
 
 STAGING_BATCH: Final = 1000
@@ -48,8 +48,45 @@ def get_by_status(
         (status,),
         after or (FIRST, FIRST, ""),
         limit,
-        place_of=lambda row: (row[6], row[7], row[1]),
+        place_of=_row_place,
     )
+
+
+def get_matching(
+    session: Session, wanted: TaskFilter, newest_first: bool, limit: int | None, after: StoredTask | None
+) -> list[StoredTask]:
+    """Return the records that match a filter, through the index that is likely to hold the fewest others."""
+    codes = [STATUS_CODES[status] for status in wanted.statuses]
+    keys: list[tuple[Any, ...]]
+    if wanted.name is not None:
+        statements, keys = _queries.MATCHING_BY_NAME, [(wanted.name,)]
+    elif wanted.group is not None:
+        statements, keys = _queries.MATCHING_BY_GROUP, [(wanted.group, code) for code in codes]
+    elif wanted.type is not None and (
+        len(codes) == len(STATUS_CODES) or not session.fetch(_queries.IS_FREQUENT_TYPE, (wanted.type,))
+    ):
+        statements, keys = _queries.MATCHING_BY_TYPE, [(wanted.type,)]
+    else:
+        statements, keys = _queries.MATCHING_BY_STATUS, [(code,) for code in codes]
+    rest = (sum(1 << code for code in codes), wanted.type, wanted.group)
+    start = (~FIRST if newest_first else FIRST, 0, "") if after is None else place_of(after)
+    found: list[StoredTask] = []
+    # A task that changes its status meanwhile must be neither missed nor listed twice.
+    with session.snapshot():
+        for key in keys:
+            found += _page(
+                session, statements[newest_first], (*key, *rest), start, limit, place_of=_row_place
+            )
+    return sorted(found, key=place_of, reverse=newest_first)[:limit]
+
+
+def place_of(task: StoredTask) -> tuple[int, int, str]:
+    """Return the place of a record in the order."""
+    return to_micros(task.created_at), task.sequence, task.id
+
+
+def _row_place(row: Row) -> tuple[Any, ...]:
+    return row[6], row[7], row[1]
 
 
 def get_expired(session: Session, now: int, limit: int) -> list[StoredTask]:
@@ -212,18 +249,14 @@ def changes_elsewhere(session: Session) -> list[str] | None:
     version, last_row = session.seen
     if session.is_new_consumer:
         session.is_new_consumer = False
-        session.seen = (session.data_version(), session.last_row())
+        session.seen = (session.data_version(), session.read_news())
         return [row[0] for row in session.fetch(_queries.STRANDED)]
     if session.data_version() == version:
         # All rows so far are this session's or were reported, so the next call can skip them.
         session.seen = (version, max(last_row, session.last_own_row))
         return None
-    database = session.database
-    database.execute(sql.BEGIN_READ)
-    try:
-        seen = (session.data_version(), session.last_row())
+    with session.snapshot():
+        seen = (session.data_version(), session.read_news())
         rows = session.fetch(_queries.WAITING_FROM_ELSEWHERE, (last_row, session.writer))
-    finally:
-        database.execute(sql.COMMIT)
     session.seen = seen
     return [row[0] for row in rows]

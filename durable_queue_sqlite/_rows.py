@@ -69,6 +69,7 @@ fixed_fields: Final = attrgetter(
     "deduplication_key",
     "group",
     "on_dependency_failure",
+    "name",
     "depends_on",
 )
 """Returns the fields behind `fixed_columns`, to compare them without encoding."""
@@ -92,6 +93,7 @@ def fixed_columns(task: StoredTask) -> Row:
         task.deduplication_key or NO_TEXT,
         task.group or NO_TEXT,
         _POLICIES.index(task.on_dependency_failure),
+        NO_TEXT if task.name is None else task.name,
         _encode_json(task.depends_on) if task.depends_on else NO_TEXT,
     )
 
@@ -176,9 +178,10 @@ def read(row: Row) -> StoredTask:
         retry_policy,
         details,
         started_at,
+        name,
         payload,
         result,
-    ) = row[:22]
+    ) = row[:23]
     try:
         if payload is None:
             raise CorruptRecordError("is missing", field="payload")
@@ -195,6 +198,8 @@ def read(row: Row) -> StoredTask:
             fields["expires_at"] = _instant(expires_at, "expires_at")
         if started_at is not None:
             fields["started_at"] = _instant(started_at, "started_at")
+        if name is not None:
+            fields["name"] = safe_text(name)
         if depends_on is not None:
             fields["depends_on"] = _dependencies(depends_on)
         if on_dependency_failure:

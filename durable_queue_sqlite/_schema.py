@@ -102,14 +102,31 @@ _MARKERS: Final = (
 
 _STARTED_AT: Final = ("ALTER TABLE tasks ADD COLUMN started_at INTEGER",)
 
-MIGRATIONS: Final[tuple[Sequence[str], ...]] = (_FIRST, _MARKERS, _STARTED_AT)
+_REQUESTS_AND_NAMES: Final = (
+    # state: 0 posted, 1 taken, 2 answered. The long name for the same reason as that of the markers.
+    """
+    CREATE TABLE consumer_requests (
+        "row" INTEGER PRIMARY KEY,
+        id TEXT NOT NULL UNIQUE,
+        verb TEXT NOT NULL,
+        body TEXT NOT NULL,
+        state INTEGER NOT NULL
+    ) STRICT
+    """,
+    'CREATE INDEX consumer_requests_open ON consumer_requests ("row") WHERE state < 2',
+    "ALTER TABLE tasks ADD COLUMN name TEXT",
+    "CREATE INDEX by_task_name ON tasks (name, created_at, sequence) WHERE name IS NOT NULL",
+    "CREATE INDEX by_task_type ON tasks (type, created_at, sequence)",
+)
+
+MIGRATIONS: Final[tuple[Sequence[str], ...]] = (_FIRST, _MARKERS, _STARTED_AT, _REQUESTS_AND_NAMES)
 """The statements that lead from each version to the next; append only.
 
 A migration adds tables, nullable columns and indexes, because an older consumer may still have the file open.
 """
 
 HAS_ALL_TABLES: Final = 2
-"""The first version with every table."""
+"""The first version with every table that holds tasks or markers."""
 
 
 _COUNT_TABLES: Final = "SELECT count(*), ifnull(sum(name = 'migrations'), 0) FROM sqlite_master"
@@ -119,7 +136,9 @@ _ADD_MIGRATION: Final = "INSERT INTO migrations VALUES (?)"
 """Of databases that are shared with an application, where the table has the prefix of all others."""
 
 _PREFIX: Final = "durable_queue_"
-_NAMES: Final = re.compile(r"\b(?=(?:tasks|payloads|results|edges|migrations)\b|completion_markers|by_)")
+_NAMES: Final = re.compile(
+    r"\b(?=(?:tasks|payloads|results|edges|migrations)\b|completion_markers|consumer_requests|by_)"
+)
 """Where a name of a table or an index begins."""
 
 

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import json
 import math
 import secrets
 import sqlite3
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from threading import Event, Thread, current_thread
 from typing import Any, TypeAlias, TypeVar
 
 from durable_queue.errors import CorruptRecordError, DurableQueueError, StorageClosedError, StorageError
+from durable_queue.mailbox import MOST_ARRIVALS, News
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite import _rows
 from durable_queue_sqlite import _statements as sql
-from durable_queue_sqlite._locks import ConsumerClaim, LogLock, check_log
+from durable_queue_sqlite._claim import ConsumerClaim
+from durable_queue_sqlite._locks import LogLock, check_log
 from durable_queue_sqlite._opening import (
     BUSY_SECONDS,
     MEMORY,
@@ -50,6 +54,8 @@ class Session:
         has_other_writers: whether others have written since it was opened.
         is_cancelled: says whether the caller of the operation under way was cancelled.
         is_repeating: whether the write under way may be stored already.
+        news: where to report what others have stored while this session consumes.
+        announced: the last row number that `news` has covered.
     """
 
     def __init__(self, path: str, synchronous: str, shared: bool | None) -> None:
@@ -67,6 +73,8 @@ class Session:
         self.has_other_writers = False
         self.is_repeating = False
         self.is_cancelled: Callable[[], bool] | None = None
+        self.news: deque[News] | None = None
+        self.announced = 0
         self._has_thread = Event()
         self._synchronous = synchronous
         self._shared = shared
@@ -150,6 +158,16 @@ class Session:
             return self.database.execute(statement, parameters).fetchall()
         finally:
             database.text_factory = strict
+
+    @contextmanager
+    def snapshot(self) -> Iterator[None]:
+        """Make all queries of a block see the same state."""
+        database = self.database
+        database.execute(sql.BEGIN_READ)
+        try:
+            yield
+        finally:
+            database.rollback()
 
     def write(self, work: Callable[[], _Result], *, needs_claim: bool = False) -> _Result:
         """Run work in one transaction that has the write lock from the start.
@@ -309,6 +327,19 @@ class Session:
                 kind="missing",
             )
 
+    def begin_consuming(self, news: deque[News] | None) -> None:
+        """Take the consumer claim, and report to `news` from now on."""
+        self.claim.acquire()
+        try:
+            self.is_new_consumer, self.news, self.announced = True, news, self.last_row()
+            # Since the last write, others may have run tasks.
+            self.refresh_markers()
+        except BaseException:
+            self.claim.release()
+            raise
+        if news is not None:
+            news.clear()
+
     def catch_up(self) -> int:
         """Drop cached state if another connection has committed or a write has failed; call it first in a write.
 
@@ -318,7 +349,7 @@ class Session:
         version = self.data_version()
         if version != self._caught_up_with:
             self.cache.clear()
-            self.last_own_row = self.last_row()
+            self.last_own_row = self.read_news()
             self.refresh_markers()
             self._caught_up_with = version
         return self.last_own_row
@@ -337,6 +368,19 @@ class Session:
     def last_row(self) -> int:
         """Return the last row number that was given out."""
         return int(self.fetch(sql.LAST_ROW)[0][0])
+
+    def read_news(self) -> int:
+        """Return `last_row`, and report to a consumer what others have stored."""
+        if self.news is None or not self.claim.is_consuming:
+            return self.last_row()
+        foreign = (max(self.announced, self.last_own_row), self.writer)
+        self.announced, has_requests, count, head = self.fetch(sql.NEWS, (*foreign, *foreign, MOST_ARRIVALS))[
+            0
+        ]
+        if count or has_requests:
+            arrivals = json.loads(head)
+            self.news.append(News(arrivals, count - len(arrivals), bool(has_requests)))
+        return int(self.announced)
 
     def records(self, rows: Iterable[_rows.Row]) -> list[StoredTask]:
         """Return the records that can be read, and remember the others."""

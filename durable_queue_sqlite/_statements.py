@@ -11,13 +11,13 @@ from collections.abc import Mapping
 from typing import Final
 
 BATCH_SIZES: Final = (32, 16, 8, 4, 2, 1)
-"""How many rows one statement writes; with 21 columns that is within the 999 variables that any build takes."""
+"""How many rows one statement writes; with 22 columns that is within the 999 variables that any build takes."""
 
 _TEXT: Final = "nullif(?, 0)"
 _NUMBER: Final = "nullif(?, '')"
 """A parameter that may be NULL: see `_rows.NO_TEXT`."""
 
-_FIXED: Final = f"?, ?, ?, ?, {_TEXT}, {_TEXT}, ?, {_TEXT}"
+_FIXED: Final = f"?, ?, ?, ?, {_TEXT}, {_TEXT}, ?, {_TEXT}, {_TEXT}"
 _STATE: Final = f"?, {_NUMBER}, ?, ?, {_NUMBER}, {_NUMBER}, ?, {_TEXT}, {_TEXT}, {_NUMBER}"
 """The parameters from `_rows.fixed_columns` and `_rows.state_columns`."""
 
@@ -58,7 +58,7 @@ SELECT json_group_array(json_array(
         EXISTS (SELECT 1 FROM edges AS edge WHERE edge.dependency_id = wanted.value),
         EXISTS (SELECT 1 FROM results AS result WHERE result."row" = task."row"),
         task.type, task.rank, task.created_at, task.sequence, ifnull(task.deduplication_key, 0),
-        ifnull(task.group_name, 0), task.on_dependency_failure, ifnull(task.depends_on, 0)
+        ifnull(task.group_name, 0), task.on_dependency_failure, ifnull(task.name, 0), ifnull(task.depends_on, 0)
     ))
 FROM json_each(?) AS wanted
 LEFT JOIN tasks AS task ON task.id = wanted.value
@@ -85,7 +85,7 @@ INSERT_TASKS: Final = _for_rows(
     f"(?, ?, {_FIXED}, {_STATE}, ?)",
     """
     INSERT INTO tasks (
-        "row", id, type, rank, created_at, sequence, deduplication_key, group_name, on_dependency_failure,
+        "row", id, type, rank, created_at, sequence, deduplication_key, group_name, on_dependency_failure, name,
         depends_on, status, stage, updated_at, attempts, next_attempt_at, expires_at, held, retry_policy, details,
         started_at, writer
     )
@@ -119,7 +119,7 @@ UPDATE_FIXED: Final = _for_rows(
     UPDATE tasks SET
         type = new.column2, rank = new.column3, created_at = new.column4, sequence = new.column5,
         deduplication_key = new.column6, group_name = new.column7, on_dependency_failure = new.column8,
-        depends_on = new.column9
+        name = new.column9, depends_on = new.column10
     FROM (VALUES
     """,
     ') AS new WHERE tasks."row" = new.column1',
@@ -204,6 +204,31 @@ WHERE made_at <= ? AND (type, idempotency_key) NOT IN (
 """
 """Keeps the markers that apply to a stored task that has not completed, because it may still run."""
 
+
+NEWS: Final = f"""
+SELECT ({LAST_ROW}),
+    EXISTS (SELECT 1 FROM consumer_requests INDEXED BY consumer_requests_open WHERE state < 2),
+    (SELECT count(*) FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ?),
+    (
+        SELECT json_group_array(json_array(id, type))
+        FROM (SELECT id, type FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ? ORDER BY "row" LIMIT ?) AS head
+    )
+"""  # noqa: S608 - made of constants
+"""`LAST_ROW` for a consumer, which learns of requests and of the tasks of others without a statement more."""
+
+POST_REQUEST: Final = "INSERT OR IGNORE INTO consumer_requests (id, verb, body, state) VALUES (?, ?, ?, 0)"
+GET_REQUEST: Final = "SELECT id, verb, body, state FROM consumer_requests WHERE id = ?"
+OPEN_REQUESTS: Final = """
+SELECT id, verb, body, state FROM consumer_requests INDEXED BY consumer_requests_open WHERE state < 2 ORDER BY "row"
+"""
+TAKE_REQUESTS: Final = (
+    "UPDATE consumer_requests INDEXED BY consumer_requests_open SET state = 1 WHERE state < 2"
+)
+ANSWER_REQUEST: Final = "UPDATE consumer_requests SET body = ?, state = 1 + ? WHERE id = ?"
+DELETE_REQUEST: Final = "DELETE FROM consumer_requests WHERE id = ? AND (state = 0 OR ?)"
+SWEEP_REQUESTS: Final = """
+DELETE FROM consumer_requests WHERE state = 2 AND "row" <= (SELECT max("row") FROM consumer_requests) - ?
+"""
 
 PAGE_COUNT: Final = "PRAGMA page_count"
 PAGE_SIZE: Final = "PRAGMA page_size"

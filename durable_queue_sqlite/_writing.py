@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from itertools import chain
 
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError
+from durable_queue.mailbox import Request
 from durable_queue.storage import Change, Delete, Save
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask
 from durable_queue_sqlite import _statements as sql
@@ -16,7 +17,7 @@ from durable_queue_sqlite._rows import Row, fixed_columns, fixed_fields, state_c
 from durable_queue_sqlite._session import Session
 
 
-def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = True) -> None:
+def apply(session: Session, changes: Sequence[Change | Request], equal_is_saved: bool = True) -> None:
     """Write all changes in one transaction, or none.
 
     Args:
@@ -55,9 +56,15 @@ class _Writer:
         self._cache = session.cache
         self._edges: list[tuple[int, tuple[str, ...]]] = []
 
-    def apply(self, changes: Sequence[Change], equal_is_saved: bool) -> int:
+    def apply(self, given: Sequence[Change | Request], equal_is_saved: bool) -> int:
         """Write the changes and return the last row number in use."""
         last_row = self._session.catch_up()
+        changes: list[Change] = []
+        for change in given:
+            if isinstance(change, Request):
+                self._database.execute(sql.ANSWER_REQUEST, (change.body, change.is_answered, change.id))
+            else:
+                changes.append(change)
         known = self._look_up(changes)
         deleted: list[int] = []
         inserted: list[tuple[Known, StoredTask]] = []

@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar, Unpack, overload
 import aiosqlite
 
 from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
+from durable_queue.serialization import Task
 from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
 from durable_queue_sqlite import _queries, _reading, _writing
 from durable_queue_sqlite._guest import ConnectionT_co, Guest
@@ -43,7 +44,7 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
         storage = self._submitter.storage
         self._guest = Guest(connection, storage.path if isinstance(storage, SqliteQueueStorage) else None)
 
-    def register(self, task_class: type, **options: Unpack[RegisterOptions]) -> None:
+    def register(self, task_class: type[Task], **options: Unpack[RegisterOptions]) -> None:
         """Register a task class, when no queue was given.
 
         Args:
@@ -59,13 +60,13 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 
     @overload
     def enqueue(
-        self: SqliteEnqueuer[sqlite3.Connection], task: object, **options: Unpack[EnqueueOptions]
+        self: SqliteEnqueuer[sqlite3.Connection], task: Task, **options: Unpack[EnqueueOptions]
     ) -> str: ...
     @overload
     def enqueue(
-        self: SqliteEnqueuer[aiosqlite.Connection], task: object, **options: Unpack[EnqueueOptions]
+        self: SqliteEnqueuer[aiosqlite.Connection], task: Task, **options: Unpack[EnqueueOptions]
     ) -> Awaitable[str]: ...
-    def enqueue(self, task: object, **options: Unpack[EnqueueOptions]) -> Any:
+    def enqueue(self, task: Task, **options: Unpack[EnqueueOptions]) -> Any:
         """Store a task in the transaction that is open; see `DurableQueue.enqueue`.
 
         Raises:
@@ -77,37 +78,47 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 
     @overload
     def enqueue_all(
-        self: SqliteEnqueuer[sqlite3.Connection], tasks: Iterable[object], **options: Unpack[SharedOptions]
+        self: SqliteEnqueuer[sqlite3.Connection], tasks: Iterable[Task], **options: Unpack[SharedOptions]
     ) -> list[str]: ...
     @overload
     def enqueue_all(
-        self: SqliteEnqueuer[aiosqlite.Connection], tasks: Iterable[object], **options: Unpack[SharedOptions]
+        self: SqliteEnqueuer[aiosqlite.Connection], tasks: Iterable[Task], **options: Unpack[SharedOptions]
     ) -> Awaitable[list[str]]: ...
-    def enqueue_all(self, tasks: Iterable[object], **options: Unpack[SharedOptions]) -> Any:
+    def enqueue_all(self, tasks: Iterable[Task], **options: Unpack[SharedOptions]) -> Any:
         """Store several independent tasks; see `enqueue` and `DurableQueue.enqueue_all`."""
         return self._store(self._submitter.enqueue_all(tasks, options))
 
     @overload
     def enqueue_chain(
-        self: SqliteEnqueuer[sqlite3.Connection], tasks: Iterable[object], **options: Unpack[SharedOptions]
+        self: SqliteEnqueuer[sqlite3.Connection], tasks: Iterable[Task], **options: Unpack[SharedOptions]
     ) -> list[str]: ...
     @overload
     def enqueue_chain(
-        self: SqliteEnqueuer[aiosqlite.Connection], tasks: Iterable[object], **options: Unpack[SharedOptions]
+        self: SqliteEnqueuer[aiosqlite.Connection], tasks: Iterable[Task], **options: Unpack[SharedOptions]
     ) -> Awaitable[list[str]]: ...
-    def enqueue_chain(self, tasks: Iterable[object], **options: Unpack[SharedOptions]) -> Any:
+    def enqueue_chain(self, tasks: Iterable[Task], **options: Unpack[SharedOptions]) -> Any:
         """Store several tasks, each after the one before; see `enqueue` and `DurableQueue.enqueue_chain`."""
         return self._store(self._submitter.enqueue_chain(tasks, options))
 
     @overload
-    def enqueue_graph(self: SqliteEnqueuer[sqlite3.Connection], graph: TaskGraph) -> dict[str, str]: ...
+    def enqueue_graph(
+        self: SqliteEnqueuer[sqlite3.Connection],
+        graph: TaskGraph,
+        *,
+        key: str | None = None,
+        group: str | None = None,
+    ) -> dict[str, str]: ...
     @overload
     def enqueue_graph(
-        self: SqliteEnqueuer[aiosqlite.Connection], graph: TaskGraph
+        self: SqliteEnqueuer[aiosqlite.Connection],
+        graph: TaskGraph,
+        *,
+        key: str | None = None,
+        group: str | None = None,
     ) -> Awaitable[dict[str, str]]: ...
-    def enqueue_graph(self, graph: TaskGraph) -> Any:
+    def enqueue_graph(self, graph: TaskGraph, *, key: str | None = None, group: str | None = None) -> Any:
         """Store a graph of tasks; see `enqueue` and `DurableQueue.enqueue_graph`."""
-        return self._store(self._submitter.enqueue_graph(graph))
+        return self._store(self._submitter.enqueue_graph(graph, key=key, group=group))
 
     def _store(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
         def store(session: Session) -> _T:

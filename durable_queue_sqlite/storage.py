@@ -5,17 +5,30 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from types import TracebackType
 from typing import Any, ClassVar, Literal, Self, TypeVar, TypeVarTuple
 
 from durable_queue.clock import check_instant
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageClosedError
+from durable_queue.mailbox import Request
 from durable_queue.serialization import JsonText
-from durable_queue.storage import Change, Delete, QueueStorage, ReadyHead, Save, Survey, Update, check_limit
+from durable_queue.storage import (
+    Change,
+    Delete,
+    QueueStorage,
+    ReadyHead,
+    Save,
+    Survey,
+    TaskFilter,
+    Update,
+    check_limit,
+)
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key, from_micros, to_micros
 from durable_queue_sqlite import _maintenance, _queries, _reading, _rows, _writing
 from durable_queue_sqlite._connection import Connection
+from durable_queue_sqlite._mailbox import SqliteMailbox, ask_to_compact
 from durable_queue_sqlite._maintenance import Backup, Checkpointer
 from durable_queue_sqlite._opening import MEMORY, resolve
 from durable_queue_sqlite._session import Session
@@ -60,6 +73,7 @@ class SqliteQueueStorage(QueueStorage):
         self._shared = shared
         self._connection: Connection | None = None
         self._log = Checkpointer(self._path)
+        self.mailbox = None if self._path == MEMORY else SqliteMailbox(self._open_connection)
 
     def __repr__(self) -> str:
         return f"SqliteQueueStorage({self._path!r})"
@@ -130,7 +144,7 @@ class SqliteQueueStorage(QueueStorage):
                     self._connection = None
 
     async def compact(self) -> int:
-        """Return the space of deleted tasks to the file system; a queue over this storage may be running.
+        """Return the space of deleted tasks to the file system; a queue may be running, in any process.
 
         The whole file is rewritten. Meanwhile the queue's calls wait, handlers go on, and other programs can read but
         not enqueue; the disk needs space for two more copies. New tasks reuse free space anyway, so call this only
@@ -140,10 +154,14 @@ class SqliteQueueStorage(QueueStorage):
             The number of bytes saved. The file shrinks once no reader uses an older snapshot.
 
         Raises:
-            QueueInUseError: a live queue consumes the file through another object; compact it there.
+            QueueInUseError: another queue consumes the file, and has not taken up the request.
             StorageError: the database has refused, for example because the disk is full; no task has changed.
         """
-        return await self._consume("compact", _maintenance.compact)
+        while True:
+            with suppress(QueueInUseError):
+                return await self._consume("compact", _maintenance.compact)
+            if self.mailbox is not None and (saved := await ask_to_compact(self.mailbox)) is not None:
+                return saved
 
     async def backup(self, path: str | os.PathLike[str], *, replace: bool = False) -> None:
         """Copy everything that is stored, as it is at one moment, while a queue over this storage may be running.
@@ -187,7 +205,7 @@ class SqliteQueueStorage(QueueStorage):
         """Remove a record, readable or not; a no-op when it is gone."""
         await self._consume("delete", _writing.apply, [Delete(task_id)])
 
-    async def apply(self, changes: Sequence[Change]) -> None:
+    async def apply(self, changes: Sequence[Change | Request]) -> None:
         """Carry out all changes in their order in one transaction, or none."""
         await self._consume("apply", _writing.apply, list(changes))
 
@@ -201,8 +219,22 @@ class SqliteQueueStorage(QueueStorage):
         """Return the records of one status, in order."""
         check_limit(limit)
         code = _rows.STATUS_CODES[status]
-        place = None if after is None else (to_micros(after.created_at), after.sequence, after.id)
+        place = None if after is None else _reading.place_of(after)
         return await self._run("get_by_status", _reading.get_by_status, code, place, limit)
+
+    async def get_matching(
+        self,
+        wanted: TaskFilter,
+        *,
+        newest_first: bool = False,
+        limit: int | None = None,
+        after: StoredTask | None = None,
+    ) -> list[StoredTask]:
+        """Return the records that match a filter, in order or in reverse."""
+        check_limit(limit)
+        return await self._run(
+            "get_matching", _reading.get_matching, wanted, bool(newest_first), limit, after
+        )
 
     async def get_next_ready(self, now: datetime) -> StoredTask | None:
         """Return the first record in ready order that is eligible at `now`, or None."""
@@ -356,14 +388,9 @@ class SqliteQueueStorage(QueueStorage):
 
     async def acquire_consumer(self) -> None:
         """Claim the right to consume this file, for this object alone among all processes."""
-
-        def acquire(session: Session) -> None:
-            session.claim.acquire()
-            session.is_new_consumer = True
-            # Since the last write, others may have run tasks.
-            session.refresh_markers()
-
-        await self._run("acquire_consumer", acquire)
+        await self._run(
+            "acquire_consumer", Session.begin_consuming, self.mailbox.news if self.mailbox else None
+        )
 
     async def release_consumer(self) -> None:
         """Release the consumer claim; a no-op without one."""

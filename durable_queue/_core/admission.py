@@ -34,11 +34,13 @@ class Draft:
         name: the name by which other drafts of the same call depend on it.
         record: pending, not yet ordered; its `depends_on` holds names of the call or ids of stored tasks.
         deduplicate_running: whether a running task holds its key; otherwise this one follows it.
+        is_keyed: whether its id is made from the key of its graph.
     """
 
     name: str
     record: StoredTask
     deduplicate_running: bool = True
+    is_keyed: bool = False
 
 
 class Overdue(Enum):
@@ -81,6 +83,8 @@ async def admit(
         TaskAlreadyExistsError: an id is taken.
         TaskNotFoundError: a dependency is neither a draft nor stored.
     """
+    if drafts and drafts[0].is_keyed and await step.get_many([draft.record.id for draft in drafts]):
+        return {draft.name: draft.record.id for draft in drafts}
     id_of: dict[str, str] = {}
     id_by_key: dict[str, str] = {}
     records: dict[str, StoredTask] = {}

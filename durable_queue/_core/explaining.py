@@ -39,6 +39,7 @@ _UNPLANNED = "no program so far could tell when its schedule goes on; call sched
 
 _RUN_STATE_REASONS = {
     RunState.IDLE: ReasonKind.QUEUE_IDLE,
+    RunState.STANDBY: ReasonKind.QUEUE_IDLE,
     RunState.PAUSED: ReasonKind.QUEUE_PAUSED,
     RunState.STOPPING: ReasonKind.QUEUE_STOPPING,
 }

@@ -7,6 +7,7 @@ import traceback
 from datetime import datetime
 
 from durable_queue._checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
+from durable_queue._error_json import text_of
 from durable_queue.errors import (
     DependencyFailedError,
     PayloadError,
@@ -39,11 +40,11 @@ def failure_of(
         attempt: which attempt it was.
         leaf: for an error group, the error in it that its text begins with; the first by default.
     """
-    text = _text_of(error)
+    text = text_of(error)
     if isinstance(error, BaseExceptionGroup):
         leaf = leaf or leaves_of(error)[0]
         name = type(leaf).__name__
-        text = f"{_text_of(leaf) or name} ({name} in a group: {text})"
+        text = f"{text_of(leaf) or name} ({name} in a group: {text})"
     return TaskFailure(
         error=storable(text, ERROR_TEXT_LIMIT),
         error_type=storable(type(error).__name__, ERROR_TEXT_LIMIT),
@@ -216,12 +217,3 @@ def status_of(reason: DeadReason) -> TaskStatus:
 
 def _own_failure(kind: type[Exception], text: str, task: StoredTask, at: datetime) -> TaskFailure:
     return TaskFailure(error=text, error_type=kind.__name__, failed_at=at, attempt=task.attempts)
-
-
-def _text_of(error: BaseException) -> str:
-    try:
-        return str(error)
-    except (KeyboardInterrupt, SystemExit):
-        raise
-    except BaseException:  # noqa: BLE001 - S5.5: an error whose text cannot be made is stored by its type
-        return f"<{type(error).__name__} whose text could not be made>"

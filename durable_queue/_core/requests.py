@@ -1,4 +1,4 @@
-"""The application's requests about stored tasks: cancel, hold, retry, delete, and hand-off reports."""
+"""The application's changes to stored tasks: cancel, hold, retry, delete, and hand-off reports."""
 
 from __future__ import annotations
 
@@ -19,50 +19,45 @@ from durable_queue._core.dependencies import (
     read_facts,
     settle,
 )
-from durable_queue._core.failures import is_dependency_failure
+from durable_queue._core.failures import is_dependency_failure, reason_of, status_of
 from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first
 from durable_queue.errors import CorruptRecordError, HandOffError, TaskStateError
+from durable_queue.health import DeadReason, ReplayResult
 from durable_queue.retry import RetryPolicy
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
 REOPENABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED})
 
-PURGE_BATCH = 100
+PURGE_BATCH = REPLAY_BATCH = 100
+
+MAX_REFUSALS = 100
+"""How many refusals a `ReplayResult` lists, to bound its size."""
 
 
-async def cancel(step: Step, task_id: str) -> list[str]:
-    """Cancel one task; one that is terminal is left alone.
-
-    Returns:
-        The ids of running tasks whose handlers must be notified.
+async def cancel(step: Step, task_id: str) -> bool:
+    """Cancel one task, or ask it to stop; return False if it has completed or failed, and is left alone.
 
     Raises:
         TaskNotFoundError: the id is not stored.
     """
     task = await step.require(task_id)
-    return await _cancel_all(step, [task])
+    await _cancel_all(step, [task])
+    return task.status not in (TaskStatus.COMPLETED, TaskStatus.FAILED)
 
 
-async def cancel_group(step: Step, group: str) -> tuple[int, list[str]]:
-    """Cancel every active member of a group, then settle what depends on them.
-
-    Returns:
-        How many active members there were, and the running ones whose handlers must be notified.
-    """
-    members = await step.group(group)
-    active = [task for task in members if not task.status.is_terminal]
-    running = await _cancel_all(step, active)
-    return len(active), running
+async def cancel_group(step: Step, group: str) -> int:
+    """Cancel every active member of a group, settle what depends on them, and return their number."""
+    active = [task for task in await step.group(group) if not task.status.is_terminal]
+    await _cancel_all(step, active)
+    return len(active)
 
 
-async def _cancel_all(step: Step, tasks: Sequence[StoredTask]) -> list[str]:
+async def _cancel_all(step: Step, tasks: Sequence[StoredTask]) -> None:
     ended: list[StoredTask] = []
-    running: list[str] = []
     for index, task in enumerate(tasks, 1):
         if task.status is TaskStatus.RUNNING and task.hand_off_reference is None:
-            running.append(task.id)
             if not task.cancel_requested:
                 step.put(transitions.request_cancel(task, step.now))
         elif not task.status.is_terminal:
@@ -70,7 +65,6 @@ async def _cancel_all(step: Step, tasks: Sequence[StoredTask]) -> list[str]:
         if index % CHECKPOINT_EVERY == 0:
             await checkpoint()
     await settle(step, ended)
-    return running
 
 
 async def hold(step: Step, task_id: str | None, group: str | None) -> int:
@@ -155,6 +149,26 @@ async def reopen(step: Step, task_id: str, *, retry_policy: RetryPolicy | None, 
         cascaded = await _cascaded_from(step, [task_id], without=[task_id])
         await _reopen_unblocked(step, cascaded, is_strict=True)
     return task_id
+
+
+async def replay_batch(
+    step: Step, reason: DeadReason, so_far: ReplayResult, *, dependents: bool, after: StoredTask | None
+) -> tuple[ReplayResult, StoredTask | None]:
+    """Reopen the next dead letters of a reason (S16.10); return the new totals and where the batch ended, or None."""
+    replayed, refused, refusals = so_far.replayed, so_far.refused, dict(so_far.refusals)
+    page = await step.page(status_of(reason), REPLAY_BATCH, after)
+    for task in page.tasks:
+        if reason_of(task) is reason:
+            mark = len(step.journal)
+            try:
+                await reopen(step, task.id, retry_policy=None, dependents=dependents)
+                replayed += 1
+            except (TaskStateError, CorruptRecordError) as error:
+                step.undo(mark)
+                refused += 1
+                if refused <= MAX_REFUSALS:
+                    refusals[task.id] = str(error)
+    return ReplayResult(replayed=replayed, refused=refused, refusals=refusals), page.last
 
 
 async def retries_for(step: Step, task: StoredTask, most: int) -> list[str]:

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import TypeAlias
 
 from durable_queue._ordering import can_expire
-from durable_queue.health import Explanation, ExplanationReason, ReasonKind
+from durable_queue.health import Consumer, Explanation, ExplanationReason, ReasonKind
 from durable_queue.tasks import StoredTask, TaskStatus
 
 Cause: TypeAlias = tuple[StoredTask, Sequence[ExplanationReason]]
@@ -215,3 +215,9 @@ def _count(number: int, what: str) -> str:
 
 def _time(instant: datetime) -> str:
     return f"{instant:%Y-%m-%d %H:%M:%S} UTC"
+
+
+def unanswered(sentence: str, consumer: Consumer) -> str:
+    """Return a sentence made from the storage alone, with the reason why there is no more (S19.7)."""
+    stored = sentence.replace(f" {_QUEUE_SENTENCES[ReasonKind.QUEUE_IDLE]}", "")
+    return f"{stored} This is all that the file tells: the consumer, {consumer}, did not answer."

@@ -14,6 +14,7 @@ from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, is_expired, order_key
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
 from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
+from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import Change, Delete, QueueStorage, Save, Update
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -63,9 +64,20 @@ class Step:
         journal: every change in causal order; one record may change several times.
         by_dependency: for an id, the changed records that depend on it.
         used_runs: the planned runs that the step starts or ends, until `scheduling.plan_next_runs` replaces them.
+        requests: the requests that the step answers or advances, by id.
     """
 
-    __slots__ = ("_by_key", "by_dependency", "journal", "new", "now", "records", "storage", "used_runs")
+    __slots__ = (
+        "_by_key",
+        "by_dependency",
+        "journal",
+        "new",
+        "now",
+        "records",
+        "requests",
+        "storage",
+        "used_runs",
+    )
 
     def __init__(self, storage: QueueStorage, now: datetime) -> None:
         self.storage = storage
@@ -74,6 +86,7 @@ class Step:
         self.new: set[str] = set()
         self.journal: list[Entry] = []
         self.used_runs: list[tuple[ScheduleRule, StoredTask]] = []
+        self.requests: dict[str, Request] = {}
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
         self.by_dependency: dict[str, list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
@@ -109,7 +122,7 @@ class Step:
         self.journal.append((task_id, None, None, None))
 
     def only(self, entries: Iterable[Entry]) -> Step:
-        """Return a step with a part of the journal, for example without the changes of a call that has raised."""
+        """Return a step with a part of the journal."""
         part = Step(self.storage, self.now)
         for task_id, task, event, duration in entries:
             if task is None:
@@ -117,6 +130,14 @@ class Step:
             else:
                 part.put(task, event, duration)
         return part
+
+    def undo(self, mark: int) -> None:
+        """Drop the changes of tasks since the journal had this length: those of a call that has raised."""
+        if len(self.journal) > mark:
+            kept = self.only(self.journal[:mark])
+            kept.requests = self.requests
+            for name in self.__slots__:
+                setattr(self, name, getattr(kept, name))
 
     def changes(self) -> list[Change]:
         """Return the write: inserts in their order, then updates, then deletions.
@@ -135,7 +156,8 @@ class Step:
                 updates[task_id] = task
         if updates:
             changes += map(Update, updates.values() if self.storage.atomic else _safe_order(updates))
-        return changes + deletes
+        # Only a storage with a mailbox gets requests.
+        return [*changes, *deletes, *self.requests.values()]  # type: ignore[list-item]
 
     def events(self) -> list[QueueEvent]:
         """Return the events to publish after the write, in causal order."""
@@ -268,5 +290,6 @@ def _event(kind: type[QueueEvent], task: StoredTask, duration: timedelta | None,
         "next_attempt_at": task.next_attempt_at or task.updated_at,
         "reference": task.hand_off_reference,
         "duration": duration,
+        "result": task.result_text,
     }
-    return kind(**{field.name: facts[field.name] for field in attrs.fields(kind)})
+    return kind(**{field.alias: facts[field.alias] for field in attrs.fields(kind)})

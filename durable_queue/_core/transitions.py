@@ -220,6 +220,7 @@ def thaw(task: StoredTask) -> Any:
     copy.skipped = task.skipped
     copy.schedule = task.schedule
     copy.started_at = task.started_at
+    copy.name = task.name
     return copy
 
 

@@ -17,6 +17,7 @@ import attrs
 
 from durable_queue._core.failures import failure_of, is_all, leaves_of, no_handler, place_of
 from durable_queue._core.outcomes import Completed, Deferred, Failed, HandedOff, Outcome, PutBack
+from durable_queue._core.step import Step
 from durable_queue._core.transitions import changed
 from durable_queue._engine.context import ProgressBoard, TaskContext, current_context
 from durable_queue._engine.faults import Faults
@@ -38,8 +39,8 @@ from durable_queue.serialization import encode_result
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
-Report: TypeAlias = Callable[[], Outcome]
-"""Makes the outcome that outside work has reported early."""
+Report: TypeAlias = Callable[[Step], Outcome]
+"""Makes the outcome that outside work has reported early, for the step that stores it."""
 
 LAST_SECOND = timedelta(seconds=1)
 """How long a cancelled handler may clean up before it is cancelled again or abandoned."""
@@ -303,7 +304,7 @@ class Attempt:
         self._runner.cancel()
 
     def conclusion(
-        self, now: datetime, draw_jitter: Callable[[], float]
+        self, step: Step, draw_jitter: Callable[[], float]
     ) -> tuple[StoredTask, Outcome, datetime, float]:
         """Return the running record, the outcome, its time and its jitter, for a write that begins now.
 
@@ -313,13 +314,13 @@ class Attempt:
         assert outcome is not None
         self.is_being_written = True
         if self._ended_at is None:
-            self._ended_at = now
+            self._ended_at = step.now
             if not isinstance(outcome, Completed):
                 self._jitter = draw_jitter()
         if self.early_report is not None and isinstance(outcome, HandedOff) and not task.cancel_requested:
             # The reference stays on the record, so that a repeated report is recognised.
             task = changed(task, hand_off_reference=outcome.reference, hand_off_deadline=outcome.deadline)
-            outcome = self.early_report[0]()
+            outcome = self.early_report[0](step)
         return task, outcome, self._ended_at, self._jitter
 
     def answer_early_report(self, *, written: bool) -> None:

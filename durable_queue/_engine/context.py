@@ -144,17 +144,22 @@ class TaskContext:
                 Subject(self.task_id, self._task.type, self.attempt), latest, loop=self._loop
             )
 
+    async def dependencies(self) -> list[StoredTask]:
+        """Return the records of the dependencies, however they ended, in the order of `depends_on`.
+
+        One that is no longer stored is absent.
+        """
+        ids = self._task.depends_on
+        stored = await self._storage.get_many(ids) if ids else {}
+        return [stored[task_id] for task_id in ids if task_id in stored]
+
     async def dependency_results(self) -> dict[str, Any]:
         """Return the results of the dependencies that completed, by id.
 
         A dependency that did not complete or is no longer stored is absent.
         """
-        ids = self._task.depends_on
-        stored = await self._storage.get_many(ids) if ids else {}
         return {
-            task.id: task.result
-            for task in map(stored.get, ids)
-            if task and task.status is TaskStatus.COMPLETED
+            task.id: task.result for task in await self.dependencies() if task.status is TaskStatus.COMPLETED
         }
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -239,6 +244,10 @@ class ProgressBoard:
         """Return the last report about a task, or None."""
         entry = self.entries.get(task_id)
         return None if entry is None else entry.latest
+
+    def latest(self) -> dict[str, ProgressReport]:
+        """Return the last report about each task."""
+        return {task_id: entry.latest for task_id, entry in self.entries.copy().items()}
 
     def find_hand_off(self, task_id: str) -> tuple[Subject, str] | None:
         """Return the attempt and reference of a hand-off that has reported progress before, or None."""

@@ -1,6 +1,6 @@
 """From the arguments of `enqueue` and its siblings to drafts: all that can be checked without the storage (S2.2).
 
-An option of `enqueue` is declared in `SharedOptions` or `EnqueueOptions`, and `_fields` turns it into a field of the
+An option of `enqueue` is declared in one of the bases of `EnqueueOptions`, and `_fields` turns it into a field of the
 record. `DurableQueue.enqueue` documents it.
 """
 
@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from hashlib import blake2b
 from itertools import pairwise
 from os import urandom
 from typing import Any, TypedDict, Unpack
 
 import attrs
 
-from durable_queue._checks import AUTOMATIC, check_delay, check_kind, check_name, check_plain
+from durable_queue._checks import AUTOMATIC, check_delay, check_kind, check_name, check_plain, storable
 from durable_queue._core.admission import Draft, Overdue, OverdueHolderError, admit
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
@@ -22,12 +23,20 @@ from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.registry import Registry
 from durable_queue.clock import EPOCH, QueueClock, check_instant, later
-from durable_queue.errors import QueueInUseError, TaskNotFoundError, UnknownTaskTypeError
+from durable_queue.errors import (
+    QueueInUseError,
+    TaskAlreadyExistsError,
+    TaskNotFoundError,
+    UnknownTaskTypeError,
+)
 from durable_queue.retry import RetryPolicy
+from durable_queue.serialization import Task
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask
 
 PRIORITY_BOUND = 2**31
 
+LABEL_LIMIT = 200
+"""How many characters of a task's `name` are kept."""
 
 FIRST = f"{AUTOMATIC}1"
 """The name of the only task of `enqueue`."""
@@ -38,9 +47,7 @@ _UUID7_RANDOM = (2**80 - 1) & ~(0xF << 76 | 0b11 << 62)
 _BLANK = StoredTask(id="-", type="-", created_at=EPOCH)
 
 
-class SharedOptions(TypedDict, total=False):
-    """The options of `enqueue` that also make sense for several tasks at once."""
-
+class _CommonOptions(TypedDict, total=False):
     retry_policy: RetryPolicy | None
     priority: int
     depends_on: Iterable[str]
@@ -52,12 +59,22 @@ class SharedOptions(TypedDict, total=False):
     expires_in: timedelta | None
 
 
-class EnqueueOptions(SharedOptions, total=False):
-    """Every option of `enqueue`."""
+class SharedOptions(_CommonOptions, total=False):
+    """The options of `enqueue` that also make sense for several tasks at once."""
+
+    name: str | None
+
+
+class NodeOptions(_CommonOptions, total=False):
+    """The options of `enqueue` but the name, which is an argument of its own for a node."""
 
     deduplication_key: str | None
     deduplicate_running: bool
     idempotency_key: str | None
+
+
+class EnqueueOptions(SharedOptions, NodeOptions, total=False):
+    """Every option of `enqueue`."""
 
 
 def _fields(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
@@ -73,6 +90,7 @@ def _fields(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         "depends_on": options.get("depends_on", ()),
         "on_dependency_failure": on_failure,
         "group": _optional_name(options, "group"),
+        "name": label(options.get("name")),
         "next_attempt_at": _instant(options, "run_at", "delay", now, past_is_none=True),
         "expires_at": _instant(options, "expires_at", "expires_in", now, past_is_none=False),
     }
@@ -80,28 +98,29 @@ def _fields(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
 
 @attrs.define
 class Node:
-    """A task of one call, with its name in that call and its options."""
+    """A task of one call, with its name in that call and its options; in a graph with a key also its id."""
 
-    name: str
+    name: str = attrs.field(repr=False)
     task: object = attrs.field(repr=False)
     options: dict[str, Any] = attrs.field(repr=False)
+    id: str | None = None
 
 
 class TaskGraph:
     """Named tasks and what they depend on, to be handed to `DurableQueue.enqueue_graph` as a whole.
 
-    Nothing is stored by building a graph. The same graph can be submitted more than once; each time makes new tasks.
+    Nothing is stored by building a graph. The same graph can be submitted again; without a key that makes new tasks.
     """
 
     def __init__(self) -> None:
         self._nodes: dict[str, Node] = {}
 
-    def add(self, task: object, *, name: str | None = None, **options: Unpack[EnqueueOptions]) -> str:
+    def add(self, task: Task, *, name: str | None = None, **options: Unpack[NodeOptions]) -> str:
         """Add a task.
 
         Args:
             task: an instance of a registered class.
-            name: what other nodes may depend on it by; None makes ``#1``, ``#2``, ...
+            name: what other nodes may depend on it by, and the `name` of its record; None makes ``#1``, ``#2``, ...
             options: every option of `DurableQueue.enqueue`. `depends_on` takes names of this graph, also of nodes
                 that are added later, and ids of stored tasks; at submit a name of the graph goes before an id.
 
@@ -112,13 +131,14 @@ class TaskGraph:
             TypeError: an option is not known, or `depends_on` is no list of texts.
             ValueError: the name is taken, is not usable text, or starts with ``#``.
         """
+        known = _known({**options, "name": name}, EnqueueOptions, is_in_graph=True)
         if name is None:
             name = f"{AUTOMATIC}{len(self._nodes) + 1}"
         elif check_name(name, "name").startswith(AUTOMATIC):
             raise ValueError(f"names that start with {AUTOMATIC!r} are the automatic ones; choose another")
         if name in self._nodes:
             raise ValueError(f"the graph has a node named {name!r} already")
-        self._nodes[name] = Node(name, task, _known(options, EnqueueOptions, is_in_graph=True))
+        self._nodes[name] = Node(name, task, known)
         return name
 
     def __len__(self) -> int:
@@ -152,11 +172,36 @@ def chained_nodes(tasks: Iterable[object], options: Mapping[str, Any]) -> list[N
     return nodes
 
 
-def graph_nodes(graph: TaskGraph) -> Sequence[Node]:
+def graph_nodes(graph: TaskGraph, key: str | None, group: str | None) -> Sequence[Node]:
     """Return the nodes of `enqueue_graph`."""
     if not isinstance(graph, TaskGraph):
         raise TypeError(f"enqueue_graph takes a TaskGraph, not {graph.__class__.__name__}")
-    return graph.nodes
+    nodes: Sequence[Node] = graph.nodes
+    if group is not None:
+        check_name(group, "group")
+        nodes = [
+            Node(node.name, node.task, node.options | {"group": group})
+            if node.options.get("group") is None
+            else node
+            for node in nodes
+        ]
+    if key is not None:
+        check_name(key, "key")
+        nodes = [Node(node.name, node.task, node.options, _keyed_id(key, node)) for node in nodes]
+    return nodes
+
+
+def _keyed_id(key: str, node: Node) -> str:
+    """Return the id that every program, and every release, makes for a node of a graph with a key (S2.16)."""
+    if node.name.startswith(AUTOMATIC):
+        raise ValueError(
+            f"a graph with a key needs a name for each node, to make its id from; {node.name} has none"
+        )
+    if node.options.get("deduplication_key") is not None:
+        raise ValueError(
+            "the key of a graph fixes its ids, so its nodes cannot have a deduplication_key; drop one"
+        )
+    return blake2b(f"{key}\0{node.name}".encode(), digest_size=16).hexdigest()
 
 
 class Drafter:
@@ -197,7 +242,9 @@ class Drafter:
                 # The tasks of a list share one dict, which is checked once.
                 options = node.options
                 template = changed(_BLANK, **_fields(options, now)) if options else _BLANK
-            if self.id_generator is None:
+            if node.id is not None:
+                task_id = node.id
+            elif self.id_generator is None:
                 task_id = (
                     f"{prefix | int.from_bytes(noise[10 * index : 10 * index + 10]) & _UUID7_RANDOM:032x}"
                 )
@@ -209,7 +256,14 @@ class Drafter:
             record.retry_policy = (
                 node.options.get("retry_policy") or task_type.retry_policy or _BLANK.retry_policy
             )
-            drafts.append(Draft(node.name, freeze(record), node.options.get("deduplicate_running", True)))
+            drafts.append(
+                Draft(
+                    node.name,
+                    freeze(record),
+                    node.options.get("deduplicate_running", True),
+                    node.id is not None,
+                )
+            )
         return drafts
 
     def created_at(self, now: datetime) -> datetime:
@@ -247,6 +301,11 @@ class Drafter:
 
         try:
             return await ledger.submit(decide)
+        except TaskAlreadyExistsError:
+            if not drafts[0].is_keyed:
+                raise
+            # Another process has stored the graph since the lookup.
+            return await ledger.submit(decide)
         except OverdueHolderError:
             # An expired task holds the key, and only the consumer may cancel it.
             overdue = Overdue.PASS_OVER
@@ -255,21 +314,19 @@ class Drafter:
         except QueueInUseError:
             return await ledger.submit(decide)
 
-    def factory(self, task: Any, options: dict[str, Any]) -> tuple[TaskFactory, bool]:
-        """Return what makes the runs of a schedule, and whether that is a function of the application."""
+    def factory(self, task: Any, options: dict[str, Any]) -> StoredTask | TaskFactory:
+        """Return the record that the runs of a schedule copy, or for a function what makes one for each run."""
 
         def record_of(made: object) -> StoredTask:
             return self.draft(one_node(made, options), self.clock.now())[0].record
 
         try:
-            record = record_of(task)
+            return record_of(task)
         except UnknownTaskTypeError:
             if not callable(task) or isinstance(task, type):
                 raise
-        else:
-            return lambda _: record, False
         check_plain(task, "the function that makes the tasks")
-        return lambda at: record_of(_made(task, at)), True
+        return lambda at: record_of(_made(task, at))
 
 
 def _made(make: Callable[[datetime], object], at: datetime) -> object:
@@ -307,6 +364,12 @@ def _own_id(id_generator: Callable[[], str]) -> str:
             f"ids must not start with {AUTOMATIC!r}; it marks the automatic names of graph nodes"
         )
     return task_id
+
+
+def label(name: str | None) -> str | None:
+    """Return the `name` of a task as it is stored. Any text will do: it is often the name of a file."""
+    check_kind(name, str, "name", "a string")
+    return storable(name[:LABEL_LIMIT], LABEL_LIMIT)[:LABEL_LIMIT] if name else None
 
 
 def _optional_name(options: Mapping[str, Any], name: str) -> str | None:

@@ -15,7 +15,7 @@ from durable_queue._checks import STACK_TRACE_LIMIT, storable
 from durable_queue._core.failures import is_dependency_failure, is_own, trace_of
 from durable_queue._core.outcomes import Interrupted
 from durable_queue.clock import QueueClock, TimerHandle, within
-from durable_queue.errors import CorruptRecordError, TaskInterruptedError, UnknownTaskTypeError
+from durable_queue.errors import CorruptRecordError, StorageError, TaskInterruptedError, UnknownTaskTypeError
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
@@ -162,9 +162,9 @@ class Faults:
                 self.delay.total_seconds(),
             )
 
-    def report_end(self, error: BaseException) -> None:
-        """Publish and log a failure that the worker does not retry."""
-        self.announce("consume", error, is_final=True)
+    def report_end(self, error: BaseException, *, is_final: bool) -> None:
+        """Publish and log why the queue no longer consumes."""
+        self.announce("consume", error, is_final=is_final)
         logger.warning("%s", error)
 
     def announce(
@@ -263,6 +263,11 @@ def _failure_summary(task: StoredTask, raised_at: str | None, rule: Interrupted)
     if is_dependency_failure(failure):
         return "DependencyFailedError: a task that it depends on has not completed"
     return failure.error_type if raised_at is None else f"{failure.error_type} at {raised_at}"
+
+
+def is_locked(error: Exception) -> bool:
+    """Whether a storage has failed because another program holds a lock."""
+    return isinstance(error, StorageError) and error.kind == "locked"
 
 
 def operation_of(error: Exception) -> str:

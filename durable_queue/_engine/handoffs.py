@@ -7,49 +7,23 @@ from collections.abc import Callable
 
 from durable_queue._checks import check_name
 from durable_queue._core.dependencies import settle
-from durable_queue._core.outcomes import Completed, Outcome, conclude
+from durable_queue._core.outcomes import Outcome, conclude
 from durable_queue._core.requests import find_reported
 from durable_queue._core.step import Step
-from durable_queue._engine.attempt import Attempt, failed_outcome
+from durable_queue._engine.attempt import Attempt
 from durable_queue._engine.context import Subject, calling_task
-from durable_queue._engine.ledger import Ledger
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.ledger import Caller, Ledger
 from durable_queue._engine.worker import Worker
-from durable_queue.clock import QueueClock
 from durable_queue.errors import HandOffError
-from durable_queue.serialization import encode_result
 from durable_queue.tasks import StoredTask
 
 
 class HandOffs:
     """Turns a report into the outcome of the task that it is about."""
 
-    def __init__(self, ledger: Ledger, worker: Worker, registry: Registry, clock: QueueClock) -> None:
+    def __init__(self, ledger: Ledger, worker: Worker) -> None:
         self._ledger = ledger
         self._worker = worker
-        self._registry = registry
-        self._clock = clock
-
-    async def complete(self, task_id: str, reference: str, result: object) -> bool:
-        """Report a completion; see `DurableQueue.complete_hand_off`."""
-        result_text = encode_result(self._registry.converter, result)
-        return await self._report(task_id, reference, lambda _: Completed(result_text=result_text))
-
-    async def fail(self, task_id: str, reference: str, error: BaseException | str) -> bool:
-        """Report a failure; see `DurableQueue.fail_hand_off`."""
-        if isinstance(error, str):
-            cause: BaseException = HandOffError(error)
-        elif isinstance(error, BaseException):
-            cause = error
-        else:
-            raise TypeError(f"error must be an exception or a text, not {type(error).__name__}")
-        return await self._report(
-            task_id,
-            reference,
-            lambda task: failed_outcome(
-                task, self._registry.types.get(task.type), cause, at=self._clock.now()
-            ),
-        )
 
     async def progress(
         self, task_id: str, fraction: float, message: str | None, reference: str | None
@@ -83,11 +57,10 @@ class HandOffs:
         ):
             raise HandOffError(f"the hand-off of task {task_id!r} has ended")
 
-    async def _report(
-        self, task_id: str, reference: str, outcome_of: Callable[[StoredTask], Outcome]
+    async def report(
+        self, task_id: str, reference: str, outcome_of: Callable[[StoredTask], Outcome], caller: Caller
     ) -> bool:
-        check_name(task_id, "task_id")
-        check_name(reference, "reference")
+        """Store the outcome of a hand-off; see `DurableQueue.complete_hand_off`."""
         while True:
             attempt = self._worker.attempts.get(task_id)
             if attempt is not None and attempt.is_running and attempt.hand_off is None:
@@ -95,11 +68,9 @@ class HandOffs:
             if attempt is not None and attempt.hands_off:
                 _early_reference(attempt, reference)
                 if not attempt.is_being_written:
-                    return await self._report_early(attempt, outcome_of)
+                    return await self._report_early(attempt, outcome_of, caller)
             try:
-                return await self._ledger.change(
-                    lambda step: self._decide(step, task_id, reference, outcome_of)
-                )
+                return await caller.change(lambda step: self._decide(step, task_id, reference, outcome_of))
             except HandOffError:
                 if (
                     attempt is None
@@ -110,12 +81,19 @@ class HandOffs:
                 # The report arrived during the write of the hand-off, and that write failed. Try again: the report
                 # is now early, or follows the repeated write.
 
-    async def _report_early(self, attempt: Attempt, outcome_of: Callable[[StoredTask], Outcome]) -> bool:
+    async def _report_early(
+        self, attempt: Attempt, outcome_of: Callable[[StoredTask], Outcome], caller: Caller
+    ) -> bool:
         """Keep a report until the handler has returned and its outcome is stored (S9.5)."""
         if attempt.early_report is not None:
             return False
         answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        attempt.early_report = (lambda: outcome_of(attempt.task), answer)
+
+        def outcome_in(step: Step) -> Outcome:
+            caller.record(step, True)
+            return outcome_of(attempt.task)
+
+        attempt.early_report = (outcome_in, answer)
         if calling_task(self._worker.progress) == attempt.task.id:
             # The handler cannot wait for its own return; retrieve a later error so that asyncio does not log it.
             answer.add_done_callback(lambda done: done.cancelled() or done.exception())

@@ -17,11 +17,11 @@ import attrs
 
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.step import Step, checkpoint
-from durable_queue._engine.faults import PATIENCE, Faults, operation_of
+from durable_queue._engine.faults import PATIENCE, Faults, is_locked, operation_of
 from durable_queue._engine.subscriptions import Listeners
 from durable_queue._engine.worker import Batch, Worker
 from durable_queue.clock import QueueClock
-from durable_queue.errors import QueueClosedError, QueueStateError, StorageClosedError, StorageError
+from durable_queue.errors import QueueClosedError, QueueStateError, StorageClosedError
 from durable_queue.storage import QueueStorage
 
 T = TypeVar("T")
@@ -51,7 +51,11 @@ class Ledger:
         is_closing: whether `close` has been called.
         context: the context variables that steps, and so handlers, start with.
         batch: the worker's part of the step under way, or None.
+        steps: how many steps have begun.
+        on_requests: called when the storage has unanswered requests; set by the queue.
     """
+
+    on_requests: Callable[[], None]
 
     def __init__(
         self, storage: QueueStorage, clock: QueueClock, worker: Worker, faults: Faults, listeners: Listeners
@@ -60,7 +64,9 @@ class Ledger:
         self.is_closing = False
         self.context = contextvars.copy_context()
         self.batch: Batch | None = None
+        self.steps = 0
         self._storage = storage
+        self._news = deque() if storage.mailbox is None else storage.mailbox.news
         self._clock = clock
         self._worker = worker
         self._faults = faults
@@ -75,6 +81,11 @@ class Ledger:
     def is_idle(self) -> bool:
         """Whether no step is under way or due."""
         return self._task is None
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether the step under way has a call that relies on the consumer claim."""
+        return any(call.needs_consumer for call in self._taken)
 
     def submit(
         self,
@@ -199,6 +210,7 @@ class Ledger:
 
     async def _step(self) -> None:
         """Write the worker's batch and the waiting calls: together, if the storage is atomic."""
+        self.steps += 1
         calls = self._taken = []
         needs_consumer = False
         while self._calls and len(calls) < CALLS_PER_STEP:
@@ -222,6 +234,8 @@ class Ledger:
             calls.clear()
             if self._is_borrowing:
                 await self._return_consumer()
+        if self._news:
+            self._publish_news()
         if self._listeners.conditions:
             self._listeners.check_conditions()
 
@@ -247,7 +261,7 @@ class Ledger:
             if call.future.done():
                 # Its caller was cancelled before its turn.
                 continue
-            mark = len(step.journal)
+            mark, answered = len(step.journal), {**step.requests}
             try:
                 call.answer = await call.decide(step)
                 if step.used_runs:
@@ -255,9 +269,9 @@ class Ledger:
                 decided.append(call)
             except Exception as error:  # noqa: BLE001 - handed to the caller
                 self._fail(call.future, error)
-                if len(step.journal) > mark:
-                    step = step.only(step.journal[:mark])
-        if step.records:
+                step.undo(mark)
+                step.requests = answered
+        if step.records or step.requests:
             try:
                 await self._storage.apply(step.changes())
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
@@ -299,12 +313,12 @@ class Ledger:
                 worker.invalidate()
             for call in refused:
                 self._fail(call.future, error)
-        if len(stored) == len(step.records):
+        if stored and len(stored) == len(step.records):
             return True
         if stored and not self._storage.atomic:
             self._publish(step.only(entry for entry in step.journal if entry[0] in stored))
         if batch is not None:
-            worker.split(batch, can_succeed_alone=bool(calls), is_locked=_is_locked(error))
+            worker.split(batch, can_succeed_alone=bool(calls), is_locked=is_locked(error))
             self.batch = None
         if len(calls) > 1 or (batch is not None and not batch.is_part):
             await self._write_one_by_one(calls)
@@ -334,11 +348,22 @@ class Ledger:
 
     def _publish(self, step: Step) -> None:
         """Show a stored step to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""
+        if self._news:
+            # First, so that a task from elsewhere is announced before it is started.
+            self._publish_news()
         self._worker.observe(step)
         self._listeners.publish(step)
         # A storage notices other connections, but not another queue that writes through the same object.
         if not self.has_consumer and (claim := self._storage.consumed_by) and (consumer := claim()):
             consumer.written_elsewhere(step)
+
+    def _publish_news(self) -> None:
+        while self._news and self._worker.is_started:
+            news = self._news.popleft()
+            self._listeners.announce(news)
+            if news.has_requests:
+                self._worker.wakeups.hurry()
+                self.on_requests()
 
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
         if self.is_closing and isinstance(error, StorageClosedError):
@@ -347,14 +372,15 @@ class Ledger:
             future.set_exception(error)
 
     def _fail_if_locked(self, error: Exception) -> None:
-        if _is_locked(error):
+        if is_locked(error):
             # The calls behind this write have waited for the same lock; each would wait for it again.
             for call in (*self._taken, *self._calls):
                 self._fail(call.future, error)
 
     async def _borrow_consumer(self, calls: list[_Call]) -> None:
         try:
-            await self._storage.acquire_consumer()
+            mailbox = self._storage.mailbox
+            await (self._storage.acquire_consumer() if mailbox is None else mailbox.borrow_consumer())
             self.has_consumer = self._is_borrowing = True
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:
@@ -371,5 +397,17 @@ class Ledger:
             self._is_borrowing = False
 
 
-def _is_locked(error: Exception) -> bool:
-    return isinstance(error, StorageError) and error.kind == "locked"
+class Caller:
+    """Whom a verb answers: here a caller in this process, who needs nothing stored for that."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+
+    async def change(
+        self, decide: Callable[[Step], Awaitable[T]], on_written: Callable[[T], object] | None = None
+    ) -> T:
+        """Return the answer of a rule; see `Ledger.change`."""
+        return await self._ledger.change(decide, on_written)
+
+    def record(self, step: Step, answer: object) -> None:
+        """Take note of the answer that a step will give once it is stored."""

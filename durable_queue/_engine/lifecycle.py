@@ -1,4 +1,4 @@
-"""The run states of a queue: start with recovery, pause, drain, stop, close; and the event loop that it belongs to."""
+"""The run states of a queue: start with recovery, standby, pause, stop, close; and its event loop."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import contextvars
 import logging
 import weakref
 from collections import Counter
-from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -15,15 +14,19 @@ from functools import partial
 from durable_queue._core.recovery import note_stopped, recover_batch
 from durable_queue._core.step import Step, checkpoint
 from durable_queue._engine.attempt import LAST_SECOND, Attempt, Stopped
+from durable_queue._engine.dispatch import Dispatcher
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.ledger import Ledger
-from durable_queue._engine.queries import Retention
+from durable_queue._engine.queries import Retention, Status
+from durable_queue._engine.standby import Standby, outwait_calls
 from durable_queue._engine.subscriptions import Listeners
 from durable_queue._engine.threads import Process, call_in
+from durable_queue._engine.waits import Waits
 from durable_queue._engine.worker import Worker
 from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
-from durable_queue.health import DrainResult, RecoveryReport, RunState
+from durable_queue.health import RecoveryReport, RunState
+from durable_queue.mailbox import MOST_ARRIVALS, News
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
 
@@ -36,7 +39,8 @@ class Lifecycle:
     The storage knows it as its `consumed_by`, and so calls `lose_claim`; other queues call `written_elsewhere`.
 
     Attributes:
-        recovery: what the last start has recovered.
+        dispatcher: carries out requests.
+        standby: None unless the queue may stand by.
         loop: the event loop that the queue belongs to; None before its first use and after a stop.
         process: the process of that loop.
     """
@@ -51,10 +55,16 @@ class Lifecycle:
         listeners: Listeners,
         faults: Faults,
         retention: Retention,
+        status: Status,
+        waits: Waits,
+        dispatcher: Dispatcher,
+        standby: bool,
     ) -> None:
-        self.state = RunState.IDLE
+        self._status = status
+        self._waits = waits
+        self.dispatcher = dispatcher
+        self.standby = Standby(clock, faults) if standby else None
         self.is_closed = False
-        self.recovery: RecoveryReport | None = None
         self.loop: asyncio.AbstractEventLoop | None = None
         self.process = Process.current
         self._storage = storage
@@ -92,35 +102,62 @@ class Lifecycle:
             )
 
     async def start(self, *, paused: bool) -> None:
-        """Take the consumer claim, recover, then start the worker (S7.1)."""
+        """Become the consumer, or a standby."""
         if self._ledger.is_closing:
             raise QueueClosedError("the queue is being closed; make a new DurableQueue over the same storage")
         self._survivors = [attempt for attempt in self._survivors if attempt.is_running]
         if self._survivors:
             names = ", ".join(repr(attempt.task.id) for attempt in self._survivors)
             raise QueueStateError(f"handlers that ignored the last stop are still running: tasks {names}")
-        if self.state is not RunState.IDLE or self._is_starting:
-            state = "being started already" if self._is_starting else self.state.value
+        if self._status.state is not RunState.IDLE or self._is_starting:
+            state = "being started already" if self._is_starting else self._status.state.value
             raise QueueStateError(f"the queue is {state}; only an idle queue can be started")
-        self._is_starting = True
         self._ledger.context = contextvars.copy_context()
         try:
-            await self._ledger.exclusive(self._acquire_claim)
-            await self._recover()
-            # Another process may have inserted waiting tasks while there was no consumer to judge them.
-            self._worker.chores.to_review += await self._storage.changes_elsewhere() or ()
-        except BaseException as error:
-            if isinstance(error, Exception):
+            await self._consume(paused=paused)
+        except Exception as error:
+            if self.standby is None or not isinstance(error, QueueInUseError):
                 # With the attributes of the lines about tasks, so that one filter serves for both.
                 logger.warning(
                     "the queue was not started: %s",
                     _refusal(error),
                     extra={"task_id": None, "task_type": None},
                 )
+                raise
+            self._stand_by(paused=paused)
+
+    def _stand_by(self, *, paused: bool) -> None:
+        async def take_over() -> None:
+            if any(attempt.is_running for attempt in self._survivors):
+                raise QueueInUseError("handlers from before the claim was lost are still running")
+            await self._consume(paused=paused)
+
+        assert self.standby is not None
+        self._enter(RunState.STANDBY)
+        self.standby.start(take_over)
+
+    async def _consume(self, *, paused: bool) -> None:
+        """Take the consumer claim, recover, then start the worker (S7.1)."""
+        self._is_starting = True
+        mailbox = self._storage.mailbox
+        try:
+            acquire = partial(self._ledger.exclusive, self._acquire_claim)
+            await (
+                acquire()
+                if mailbox is None or self._status.state is RunState.STANDBY
+                else outwait_calls(acquire, mailbox)
+            )
+            await self._recover()
+            # Another process may have inserted waiting tasks while there was no consumer to judge them.
+            self._worker.chores.to_review += await self._storage.changes_elsewhere() or ()
+            if mailbox is not None and any(news.has_requests for news in mailbox.news.copy()):
+                # Before the first claim: a request that was left behind may be to cancel or hold a task.
+                await self.dispatcher.serve()
+        except BaseException:
             await self._ledger.exclusive(self._release_claim)
             raise
         else:
-            self.state = RunState.PAUSED if paused else RunState.RUNNING
+            self._status.state = RunState.PAUSED if paused else RunState.RUNNING
             self._worker.start(claiming=not paused)
             self._retention.start()
         finally:
@@ -146,7 +183,7 @@ class Lifecycle:
             if after is None:
                 break
         await self._faults.report_unreadable(self._storage)
-        self.recovery = RecoveryReport(
+        self._status.recovery = RecoveryReport(
             at=at,
             duration=timedelta(seconds=self._clock.monotonic() - began),
             retried=statuses[TaskStatus.PENDING] + statuses[TaskStatus.RETRY_SCHEDULED],
@@ -166,44 +203,17 @@ class Lifecycle:
         self._enter(RunState.RUNNING)
         self._worker.claim_again()
 
-    async def drain(self, horizon: timedelta, timeout: timedelta | None) -> DrainResult:
-        """Return what remains once nothing runs and nothing becomes ready within the horizon (S7.8)."""
-        self._require(RunState.RUNNING, verb="drained")
-        worker, began = self._worker, self._clock.monotonic()
-
-        def is_over() -> bool:
-            if self.state is not RunState.RUNNING:
-                return True
-            if worker.attempts or not (self._ledger.is_idle and worker.is_idle):
-                return False
-            due = worker.wakeups.next_due
-            waits = (
-                worker.flow.seconds_left(),
-                None if due is None else (due - self._clock.now()).total_seconds(),
-            )
-            left = horizon.total_seconds() - (self._clock.monotonic() - began)
-            return all(wait is None or wait > left for wait in waits)
-
-        self._ledger.wake()
-        if not await self._until(is_over, timeout):
-            raise TimeoutError(f"the queue was not drained within {timeout}")
-        if self.state is not RunState.RUNNING:
-            raise QueueStateError(f"the queue became {self.state.value} while it was being drained")
-        survey = await self._ledger.exclusive(lambda: self._storage.survey(self._clock.now()))
-        # A task that is ready and has not started waits for a gate or a rate.
-        scheduled = survey.ready + survey.scheduled
-        return DrainResult(
-            scheduled=scheduled, waiting=survey.waiting, handed_off=survey.handed_off, held=survey.held
-        )
-
     async def stop(self, grace: timedelta | None) -> list[str]:
         """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks (S7.5)."""
         interrupted = []
         if self._is_in_use:
             self.bind()
+            self._end_standby()
             await self._listeners.until(lambda: not self._is_starting)
+            # A start that was under way may have made it one.
+            self._end_standby()
         self._retention.stop()
-        if self.state is not RunState.IDLE:
+        if self._status.state is not RunState.IDLE:
             if self._stopping is None:
                 self._is_grace_over = False
                 self._stopping = asyncio.Task(self._stop(), name="durable_queue stop")
@@ -213,9 +223,15 @@ class Lifecycle:
             # Shielded: the stop goes on when a caller is cancelled.
             interrupted = list(await asyncio.shield(self._stopping))
         # Another caller of the same stop may have started the queue again by now.
-        if self.state is RunState.IDLE:
+        if self._status.state is RunState.IDLE:
+            self.dispatcher.stop()
             self.loop = None
         return interrupted
+
+    def _end_standby(self) -> None:
+        if self.standby is not None and self._status.state is RunState.STANDBY:
+            self.standby.stop()
+            self._enter(RunState.IDLE)
 
     def _end_grace(self) -> None:
         self._is_grace_over = True
@@ -231,9 +247,15 @@ class Lifecycle:
                 interrupted = list(dict.fromkeys([*worker.put_back, *left]))
             finally:
                 worker.stop()
+                self.dispatcher.stop()
             if any(attempt.is_running for attempt in self._survivors):
                 for attempt in self._survivors:
                     attempt.when_done(partial(self._ledger.exclusive, self._release_unused_claim))
+            elif self._ledger.is_changing:
+                # That call has read under the claim, and must write under it.
+                released = self._ledger.exclusive(self._release_claim)
+                released.add_done_callback(lambda _: self._listeners.check_conditions())
+                await self._listeners.until(lambda: self._is_grace_over or released.done())
             else:
                 await self._release_claim()
             return interrupted
@@ -249,11 +271,13 @@ class Lifecycle:
         worker.is_grace_over = True
         for attempt in worker.running:
             attempt.stop(Stopped.GRACE)
-        await self._until(self._is_all_written, LAST_SECOND)
+        await self._listeners.holds_within(self._is_all_written, LAST_SECOND)
         if any(attempt.is_spared for attempt in worker.attempts.values()):
             # They were cancelled again just now; those that end at once are still put back.
             await checkpoint()
-            await self._until(lambda: len(worker.running) == len(worker.attempts), LAST_SECOND)
+            await self._listeners.holds_within(
+                lambda: len(worker.running) == len(worker.attempts), LAST_SECOND
+            )
         self._survivors = worker.running
         left = self._abandon_work()
         # An attempt past its timeout may hang each time, so it has to count towards `max_interruptions`.
@@ -270,6 +294,7 @@ class Lifecycle:
     def _abandon_work(self) -> list[str]:
         """Stop the worker without writing, and return the ids of the tasks that may be left running."""
         worker = self._worker
+        self.dispatcher.stop()
         left = [*worker.attempts, *self._ledger.abandon()]
         for attempt in worker.attempts.values():
             attempt.answer_early_report(written=False)
@@ -298,6 +323,7 @@ class Lifecycle:
 
     async def crash(self) -> None:
         """Leave everything as the end of the process would, for tests."""
+        self._end_standby()
         self._abort()
         self._enter(RunState.IDLE)
         await self._release_claim()
@@ -331,25 +357,32 @@ class Lifecycle:
 
     async def _release_unused_claim(self) -> None:
         self._survivors = [attempt for attempt in self._survivors if attempt.is_running]
-        if self.state is RunState.IDLE and not self._is_starting and not self._survivors:
+        if self._status.state is RunState.IDLE and not self._is_starting and not self._survivors:
             await self._release_claim()
 
     def lose_claim(self) -> None:
-        """Become idle at once: the storage was closed, or another queue has taken the claim (S7.9)."""
+        """Stop consuming at once: the storage was closed, or another queue has taken the claim (S7.9)."""
         self._ledger.has_consumer = False
-        if self.state is RunState.IDLE or self._worker.loop is not asyncio.get_running_loop():
+        if (
+            self._status.state in (RunState.IDLE, RunState.STANDBY)
+            or self._worker.loop is not asyncio.get_running_loop()
+        ):
             # The claim was left over from a stop with survivors, or from an event loop that has ended.
             return
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
         self._survivors = [attempt for attempt in self._worker.running if attempt.is_in_thread]
         # For the answer of a stop that is under way.
         self._worker.put_back += self._abort()
-        self._enter(RunState.IDLE if self._stopping is None else RunState.STOPPING)
+        if is_final := self.standby is None or self._stopping is not None:
+            self._enter(RunState.IDLE if self._stopping is None else RunState.STOPPING)
+        else:
+            self._stand_by(paused=self._status.state is RunState.PAUSED)
         self._faults.report_end(
             QueueStateError(
                 "the queue has lost its claim on the storage, which was closed or is consumed by another queue; "
-                "start the queue again to go on"
-            )
+                + ("start the queue again to go on" if is_final else "it stands by again")
+            ),
+            is_final=is_final,
         )
 
     def written_elsewhere(self, step: Step) -> None:
@@ -358,26 +391,31 @@ class Lifecycle:
             waiting = [
                 task.id for task in step.records.values() if task and task.status is TaskStatus.WAITING
             ]
+            new = [(task.id, task.type) for task in step.records.values() if task and task.id in step.new]
+            call_in(
+                self._worker.loop,
+                self._listeners.announce,
+                News(new[:MOST_ARRIVALS], len(new[MOST_ARRIVALS:])),
+            )
             call_in(self._worker.loop, self._worker.invalidate, waiting)
 
     @property
     def _is_in_use(self) -> bool:
-        return self.state is not RunState.IDLE or self._is_starting or not self._ledger.is_idle
+        return self._status.state is not RunState.IDLE or self._is_starting or not self._ledger.is_idle
 
     def _enter(self, state: RunState) -> None:
-        self.state = state
+        self._status.state = state
         self._worker.is_claiming = state is RunState.RUNNING
+        self._waits.poll_if_needed()
         self._listeners.check_conditions()
 
     def _require(self, *states: RunState, verb: str) -> None:
-        if self.state not in states:
-            raise QueueStateError(f"the queue is {self.state.value}; only a started one can be {verb}")
-
-    async def _until(self, condition: Callable[[], bool], limit: timedelta | None) -> bool:
-        """Return whether a condition has come to hold within a time."""
-        with suppress(TimeoutError):
-            await within(self._clock, limit, self._listeners.until(condition), "")
-        return condition()
+        if self._status.state is RunState.STANDBY:
+            raise QueueStateError(f"a standby cannot be {verb}; hold and release work from every process")
+        if self._status.state not in states:
+            raise QueueStateError(
+                f"the queue is {self._status.state.value}; only a started one can be {verb}"
+            )
 
 
 def _refusal(error: Exception) -> str:

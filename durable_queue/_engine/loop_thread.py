@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Collection
-from concurrent.futures import CancelledError
+from collections.abc import Awaitable, Callable, Collection, Coroutine, MutableSet
+from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import timedelta
 from typing import Any
@@ -108,6 +109,16 @@ class LoopThread:
             self._pending.discard(reply)
             # Breaks the cycle from an exception through this frame to itself.
             del reply
+
+    def begin(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
+        """Start a coroutine in the loop, and return a future that ends at the latest with the loop."""
+        self.process.check()
+        reply = _FutureReply(coroutine, self._pending)
+        if not self._post(self._begin, lambda: coroutine, True, reply):
+            self._pending.discard(reply)
+            raise self._closed_error()
+        reply.future.add_done_callback(lambda future: future.cancelled() and self._post(reply.cancel))
+        return reply.future
 
     def end(self) -> None:
         """Close the storage, end the loop and wait for the thread.
@@ -271,3 +282,26 @@ class _Reply:
             raise self._error
         finally:
             del self  # the cycle, as in `LoopThread.call`
+
+
+class _FutureReply(_Reply):
+    """The reply to a caller that does not wait."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], pending: MutableSet[_Reply]) -> None:
+        self.future: Future[Any] = Future()
+        self._coroutine = coroutine
+        self._pending = pending
+        pending.add(self)
+
+    def set(self, value: object = None, *, error: BaseException | None = None) -> None:
+        if self not in self._pending:
+            return
+        self._pending.discard(self)
+        if inspect.getcoroutinestate(self._coroutine) == inspect.CORO_CREATED:
+            self._coroutine.close()
+        if not self.future.set_running_or_notify_cancel():
+            return
+        if error is None:
+            self.future.set_result(value)
+        else:
+            self.future.set_exception(error)

@@ -7,43 +7,58 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
+from typing import Any, TypeVar
 
 import attrs
 
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import parked_failure, reason_of, status_of
+from durable_queue._core.step import Step
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.flow import Obstacle, microseconds
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.worker import Worker
 from durable_queue._ordering import order_key
 from durable_queue.clock import QueueClock, TimerHandle, later
-from durable_queue.errors import CorruptRecordError, TaskNotFoundError, TaskStateError
 from durable_queue.health import (
     DeadLetter,
     DeadReason,
     ExplanationReason,
     QueueHealth,
     RecoveryReport,
-    ReplayResult,
     RunState,
 )
-from durable_queue.storage import PAGE_SIZE, QueueStorage, pages
+from durable_queue.storage import PAGE_SIZE, QueueStorage, TaskFilter
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
-MAX_REFUSALS = 100
-"""How many refusals a `ReplayResult` lists, to bound its size."""
+T = TypeVar("T")
 
 MIN_PURGE_INTERVAL = timedelta(seconds=1)
 MAX_PURGE_INTERVAL = timedelta(hours=1)
+
+
+@attrs.define
+class Status:
+    """The run state of a queue and what its last start has recovered; only `Lifecycle` changes them."""
+
+    state: RunState = RunState.IDLE
+    recovery: RecoveryReport | None = None
 
 
 class Queries:
     """Reads for the application; see the verbs of the same names in `DurableQueue`."""
 
     def __init__(
-        self, storage: QueueStorage, clock: QueueClock, ledger: Ledger, worker: Worker, faults: Faults
+        self,
+        storage: QueueStorage,
+        clock: QueueClock,
+        ledger: Ledger,
+        worker: Worker,
+        faults: Faults,
+        *,
+        status: Status,
     ) -> None:
+        self._status = status
         self._storage = storage
         self._clock = clock
         self._ledger = ledger
@@ -52,9 +67,9 @@ class Queries:
 
     async def get_tasks(
         self,
+        wanted: TaskFilter,
         *,
-        status: TaskStatus | None,
-        group: str | None = None,
+        newest_first: bool = False,
         limit: int | None,
         after: StoredTask | None,
     ) -> list[StoredTask]:
@@ -62,7 +77,7 @@ class Queries:
 
         async def read() -> list[StoredTask]:
             await self._faults.report_unreadable(self._storage)
-            tasks = await _list(self._storage, status=status, group=group, limit=limit, after=after)
+            tasks = await _list(self._storage, wanted, newest_first=newest_first, limit=limit, after=after)
             for error in await self._faults.report_unreadable(self._storage):
                 raise error
             return tasks
@@ -96,7 +111,7 @@ class Queries:
         found: list[DeadLetter] = []
         size = min(limit, PAGE_SIZE)
         while len(found) < limit and (end is None or after is None or order_key(after) < order_key(end)):
-            page = await self.get_tasks(status=status, limit=size, after=after)
+            page = await self.get_tasks(TaskFilter(frozenset({status})), limit=size, after=after)
             for task in page:
                 why = reason_of(task)
                 if why is not None and reason in (None, why):
@@ -108,27 +123,22 @@ class Queries:
             size = min(2 * size, PAGE_SIZE)
         return found
 
-    async def replay(self, reason: DeadReason, retry: Callable[[str], Awaitable[str]]) -> ReplayResult:
-        """Retry all dead letters of a reason, a page at a time (S16.10)."""
-        replayed = refused = 0
-        refusals: dict[str, str] = {}
-        async for page in pages(self._storage, status_of(reason)):
-            ids = [task.id for task in page if reason_of(task) is reason]
-            # Concurrent calls share a write, but succeed or fail separately.
-            answers = await asyncio.gather(*map(retry, ids), return_exceptions=True)
-            for task_id, answer in zip(ids, answers, strict=True):
-                if isinstance(answer, TaskStateError | TaskNotFoundError | CorruptRecordError):
-                    refused += 1
-                    if refused <= MAX_REFUSALS:
-                        refusals[task_id] = str(answer)
-                elif isinstance(answer, BaseException):
-                    raise answer
-                else:
-                    replayed += 1
-        return ReplayResult(replayed=replayed, refused=refused, refusals=refusals)
+    async def explain(
+        self,
+        rule: Callable[[Step, str, Situation], Awaitable[T]],
+        subject: str,
+        *,
+        is_elsewhere: bool = False,
+    ) -> T:
+        """Explain a task or a group; `is_elsewhere` if another program runs it, so the types here say nothing."""
+        situation = self._situation()
+        if is_elsewhere:
+            situation = attrs.evolve(
+                situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
+            )
+        return await self._ledger.read(rule(Step(self._storage, situation.now), subject, situation))
 
-    def situation(self, run_state: RunState) -> Situation:
-        """Return the state of the queue that an explanation needs."""
+    def _situation(self) -> Situation:
         worker, now = self._worker, self._clock.now()
         limits = worker.limits()
 
@@ -141,7 +151,7 @@ class Queries:
 
         return Situation(
             now=now,
-            run_state=run_state,
+            run_state=self._status.state,
             slots=worker.slots,
             free_slots=worker.slots - worker.slots_used,
             running=worker.attempts.keys(),
@@ -151,32 +161,28 @@ class Queries:
             obstacles=obstacles,
         )
 
-    async def health(self, run_state: RunState, recovery: RecoveryReport | None) -> QueueHealth:
-        """Return the state of the queue, without the storage's numbers while that fails (S15.4)."""
-        worker, now = self._worker, self._clock.now()
-        found = {}
-        with suppress(Exception):
-            found = attrs.asdict(await self._storage.survey(now))
-        since = found.get("ready_since")
+    def health(self) -> QueueHealth:
+        """Return the state of the queue as far as it is in memory."""
+        worker = self._worker
         return QueueHealth(
-            at=now,
-            run_state=run_state,
+            at=self._clock.now(),
+            run_state=self._status.state,
             slots_used=worker.slots_used,
             slots_allowed=worker.slots,
-            ready=found.get("ready"),
-            scheduled=found.get("scheduled"),
-            waiting=found.get("waiting"),
-            held=found.get("held"),
-            handed_off=found.get("handed_off"),
-            oldest_ready_age=None if since is None else max(timedelta(0), now - since),
             throughput=worker.meter.throughput(),
             durations=worker.meter.durations(),
             storage_failures=self._faults.consecutive,
-            recovery=recovery,
-            file_bytes=found.get("file_bytes"),
-            log_bytes=found.get("log_bytes"),
-            warning=found.get("warning"),
+            recovery=self._status.recovery,
         )
+
+    async def survey(self) -> dict[str, Any]:
+        """Return the fields of `QueueHealth` that come from the storage; none while that fails (S15.4)."""
+        now = self._clock.now()
+        with suppress(Exception):
+            found = attrs.asdict(await self._storage.survey(now))
+            since, _ = found.pop("ready_since"), found.pop("running")
+            return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}
+        return {}
 
 
 def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationReason:
@@ -188,15 +194,18 @@ def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationRea
 
 async def _list(
     storage: QueueStorage,
+    wanted: TaskFilter,
     *,
-    status: TaskStatus | None,
-    group: str | None,
+    newest_first: bool,
     limit: int | None,
     after: StoredTask | None,
 ) -> list[StoredTask]:
-    """Return tasks in order; see `DurableQueue.get_tasks`."""
-    if group is not None:
-        members = await storage.get_by_group(group, status=status)
+    """Return tasks in order; by the abstract methods where they suffice, because every adapter has those indexed."""
+    if newest_first or wanted.type or wanted.name or len(wanted.statuses) not in (1, len(TaskStatus)):
+        return await storage.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
+    status = next(iter(wanted.statuses)) if len(wanted.statuses) == 1 else None
+    if wanted.group is not None:
+        members = await storage.get_by_group(wanted.group, status=status)
         return [task for task in members if after is None or order_key(task) > order_key(after)][:limit]
     if status is not None:
         return await storage.get_by_status(status, limit=limit, after=after)

@@ -5,20 +5,29 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 
 from durable_queue._core.step import Step
 from durable_queue.clock import QueueClock, within
-from durable_queue.errors import QueueClosedError, QueueStateError, TaskNotFoundError
-from durable_queue.events import EventsMissed, QueueEvent
-from durable_queue.storage import QueueStorage
+from durable_queue.errors import QueueClosedError, TaskNotFoundError
+from durable_queue.events import EventsMissed, QueueEvent, TaskEnqueued
+from durable_queue.mailbox import News
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask
 
+if TYPE_CHECKING:
+    import typing_extensions
 
-class Subscription:
+    # With a default, a bare `Subscription` is a complete annotation. Python has defaults from 3.13 on.
+    Event_co = typing_extensions.TypeVar("Event_co", bound=QueueEvent, covariant=True, default=QueueEvent)
+else:
+    Event_co = TypeVar("Event_co", bound=QueueEvent, covariant=True)
+
+
+class Subscription(Generic[Event_co]):
     """A buffered stream of events: a context manager and an asynchronous iterator.
 
     Iteration ends once the queue is closed and the buffer is empty. When the buffer is full the oldest events are
@@ -44,10 +53,10 @@ class Subscription:
         self._buffer.clear()
         self._missed = 0
 
-    def __aiter__(self) -> Subscription:
+    def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> QueueEvent:
+    async def __anext__(self) -> Event_co | EventsMissed:
         while not self._buffer and not self._missed:
             if self._ended:
                 raise StopAsyncIteration
@@ -60,16 +69,16 @@ class Subscription:
                 self._waiter = None
         return self._next()
 
-    def take(self) -> list[QueueEvent]:
+    def take(self) -> list[Event_co | EventsMissed]:
         """Remove and return the buffered events, without waiting."""
         taken = []
         while self._buffer or self._missed:
             taken.append(self._next())
         return taken
 
-    def deliver(self, event: QueueEvent) -> None:
-        """Buffer an event if it is of a subscribed class."""
-        if self._ended or (self._wanted and not isinstance(event, self._wanted)):
+    def deliver(self, event: QueueEvent, kind: type[QueueEvent] | None = None) -> None:
+        """Buffer an event if its class, or the `kind` that it stands for, is subscribed to."""
+        if self._ended or (self._wanted and not issubclass(kind or type(event), self._wanted)):
             return
         if len(self._buffer) == self._size:
             self._buffer.popleft()
@@ -87,15 +96,40 @@ class Subscription:
         """Whether the subscription has stopped accepting events."""
         return self._ended
 
-    def _next(self) -> QueueEvent:
+    def _next(self) -> Event_co | EventsMissed:
         if self._missed:
             count, self._missed = self._missed, 0
             return EventsMissed(at=self._now(), count=count)
-        return self._buffer.popleft()
+        return cast(Event_co, self._buffer.popleft())
 
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+
+
+class Waiter:
+    """One caller that waits for tasks.
+
+    Attributes:
+        left: the ids of those that have not ended.
+        ended: the records of the others.
+        done: None, or the error to raise. As a result: asyncio would log an exception that comes as the caller leaves.
+        needs_consumer: whether the wait began outside the consumer, and fails when there is none.
+    """
+
+    needs_consumer = False
+
+    def __init__(self, ids: Iterable[str]) -> None:
+        self.left = set(ids)
+        self.ended: dict[str, StoredTask] = {}
+        self.done: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        if not self.left:
+            self.finish(None)
+
+    def finish(self, error: Exception | None) -> None:
+        """End the wait, unless it has ended."""
+        if not self.done.done():
+            self.done.set_result(error)
 
 
 class Listeners:
@@ -103,6 +137,8 @@ class Listeners:
 
     Attributes:
         conditions: what the callers of `until` wait for.
+        waits: who waits for a task, by its id.
+        is_closed: whether the streams have ended.
     """
 
     def __init__(self, clock: QueueClock) -> None:
@@ -110,35 +146,51 @@ class Listeners:
         self._clock = clock
         # Weak, so that a subscriber that never leaves its `with` block can be collected with its buffer.
         self._subscriptions: set[weakref.ref[Subscription]] = set()
-        self._waits: dict[str, set[asyncio.Future[StoredTask | Exception]]] = {}
-        self._is_closed = False
+        self.waits: dict[str, set[Waiter]] = {}
+        self.is_closed = False
 
     def publish(self, step: Step) -> None:
         """Deliver the events of a stored step, and end the waits for the tasks that it has ended."""
         if self._subscriptions:
             for event in step.events():
                 self.emit(event)
-        if self._waits:
+        if self.waits:
             for task_id, task, _, _ in step.journal:
                 if task is None or task.status in TERMINAL_STATUSES:
-                    for future in self._waits.get(task_id, ()):
-                        if not future.done():
-                            future.set_result(
-                                task or TaskNotFoundError(task_id, f"task {task_id!r} was deleted")
-                            )
+                    self.end_waits(
+                        task_id, task or TaskNotFoundError(task_id, f"task {task_id!r} was deleted")
+                    )
+
+    def end_waits(self, task_id: str, end: StoredTask | Exception) -> None:
+        """Give a terminal record, or an error, to those who wait for a task."""
+        for waiter in self.waits.pop(task_id, ()):
+            waiter.left.remove(task_id)
+            if isinstance(end, Exception):
+                waiter.finish(end)
+            else:
+                waiter.ended[task_id] = end
+                if not waiter.left:
+                    waiter.finish(None)
+
+    def announce(self, news: News) -> None:
+        """Deliver `TaskEnqueued` for the tasks that others have stored (S19.9)."""
+        if self._subscriptions:
+            now = self._clock.now()
+            for task_id, task_type in news.arrivals:
+                self.emit(TaskEnqueued(at=now, task_id=task_id, task_type=task_type))
+            if news.more:
+                self.emit(EventsMissed(at=now, count=news.more), TaskEnqueued)
 
     def close(self) -> None:
         """End all event streams and all waits for tasks."""
-        self._is_closed = True
+        self.is_closed = True
         for reference in list(self._subscriptions):
             if subscription := reference():
                 subscription.end()
-        for futures in self._waits.values():
-            for future in futures:
-                if not future.done():
-                    future.set_result(QueueClosedError("the queue was closed while a task was waited for"))
+        for task_id in list(self.waits):
+            self.end_waits(task_id, QueueClosedError("the queue was closed while a task was waited for"))
 
-    def subscribe(self, wanted: tuple[type[QueueEvent], ...], buffer: int) -> Subscription:
+    def subscribe(self, wanted: tuple[type[QueueEvent], ...], buffer: int) -> Subscription[Any]:
         """Open a subscription.
 
         Raises:
@@ -146,7 +198,7 @@ class Listeners:
             TypeError: something wanted is no event class.
             ValueError: the buffer holds nothing.
         """
-        if self._is_closed:
+        if self.is_closed:
             raise QueueClosedError("the queue is closed; it announces nothing more")
         for kind in wanted:
             if not (isinstance(kind, type) and issubclass(kind, QueueEvent)):
@@ -157,52 +209,14 @@ class Listeners:
         self._subscriptions.add(weakref.ref(subscription, self._subscriptions.discard))
         return subscription
 
-    def emit(self, event: QueueEvent) -> None:
-        """Put an event into every buffer that wants it."""
+    def emit(self, event: QueueEvent, kind: type[QueueEvent] | None = None) -> None:
+        """Put an event into every buffer that wants its class, or the `kind` that it stands for."""
         for reference in list(self._subscriptions):
             subscription = reference()
             if subscription is None or subscription.has_ended:
                 self._subscriptions.discard(reference)
             else:
-                subscription.deliver(event)
-
-    async def wait(
-        self, task_id: str, timeout: timedelta | None, storage: QueueStorage, can_end: Callable[[], bool]
-    ) -> StoredTask:
-        """Return a task's record once it is terminal; see `DurableQueue.wait`."""
-        # Errors come as results: asyncio would log one that arrives while the caller leaves for another reason.
-        future: asyncio.Future[StoredTask | Exception] = asyncio.get_running_loop().create_future()
-        # Before the read, because a step may end the task in between.
-        futures = self._waits.setdefault(task_id, set())
-        futures.add(future)
-        began = 0.0 if timeout is None else self._clock.monotonic()
-        try:
-            task = await storage.get(task_id)
-            if task is None:
-                raise TaskNotFoundError(task_id)
-            if task.status in TERMINAL_STATUSES:
-                return task
-            if self._is_closed:
-                raise QueueClosedError("the queue is being closed, so the task will not end here")
-            if not can_end():
-                raise QueueStateError(
-                    "this queue runs no tasks, so the wait would never end; start it first, or poll get_task "
-                    "if another program runs the task"
-                )
-            if timeout is None:
-                answer = await future
-            else:
-                left = max(timedelta(0), timeout - timedelta(seconds=self._clock.monotonic() - began))
-                answer = await within(
-                    self._clock, left, future, f"task {task_id!r} had not ended within {timeout}"
-                )
-            if isinstance(answer, Exception):
-                raise answer
-            return answer
-        finally:
-            futures.discard(future)
-            if not futures:
-                del self._waits[task_id]
+                subscription.deliver(event, kind)
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Return once a condition holds; it is evaluated at each `check_conditions`."""
@@ -213,6 +227,12 @@ class Listeners:
                 await future
             finally:
                 del self.conditions[future]
+
+    async def holds_within(self, condition: Callable[[], bool], limit: timedelta | None) -> bool:
+        """Return whether a condition has come to hold within a time."""
+        with suppress(TimeoutError):
+            await within(self._clock, limit, self.until(condition), "")
+        return condition()
 
     def check_conditions(self) -> None:
         """Wake the callers of `until` whose condition holds."""

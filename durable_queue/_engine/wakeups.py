@@ -30,6 +30,9 @@ RECHECK_EVERY = timedelta(seconds=1)
 POLL_EVERY = timedelta(milliseconds=500)
 """How often the storage is asked for commits of other processes (S7.9)."""
 
+QUICK_POLLS, QUICK_POLL_EVERY = 30, timedelta(milliseconds=50)
+"""The polls after a request: a caller often has several, and each would wait for a whole `POLL_EVERY`."""
+
 CLOCK_SETBACK = 3600.0
 """Seconds by which the clock must go back before tasks are planned anew; less only makes waits a little longer."""
 
@@ -63,6 +66,7 @@ class Wakeups:
         self._clock = clock
         self._wake = wake
         self._polls = type(storage).changes_elsewhere is not QueueStorage.changes_elsewhere
+        self._quick_polls = 0
         self._is_due_known = self._is_expiry_known = False
         self._nothing_ready_at: datetime | None = None
         self._nothing_expired_at: datetime | None = None
@@ -194,7 +198,17 @@ class Wakeups:
     def arm_poll(self) -> None:
         """Arm the timer for the next poll, if the storage can tell of other processes."""
         if self._polls and self.poll_timer is None:
-            self.poll_timer = self._clock.call_later(POLL_EVERY, self._fire_poll)
+            self._quick_polls = max(0, self._quick_polls - 1)
+            delay = QUICK_POLL_EVERY if self._quick_polls else POLL_EVERY
+            self.poll_timer = self._clock.call_later(delay, self._fire_poll)
+
+    def hurry(self) -> None:
+        """Poll more often for a while."""
+        if not self._quick_polls and self.poll_timer is not None:
+            self.poll_timer.cancel()
+            self.poll_timer = None
+        self._quick_polls = QUICK_POLLS
+        self.arm_poll()
 
     def _flag_due(self, now: datetime) -> bool:
         """Flag the bounds that have passed; return whether one of them was checked already without a find."""

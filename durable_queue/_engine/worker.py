@@ -200,7 +200,7 @@ class Worker:
             wakeups.may_be_ready = True
         finished = {}
         for attempt in batch.attempts:
-            task, outcome, at, jitter = attempt.conclusion(step.now, self.draw_jitter)
+            task, outcome, at, jitter = attempt.conclusion(step, self.draw_jitter)
             task = conclude(step, task, outcome, at=at, jitter=jitter, keep_failures=self.keep_failures)
             if task.status in TERMINAL_STATUSES:
                 finished[task.id] = task
@@ -412,10 +412,11 @@ class Worker:
         self.slots = count
         self.claim_again()
 
-    def request_cancellation(self, ids: Iterable[str], *, force: bool = False) -> None:
-        """Ask the handlers of these tasks to stop, where they run."""
+    def notify_cancelled(self, ids: Iterable[str], *, force: bool = False) -> None:
+        """Ask the handlers of those of these tasks to stop whose record says so."""
         for attempt in filter(None, map(self.attempts.get, ids)):
-            attempt.request_cancellation(force=force)
+            if attempt.task.cancel_requested:
+                attempt.request_cancellation(force=force)
 
     def limits(self, ending: Iterable[Attempt] = ()) -> StepLimits:
         """Return the limits for the claims of a step that also writes the outcomes of some attempts."""

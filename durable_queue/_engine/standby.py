@@ -1,0 +1,75 @@
+"""Waiting for the consumer claim: until a call gives it back, or as a standby until its holder has gone."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+
+from durable_queue._engine.faults import Faults
+from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.errors import QueueInUseError, StorageClosedError
+from durable_queue.mailbox import Mailbox
+
+logger = logging.getLogger("durable_queue")
+
+TRY_EVERY = timedelta(milliseconds=500)
+
+CONFIRMATIONS, CONFIRM_AFTER = 5, 0.02
+"""How often in a row, and how many seconds apart, a holder must look like a consumer: it names itself only after it
+has taken the claim."""
+
+
+async def outwait_calls(acquire: Callable[[], Awaitable[None]], mailbox: Mailbox) -> None:
+    """Take the claim, waiting while it is held for one call; QueueInUseError if a started queue holds it."""
+    refusals = 0
+    while True:
+        try:
+            return await acquire()
+        except QueueInUseError:
+            holder = await mailbox.consumer()
+            refusals = 0 if holder is not None and holder.is_borrowed else refusals + 1
+            if refusals == CONFIRMATIONS:
+                raise
+        await asyncio.sleep(CONFIRM_AFTER)
+
+
+class Standby:
+    """Tries to take over until that succeeds (S19.1).
+
+    Attributes:
+        timer: the timer for the next try, if one is armed.
+    """
+
+    def __init__(self, clock: QueueClock, faults: Faults) -> None:
+        self.timer: TimerHandle | None = None
+        self._clock = clock
+        self._faults = faults
+        self._trying: asyncio.Task[None] | None = None
+
+    def start(self, take_over: Callable[[], Awaitable[None]]) -> None:
+        """Call `take_over` at intervals until it does not raise."""
+
+        def fire() -> None:
+            self.timer, self._trying = None, asyncio.Task(self._try(take_over), name="durable_queue standby")
+
+        self.timer = self._clock.call_later(TRY_EVERY, fire)
+
+    def stop(self) -> None:
+        """Stop trying; a take-over that is under way gives the claim back."""
+        for pending in (self.timer, self._trying):
+            if pending is not None:
+                pending.cancel()
+        self.timer = self._trying = None
+
+    async def _try(self, take_over: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await take_over()
+        except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+            if not isinstance(error, QueueInUseError | StorageClosedError):
+                self._faults.report("start", error)
+            if self._trying is asyncio.current_task():
+                self.start(take_over)
+        else:
+            logger.info("the consumer has gone, and this standby has taken over")

@@ -1,0 +1,268 @@
+"""The calls that only the consumer can carry out, as values: the same code serves a local call and a request.
+
+A verb that needs several steps returns its own remainder from each. For a request the remainder is stored with the
+step, so that the next consumer goes on there after a crash. Names and fields are a stored format.
+"""
+
+# ruff: noqa: ARG002 - the verbs share one signature
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any, ClassVar, Generic, TypeVar, dataclass_transform
+
+import attrs
+
+from durable_queue._core import explaining, requests, scheduling
+from durable_queue._core.outcomes import Completed, Outcome
+from durable_queue._core.step import Step
+from durable_queue._engine.attempt import failed_outcome
+from durable_queue._engine.handoffs import HandOffs
+from durable_queue._engine.ledger import Caller
+from durable_queue._engine.queries import Queries
+from durable_queue._engine.waits import Waits
+from durable_queue._engine.worker import Worker
+from durable_queue._json import JsonText
+from durable_queue.clock import QueueClock
+from durable_queue.errors import TaskNotFoundError
+from durable_queue.health import (
+    DeadReason,
+    Explanation,
+    GroupExplanation,
+    ProgressReport,
+    QueueHealth,
+    ReplayResult,
+)
+from durable_queue.retry import RetryPolicy
+from durable_queue.schedules import ScheduleRule
+from durable_queue.tasks import StoredTask, TaskStatus
+
+T = TypeVar("T")
+
+VERBS: dict[str, type[Verb[Any]]] = {}
+"""The verbs that a request may name."""
+
+
+@attrs.frozen
+class Engine:
+    """The parts of a queue that verbs use."""
+
+    clock: QueueClock
+    worker: Worker
+    queries: Queries
+    hand_offs: HandOffs
+    waits: Waits
+
+
+@dataclass_transform()
+class Verb(Generic[T]):
+    """A checked call with the answer `T`; the annotations of a subclass are its fields."""
+
+    name: ClassVar[str]
+
+    def __init_subclass__(cls, name: str | None = None) -> None:
+        super().__init_subclass__()
+        if name is not None:
+            cls.name = name
+            VERBS[name] = attrs.define(cls, slots=False, repr=False, eq=False)
+
+    async def run(self, engine: Engine, caller: Caller) -> T | Verb[T]:
+        """Make at most one step, and return the answer or what remains to be done."""
+        return await caller.change(self.decide, lambda _: self.written(engine.worker))
+
+    async def decide(self, step: Step) -> T | Verb[T]:
+        """Put the changes into the step, for a verb that does not override `run`."""
+        raise NotImplementedError
+
+    def written(self, worker: Worker) -> None:
+        """Update what is in memory, once the step is stored."""
+
+
+class Question(Verb[T]):
+    """A verb that reads what a started queue has in memory."""
+
+
+class Cancel(Verb[bool], name="cancel"):
+    task_id: str
+    force: bool
+
+    async def decide(self, step: Step) -> bool:
+        return await requests.cancel(step, self.task_id)
+
+    def written(self, worker: Worker) -> None:
+        worker.notify_cancelled([self.task_id], force=self.force)
+
+
+class CancelGroup(Verb[int], name="cancel_group"):
+    group: str
+
+    async def decide(self, step: Step) -> int:
+        return await requests.cancel_group(step, self.group)
+
+    def written(self, worker: Worker) -> None:
+        worker.notify_cancelled(worker.attempts)
+
+
+class Retry(Verb[str], name="retry"):
+    task_id: str
+    policy: RetryPolicy | None
+    dependents: bool
+
+    async def decide(self, step: Step) -> str:
+        return await requests.reopen(step, self.task_id, retry_policy=self.policy, dependents=self.dependents)
+
+
+class RetryGroup(Verb[int], name="retry_group"):
+    group: str
+    since: datetime | None
+    policy: RetryPolicy | None
+    ending: tuple[str, ...] = ()
+
+    async def run(self, engine: Engine, caller: Caller) -> int | Verb[int]:
+        with suppress(TaskNotFoundError):
+            await engine.waits.wait_all(self.ending, None)
+        return await super().run(engine, caller)
+
+    async def decide(self, step: Step) -> int | Verb[int]:
+        count, ending = await requests.reopen_group(
+            step, self.group, newer_than=self.since, retry_policy=self.policy
+        )
+        return RetryGroup(self.group, self.since, self.policy, tuple(ending)) if ending else count
+
+
+class Replay(Verb[ReplayResult], name="replay"):
+    reason: DeadReason
+    dependents: bool
+    so_far: ReplayResult
+    after: StoredTask | None = None
+
+    async def decide(self, step: Step) -> ReplayResult | Verb[ReplayResult]:
+        result, last = await requests.replay_batch(
+            step, self.reason, self.so_far, dependents=self.dependents, after=self.after
+        )
+        return result if last is None else Replay(self.reason, self.dependents, result, _cursor(last))
+
+
+class Hold(Verb[int], name="hold"):
+    task_id: str | None
+    group: str | None
+
+    async def decide(self, step: Step) -> int:
+        return await requests.hold(step, self.task_id, self.group)
+
+
+class Release(Verb[int], name="release"):
+    task_id: str | None
+    group: str | None
+
+    async def decide(self, step: Step) -> int:
+        return await requests.release(step, self.task_id, self.group)
+
+
+class DeleteTask(Verb[None], name="delete"):
+    task_id: str
+
+    async def decide(self, step: Step) -> None:
+        await requests.delete(step, self.task_id)
+
+
+class Purge(Verb[int], name="purge"):
+    statuses: list[TaskStatus]
+    not_after: datetime | None
+    so_far: int = 0
+    after: StoredTask | None = None
+
+    async def decide(self, step: Step) -> int | Verb[int]:
+        status, *others = self.statuses
+        count, last = await requests.purge_batch(step, status, not_after=self.not_after, after=self.after)
+        count += self.so_far
+        if last is not None:
+            return Purge(self.statuses, self.not_after, count, _cursor(last))
+        return Purge(others, self.not_after, count) if others else count
+
+
+class SetSchedule(Verb[StoredTask], name="schedule"):
+    rule: ScheduleRule
+    task: StoredTask
+    expires_in: timedelta | None
+
+    async def decide(self, step: Step) -> StoredTask:
+        return await scheduling.set_up(step, self.rule, lambda _: self.task, self.expires_in)
+
+    def written(self, worker: Worker) -> None:
+        worker.chores.factories.pop(self.rule.name, None)
+
+
+class Unschedule(Verb[bool], name="unschedule"):
+    schedule: str
+
+    async def decide(self, step: Step) -> bool:
+        return await scheduling.remove(step, self.schedule)
+
+    def written(self, worker: Worker) -> None:
+        worker.chores.factories.pop(self.schedule, None)
+
+
+class CompleteHandOff(Verb[bool], name="complete_hand_off"):
+    task_id: str
+    reference: str
+    result: JsonText | None
+
+    async def run(self, engine: Engine, caller: Caller) -> bool:
+        outcome = Completed(result_text=self.result)
+        return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller)
+
+
+class FailHandOff(Verb[bool], name="fail_hand_off"):
+    task_id: str
+    reference: str
+    error: BaseException
+    trace: str | None
+
+    async def run(self, engine: Engine, caller: Caller) -> bool:
+        def outcome_of(task: StoredTask) -> Outcome:
+            task_type = engine.worker.registry.types.get(task.type)
+            outcome = failed_outcome(task, task_type, self.error, at=engine.clock.now())
+            # An error from another process has no frames.
+            return attrs.evolve(outcome, failure=attrs.evolve(outcome.failure, stack_trace=self.trace))
+
+        return await engine.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
+
+
+class Compact(Verb[int], name="compact"):
+    async def decide(self, step: Step) -> int:
+        assert step.storage.mailbox is not None
+        return await step.storage.mailbox.compact()
+
+
+class Explain(Question[Explanation], name="explain"):
+    task_id: str
+
+    async def run(self, engine: Engine, caller: Caller) -> Explanation:
+        return await engine.queries.explain(explaining.explain, self.task_id)
+
+
+class ExplainGroup(Question[GroupExplanation], name="explain_group"):
+    group: str
+
+    async def run(self, engine: Engine, caller: Caller) -> GroupExplanation:
+        return await engine.queries.explain(explaining.explain_group, self.group)
+
+
+class Health(Question[QueueHealth], name="health"):
+    async def run(self, engine: Engine, caller: Caller) -> QueueHealth:
+        # The caller counts the tasks itself, which would hold up the consumer's writes.
+        return engine.queries.health()
+
+
+class Progress(Question[dict[str, ProgressReport]], name="progress"):
+    async def run(self, engine: Engine, caller: Caller) -> dict[str, ProgressReport]:
+        return engine.worker.progress.latest()
+
+
+def _cursor(task: StoredTask) -> StoredTask:
+    """Return the place of a task in the order, without its data."""
+    return StoredTask(
+        id=task.id, type=task.type, status=task.status, created_at=task.created_at, sequence=task.sequence
+    )

@@ -1,0 +1,195 @@
+"""The consumer claim: a lock on a file beside the database, which also names its holder."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import stat
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from durable_queue.errors import QueueInUseError, StorageError
+from durable_queue.health import Consumer
+from durable_queue_sqlite._opening import MEMORY, Identity, identity
+
+if sys.platform != "win32":
+    import fcntl
+
+if TYPE_CHECKING:
+    from filelock import FileLock
+
+_NOTE_AT: Final = int(sys.platform == "win32")
+"""Where the holder's JSON begins: on Windows the first byte is locked against reading too."""
+
+
+class ConsumerClaim:
+    """The exclusive right to consume (S7.9): a lock on a file beside the database, or a flag for ``:memory:``.
+
+    The operating system drops the lock with the process. A forked child does not keep it: filelock closes the
+    inherited descriptor there.
+
+    Args:
+        path: the resolved path of the database.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._lock_path = MEMORY if path == MEMORY else f"{path}.lock"
+        self._lock: FileLock | None = None
+        self._locked: Identity = None
+        self._is_held = self._is_borrowed = False
+
+    def acquire(self, *, is_borrowed: bool = False) -> None:
+        """Take the claim; `is_borrowed` if it is for one call.
+
+        Raises:
+            QueueInUseError: it is taken, through this object, another one, or by another process.
+        """
+        if self._is_held:
+            name = "this storage" if self._path == MEMORY else self._path
+            raise QueueInUseError(f"{name}: a live queue consumes it through this object already")
+        self._is_borrowed = is_borrowed
+        self._take()
+        self._is_held = True
+
+    @property
+    def is_consuming(self) -> bool:
+        """Whether it is held for more than one call."""
+        return self._is_held and not self._is_borrowed
+
+    def holder(self) -> Consumer | None:
+        """Return who holds the claim, or None."""
+        if not self._is_locked():
+            return None
+        try:
+            with Path(self._lock_path).open("rb") as file:
+                file.seek(_NOTE_AT)
+                note = json.loads(file.read(4096))
+            return Consumer(
+                pid=note["pid"],
+                host=note["host"],
+                since=datetime.fromisoformat(note["since"]),
+                program=note["program"],
+                is_borrowed=note["borrowed"],
+            )
+        except (OSError, ValueError, LookupError, TypeError):
+            return Consumer()
+
+    def _is_locked(self) -> bool:
+        try:
+            file = Path(self._lock_path).open("rb", buffering=0)  # noqa: SIM115 - its errors mean something else
+        except (FileNotFoundError, PermissionError):
+            return False
+        with file:
+            try:
+                if sys.platform == "win32":
+                    file.read(1)
+                else:
+                    # Shared, so that `_take` can tell a look from a claim. Released by hand, in case of a fork.
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                    fcntl.flock(file, fcntl.LOCK_UN)
+            except (BlockingIOError, PermissionError):
+                return True
+        return False
+
+    def _write_note(self) -> None:
+        holder = Consumer(
+            pid=os.getpid(),
+            host=platform.node(),
+            since=datetime.now(UTC),
+            program=Path(sys.argv[0].removesuffix("__main__.py") if sys.argv else sys.executable).name,
+            is_borrowed=self._is_borrowed,
+        )
+        # The claim holds without it, for example on a full disk.
+        with suppress(OSError), Path(self._lock_path).open("r+b") as file:
+            file.seek(_NOTE_AT)
+            file.write(json.dumps(holder.to_json()).encode() + b"\n")
+            file.truncate()
+
+    def needs_renewal(self) -> bool:
+        """Whether it is held by a lock whose file is no longer there."""
+        return self._is_held and identity(self._lock_path) != self._locked
+
+    def renew(self) -> None:
+        """Acquire the claim again if its lock file was deleted.
+
+        A lock on a deleted file has no effect: the next queue creates a new file and locks that.
+
+        Raises:
+            QueueInUseError: another queue has had the claim meanwhile, and with it the tasks; this claim has ended.
+        """
+        if not self.needs_renewal():
+            return
+        deleted = self._lock
+        try:
+            if identity(self._lock_path) is not None:
+                raise QueueInUseError(
+                    f"{self._path}: another queue has consumed this file since its lock was deleted"
+                )
+            self._take()
+        except QueueInUseError:
+            self.release()
+            raise
+        if deleted is not None:
+            deleted.release()
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Hold the claim during a block, acquiring it if necessary.
+
+        Raises:
+            QueueInUseError: another queue has it.
+        """
+        if self._is_held:
+            self.renew()
+            yield
+            return
+        self.acquire(is_borrowed=True)
+        try:
+            yield
+        finally:
+            self.release()
+
+    def release(self) -> None:
+        """Release the claim, if it is held."""
+        self._is_held = False
+        if self._lock is not None:
+            self._lock.release()
+            self._lock = None
+
+    def _take(self) -> None:
+        if self._path == MEMORY:
+            return
+        from filelock import FileLock, Timeout  # noqa: PLC0415 - slow to load, and only for a consumer
+
+        # Every user who may write to the database may consume it.
+        mode = stat.S_IMODE(os.stat(self._path).st_mode) & 0o666 | 0o600  # noqa: PTH116 - the path is text
+        # Not per thread: a queue takes the claim in one thread and may close in another.
+        lock = FileLock(self._lock_path, mode=mode, thread_local=False)
+        holder, give_up_at = None, time.monotonic() + 1
+        try:
+            # A refusal without a holder comes from another process's look at the lock.
+            while not lock.is_locked and (holder := self.holder()) is None and time.monotonic() < give_up_at:
+                with suppress(Timeout):
+                    lock.acquire(timeout=0.002, poll_interval=0.001)
+        except PermissionError as error:
+            raise StorageError(
+                f"{self._path}: {self._lock_path}, by which one queue consumes at a time, belongs to another user who "
+                f"keeps this one out: {error.strerror}; delete it while no queue runs, or keep the queue in a folder "
+                "that is not open to all",
+                kind="denied",
+            ) from error
+        if not lock.is_locked:
+            raise QueueInUseError(
+                f"{self._path}: another live queue consumes this file, in this or another process: "
+                f"{holder or Consumer()}"
+            )
+        self._lock = lock
+        self._write_note()
+        self._locked = identity(self._lock_path)
