@@ -133,12 +133,18 @@ def lives_of_queues(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.model", "--seed", str(stage.seed))
 
 
+def crowd_of_processes(stage: Stage) -> bool:
+    """Kill, stop and restart three processes that share a file, for five minutes."""
+    return stage.command(sys.executable, "-m", "tests.torture.crowd", "--seed", str(stage.seed))
+
+
 STAGES: dict[str, Callable[[Stage], bool]] = {
     "writes": every_write,
     "recoveries": every_recovery,
     "random": random_scenarios,
     "command": jobs_of_the_command,
     "lives": lives_of_queues,
+    "crowd": crowd_of_processes,
 }
 
 

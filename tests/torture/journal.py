@@ -51,7 +51,8 @@ class Journal:
 
 def read(file: Path) -> list[Line]:
     """Return the lines of a journal."""
-    return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
+    # The last line may be incomplete while its process writes it.
+    return [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
 
 
 def last_time(lines: list[Line]) -> datetime | None:

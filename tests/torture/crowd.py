@@ -1,0 +1,287 @@
+"""Kill, stop and restart three processes that share a file, while all enqueue, cancel, retry, hold and wait.
+
+Triggers record each committed change of a task, independently of the queue. That record is compared with the journals
+of the callers. The seed repeats the disturbances, but not the timing.
+"""
+
+import argparse
+import asyncio
+import random
+import shutil
+import signal
+import sqlite3
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter, defaultdict
+from contextlib import closing
+from pathlib import Path
+
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.torture import journal
+from tests.torture.crowd_member import CALLERS, CANCEL, HAVE_EFFECTS, SCRIPTS
+
+TAKE_OVER = 2.0
+"""The most seconds from the death of a consumer until a standby runs."""
+
+PATIENCE = 60
+"""After how many seconds a wait counts as endless."""
+
+# Statuses: below 4 active, 4 completed, 5 failed, 6 cancelled.
+AUDIT = """
+CREATE TABLE effects (task_id TEXT);
+CREATE TABLE changes (label TEXT, verb TEXT);
+CREATE INDEX changes_of_label ON changes (label);
+CREATE TRIGGER audit_insert AFTER INSERT ON tasks BEGIN
+    INSERT INTO changes VALUES (new.group_name, 'enqueue');
+END;
+CREATE TRIGGER audit_update AFTER UPDATE ON tasks BEGIN
+    INSERT INTO changes SELECT new.group_name, 'hold' WHERE new.held > old.held;
+    INSERT INTO changes SELECT new.group_name, 'release' WHERE new.held < old.held;
+    INSERT INTO changes SELECT new.group_name, 'cancel' WHERE new.status = 6 AND old.status != 6;
+    INSERT INTO changes SELECT new.group_name, 'retry' WHERE new.status < 4 AND old.status >= 4;
+END;
+"""
+RUNNABLE = (
+    "SELECT id FROM tasks WHERE status IN (2, 3) OR status = 0 AND NOT held AND next_attempt_at IS NULL"
+)
+
+
+class StuckError(Exception):
+    """The run cannot continue."""
+
+
+class Process:
+    """A running `crowd_member`."""
+
+    def __init__(self, folder, name, seed):
+        self.name = name
+        self.path = folder / name
+        self.expected_status = None
+        with self.path.with_suffix(".log").open("w") as log:
+            command = [sys.executable, "-m", "tests.torture.crowd_member", folder, name, str(seed)]
+            self.child = subprocess.Popen(command, cwd=Path(__file__).parents[2], stderr=log)
+
+    def lines(self, kind):
+        return [line for line in journal.read(self.path.with_suffix(".journal")) if line["kind"] == kind]
+
+    @property
+    def state(self):
+        return next((line["state"] for line in reversed(self.lines("state"))), None)
+
+
+class Crowd:
+    """Runs the processes in a folder.
+
+    Attributes:
+        take_overs: the seconds from each kill of a consumer until a standby ran.
+        counts: what happened, and how often.
+    """
+
+    def __init__(self, folder, seed):
+        self.take_overs = []
+        self.counts = Counter()
+        self._folder, self._seed = folder, seed
+        self._chance = random.Random(seed)
+        self._processes = []
+
+    def run(self, seconds):
+        """Return the findings of a run; it lasts longer if necessary to make each disturbance once."""
+        asyncio.run(self._make_file())
+        findings = []
+        try:
+            self._disturb(time.monotonic() + seconds)
+            self._finish()
+        except StuckError as error:
+            findings.append(str(error))
+        finally:
+            for process in self._processes:
+                process.child.kill()
+                process.child.wait()
+        return [*findings, *self._check()]
+
+    async def _make_file(self):
+        async with SqliteQueueStorage(self._folder / "queue.db"):
+            pass
+        with closing(sqlite3.connect(self._folder / "queue.db")) as database:
+            database.executescript(AUDIT)
+
+    def _select(self, query):
+        with closing(sqlite3.connect(self._folder / "queue.db", timeout=PATIENCE)) as database:
+            return database.execute(query).fetchall()
+
+    def _until(self, what, condition):
+        deadline = time.monotonic() + PATIENCE
+        while True:
+            found = condition()
+            for process in self._processes:
+                if (status := process.child.poll()) not in (None, process.expected_status):
+                    log = process.path.with_suffix(".log").read_text()
+                    raise StuckError(f"{process.name} exited with {status}:\n{log[-3000:]}")
+            if found:
+                return found
+            if time.monotonic() > deadline:
+                raise StuckError(f"waited {PATIENCE} s for {what}")
+            time.sleep(0.03)
+
+    def _consumer(self):
+        def find():
+            running = [process for process in self._processes if process.state == "running"]
+            return running[0] if len(running) == 1 else None
+
+        return self._until("exactly one consumer", find)
+
+    def _fill(self):
+        while len(self._processes) < 3:
+            self.counts["processes"] += 1
+            self._processes.append(Process(self._folder, f"p{self.counts['processes']}", self._seed))
+        self._until("the starts", lambda: all(process.state for process in self._processes))
+
+    def _disturb(self, deadline):
+        disturbances = [
+            *[self._kill_consumer] * 2,
+            *[lambda: self._end(signal.SIGUSR2, self._consumer())] * 3,
+            lambda: self._end(signal.SIGTERM, self._consumer()),
+            lambda: self._end(signal.SIGTERM, self._chance.choice(self._processes)),
+            lambda: self._end(
+                signal.SIGKILL, *self._chance.sample(self._processes, self._chance.randint(1, 3))
+            ),
+            lambda: self._stop_and_start(self._chance.choice([self._consumer(), *self._processes])),
+            lambda: self._suspend(self._chance.choice([self._consumer(), *self._processes])),
+        ]
+        self._fill()
+        while True:
+            for disturb in self._chance.sample(disturbances, len(disturbances)):
+                time.sleep(self._chance.uniform(0, 1.5))
+                disturb()
+                self._fill()
+                self.counts["disturbances"] += 1
+                if time.monotonic() > deadline and self.counts["disturbances"] >= len(disturbances):
+                    return
+
+    def _end(self, number, *processes):
+        for process in processes:
+            process.expected_status = 0 if number == signal.SIGTERM else -signal.SIGKILL
+            process.child.send_signal(number)
+        self._until(
+            f"the exit of {[process.name for process in processes]} after {number.name}",
+            lambda: all(process.child.poll() is not None for process in processes),
+        )
+        for process in processes:
+            self._processes.remove(process)
+            process.path.with_suffix(".ended").touch()
+
+    def _kill_consumer(self):
+        consumer = self._consumer()
+        killed_at = time.monotonic()
+        self._end(signal.SIGKILL, consumer)
+        # Measured before the replacement starts, which would otherwise hide a standby that never takes over.
+        self.take_overs.append(self._consumer().lines("state")[-1]["time"] - killed_at)
+
+    def _stop_and_start(self, process):
+        before = process.lines("restarted")
+        process.child.send_signal(signal.SIGUSR1)
+        self._until(f"stop and start in {process.name}", lambda: process.lines("restarted") != before)
+
+    def _suspend(self, process):
+        process.child.send_signal(signal.SIGSTOP)
+        time.sleep(self._chance.uniform(0.1, 2))
+        process.child.send_signal(signal.SIGCONT)
+
+    def _finish(self):
+        (self._folder / "finish").touch()
+        self._until(
+            "the answers to all calls",
+            lambda: all(len(process.lines("finished")) == CALLERS for process in self._processes),
+        )
+        for process in self._processes:
+            process.path.with_suffix(".ended").touch()
+        self._until("the end of all tasks that can run", lambda: not self._select(RUNNABLE))
+        self._end(signal.SIGTERM, *self._processes)
+
+    def _check(self):
+        if (integrity := self._select("PRAGMA integrity_check")) != [("ok",)]:
+            yield f"the file is damaged: {integrity}"
+        histories, changes = defaultdict(list), defaultdict(list)
+        for file in sorted(self._folder.glob("*.journal")):
+            for line in journal.read(file):
+                if "label" in line:
+                    histories[line["label"]].append(line)
+                    self.counts[line.get("error", f"{line['kind']}s")] += 1
+                    self.counts["calls in a standby"] += line.get("state") == "standby"
+        for label, verb in self._select("SELECT label, verb FROM changes ORDER BY rowid"):
+            changes[label].append(verb)
+        effects = Counter(task_id for (task_id,) in self._select("SELECT task_id FROM effects"))
+        tasks = {label: rest for label, *rest in self._select("SELECT group_name, id, status FROM tasks")}
+        self.counts.update(tasks=len(tasks), effects=effects.total())
+        for label, lines in histories.items():
+            script = lines[0]["script"]
+            if finding := check_calls(script, lines, changes[label]):
+                yield f"{label} ({script}): {finding}"
+            if label in tasks:
+                task_id, status = tasks[label]
+                if effects[task_id] != (script in HAVE_EFFECTS and status == 4):
+                    yield f"{label} ({script}): {effects[task_id]} effects with status {status}"
+                if status == 5 and script != "failing":
+                    yield f"{label} ({script}): the task failed"
+            elif changes[label]:
+                yield f"{label} ({script}): the task is lost"
+
+
+def check_calls(script, lines, changes):
+    """Return the first contradiction between a task's script, journal lines and recorded changes, or None."""
+    calls = iter(SCRIPTS[script])
+    expected, allowed = [], [[]]
+    for line in lines:
+        if line["kind"] == "call":
+            call = next(calls)
+            before, expected = expected, expected + [call.change] * bool(call.change)
+            # Without an answer the call may or may not have taken effect.
+            allowed = [*allowed, expected]
+        elif line["kind"] == "answer":
+            allowed = [before, expected] if script == "endless" and call is CANCEL else [expected]
+            if line["answer"] != call.answer:
+                return f"{call.verb} answered {line['answer']!r} instead of {call.answer!r} after {before}"
+            if line["changes"] not in allowed:
+                return f"{call.verb} was answered with the changes {line['changes']} instead of {expected}"
+        elif line["error"] == "QueueInUseError":
+            allowed = allowed[:-1]
+        elif line["error"] != "QueueClosedError" and (call.verb, line["error"]) != (
+            "wait",
+            "QueueStateError",
+        ):
+            return f"{call.verb} raised {line['error']}: {line['text']}"
+    return None if changes in allowed else f"the final changes are {changes} instead of {allowed[-1]}"
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.torture.crowd", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=300, help="how long; 300 by default")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="of the random choices")
+    parser.add_argument("--folder", type=Path, help="where the files go; those of a failed run stay there")
+    arguments = parser.parse_args()
+    folder = Path(tempfile.mkdtemp(prefix="crowd-", dir=arguments.folder)).resolve()
+    print(f"The same draws again: --seed {arguments.seed}", flush=True)
+    crowd = Crowd(folder, arguments.seed)
+    findings = crowd.run(arguments.seconds)
+    times = crowd.take_overs
+    findings += [
+        f"a take-over took {took:.2f} s, more than {TAKE_OVER} s" for took in times if took > TAKE_OVER
+    ]
+    summary = ", ".join(f"{number:,} {what}" for what, number in crowd.counts.items())
+    if times:
+        summary += (
+            f"; {len(times)} take-overs: median {statistics.median(times):.2f} s, longest {max(times):.2f} s"
+        )
+    print(*findings[:20], summary, sep="\n")
+    if findings:
+        print(f"FAILED with {len(findings)} findings; the files are in {folder}")
+        return 1
+    shutil.rmtree(folder)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,46 @@
+"""Twenty seconds of `crowd`; ``make torture`` runs five minutes and also checks the take-over time."""
+
+import pytest
+
+from tests.platforms import needs_posix
+from tests.torture.crowd import Crowd, check_calls
+from tests.torture.crowd_member import ID
+
+
+@needs_posix
+def test_each_call_takes_effect_once_while_processes_are_killed_and_restarted(tmp_path):
+    crowd = Crowd(tmp_path, seed=1)
+
+    findings = crowd.run(seconds=20)
+
+    assert not findings, "\n".join(findings)
+    assert crowd.take_overs
+    assert crowd.counts["calls in a standby"]
+    assert crowd.counts["effects"]
+
+
+def answer(value, *changes):
+    return {"kind": "answer", "answer": value, "changes": ["enqueue", *changes]}
+
+
+def error(name):
+    return {"kind": "error", "error": name, "text": ""}
+
+
+@pytest.mark.parametrize(
+    ("ending", "allowed"),
+    [
+        pytest.param([answer(ID, "retry")], [1], id="answered"),
+        pytest.param([], [0, 1], id="caller killed"),
+        pytest.param([error("QueueClosedError")], [0, 1], id="closed"),
+        pytest.param([error("QueueInUseError")], [0], id="withdrawn"),
+        pytest.param([answer(ID)], [], id="answered before its effect"),
+        pytest.param([answer("TaskStateError", "retry")], [], id="answered by a repetition"),
+        pytest.param([error("TaskNotFoundError")], [], id="task lost"),
+    ],
+)
+def test_how_often_the_check_allows_a_retry_to_take_effect(ending, allowed):
+    call = {"kind": "call"}
+    lines = [call, answer(ID), call, answer("failed"), call, *ending]
+
+    assert [n for n in range(3) if not check_calls("failing", lines, ["enqueue"] + ["retry"] * n)] == allowed
