@@ -81,11 +81,6 @@ def test_the_services_and_the_gui_example_work(run_page, capsys):
             queue.register(page.Mail, page.send)
             await page.serve_or_exit(queue)
 
-    async def request():
-        async with page.lifespan(None) as state:
-            return await state["queue"].wait(await state["queue"].enqueue(page.Mail("kim")))
-
-    assert asyncio.run(request()).result == "sent to kim"
     timers = []
     with page.make_queue() as queue:
         page.show_results(queue, lambda _, callback: timers.append(callback))

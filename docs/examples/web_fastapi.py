@@ -1,0 +1,95 @@
+"""A web application that renders reports in the background: `uvicorn web_fastapi:app --workers 4`."""
+# ruff: noqa: D101, D103
+
+import json
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from datetime import timedelta
+
+from fastapi import FastAPI, HTTPException
+from fastapi.responses import HTMLResponse, StreamingResponse
+
+from durable_queue import DurableQueue, QueueStateError, TaskContext, TaskNotFoundError, stop_on_signals
+from durable_queue_sqlite import SqliteQueueStorage
+
+PAGE = """<!doctype html><title>Reports</title><button id="add">New report</button><script>
+const post = async (path) => (await fetch(path, {method: "POST"})).json();
+function show(id) {
+  const row = document.createElement("p"), events = new EventSource(`/reports/${id}/events`);
+  row.innerHTML = "<progress></progress> <button>Cancel</button>";
+  const [bar, cancel] = row.children;
+  cancel.onclick = () => post(`/reports/${id}/cancel`);
+  events.addEventListener("progress", (event) => { bar.value = event.data; });
+  events.addEventListener("end", (event) => { row.textContent = event.data; events.close(); });
+  add.after(row);
+}
+add.onclick = () => post("/reports?pages=50").then(show);
+IDS.forEach(show);
+</script>"""
+GRACE = timedelta(seconds=8)
+
+storage = SqliteQueueStorage("reports.db")
+queue = DurableQueue(storage, standby=True, rerun_interrupted=True, stop_grace=GRACE)
+
+
+@dataclass
+class Report:
+    task_type = "report"
+    pages: int
+
+
+@queue.handler(Report)
+def render(report: Report, context: TaskContext) -> str:
+    for page in range(report.pages):
+        context.raise_if_cancelled()
+        context.report_progress((page + 1) / report.pages)
+        time.sleep(0.1)  # your work
+    return f"{report.pages} pages"
+
+
+@asynccontextmanager
+async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+    async with storage, queue, stop_on_signals(queue, grace=GRACE):
+        yield
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/")
+async def index() -> HTMLResponse:
+    tasks = await queue.get_tasks(newest_first=True, limit=5)
+    return HTMLResponse(PAGE.replace("IDS", json.dumps([task.id for task in reversed(tasks)])))
+
+
+@app.post("/reports")
+async def create(pages: int) -> str:
+    return await queue.enqueue(Report(pages))
+
+
+@app.post("/reports/{task_id}/cancel")
+async def cancel(task_id: str) -> bool:
+    try:
+        return await queue.cancel(task_id)
+    except TaskNotFoundError:
+        raise HTTPException(404) from None
+
+
+async def follow(task_id: str) -> AsyncIterator[str]:
+    with suppress(QueueStateError, TaskNotFoundError):  # this worker is stopping, or the task was deleted
+        while True:
+            with suppress(TimeoutError):
+                task = await queue.wait(task_id, timeout=timedelta(seconds=0.5))
+                break
+            progress = (await queue.progress()).get(task_id)
+            yield f"event: progress\ndata: {progress.fraction if progress else 0}\n\n"
+        yield f"event: end\ndata: {json.dumps([task.status.value, task.result])}\n\n"
+
+
+@app.get("/reports/{task_id}/events")
+async def events(task_id: str) -> StreamingResponse:
+    if await queue.get_task(task_id) is None:
+        raise HTTPException(404)
+    return StreamingResponse(follow(task_id), media_type="text/event-stream")

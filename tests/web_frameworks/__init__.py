@@ -1,0 +1,1 @@
+"""The web examples of the documentation, under real servers."""
