@@ -3,8 +3,11 @@
 Nothing here needs pytest, and nothing sleeps: a test moves the clock and waits for the queue to become idle.
 """
 
+# ruff: noqa: SLF001 - the helpers need more of a queue than its public interface
+
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
@@ -14,6 +17,7 @@ from durable_queue._flaky_storage import OPERATIONS, WRITES, FlakyStorage, Gate
 from durable_queue.clock import FAKE_START, FakeQueueClock
 from durable_queue.effects import MemoryEffects
 from durable_queue.events import QueueEvent
+from durable_queue.health import RunState
 
 if TYPE_CHECKING:
     from durable_queue._engine.subscriptions import Subscription
@@ -105,28 +109,49 @@ async def crash(queue: DurableQueue) -> None:
     Its handlers are cancelled and nothing more is written. Their tasks stay running in the storage, and the next
     queue over that storage recovers them. The crashed queue cannot be used again.
     """
-    await queue._lifecycle.crash()  # noqa: SLF001 - one package
+    await queue._lifecycle.crash()
 
 
 async def advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta) -> None:
     """Advance the clock, and let the queue run the tasks that become due on the way.
 
     The clock goes from one armed timer to the next, and after each the queue becomes idle before the clock
-    goes on. The queue must be running, and no handler may wait for the clock itself: it would never become
-    idle.
+    goes on. The queue must be running, paused or in standby. No handler may wait for the clock itself: the
+    queue would never become idle.
 
     Args:
         queue: the queue.
         clock: its clock.
         delta: the total time; not negative.
     """
-    await queue.drain()
-    left = delta
-    # The poll for other processes fires twice a second; stopping for each would make long spans slow.
-    while (when := clock.next_timer_at(ignoring=queue.background_timers)) and when - clock.now() <= left:
-        step = when - clock.now()
+    await _settle(queue)
+    left, standby = delta, queue._lifecycle.standby
+    has_tried = False
+    while True:
+        # The polls for other processes fire twice a second; stopping for each would make long spans slow.
+        # A standby's poll counts once after every other timer, so that it takes over on time.
+        polls = queue.background_timers
+        other = clock.next_timer_at(ignoring=polls)
+        attempt = None if standby is None or has_tried else standby.timer
+        when = clock.next_timer_at(ignoring=[poll for poll in polls if poll is not attempt])
+        if when is None or (step := when - clock.now()) > left:
+            break
         clock.advance(step)
         left -= step
-        await queue.drain()
+        has_tried = when != other
+        await _settle(queue)
     clock.advance(left)
-    await queue.drain()
+    await _settle(queue)
+
+
+async def _settle(queue: DurableQueue) -> None:
+    """Wait until a started queue has done all that its run state allows."""
+    queue._check_can_wait("advance")
+    standby, worker, ledger = queue._lifecycle.standby, queue._worker, queue._ledger
+    if standby is not None and standby._trying is not None:
+        await asyncio.wait([standby._trying])
+    if queue.run_state is RunState.PAUSED:
+        ledger.wake()
+        await queue._listeners.until(lambda: not worker.attempts and ledger.is_idle)
+    if queue.run_state not in (RunState.PAUSED, RunState.STANDBY):
+        await queue.drain()

@@ -13,6 +13,7 @@ from durable_queue import (
     DurableQueue,
     QueueStorageFailure,
     RetryPolicy,
+    RunState,
     TaskCompleted,
     TaskEnqueued,
     TaskRetryScheduled,
@@ -21,7 +22,7 @@ from durable_queue import (
     testing,
 )
 from durable_queue.testing import FAKE_START, WRITES, advance, collect_events, crash, run_until_idle
-from tests.support import Work
+from tests.support import Work, YieldingStorage
 from tests.testing.conftest import HOUR
 
 
@@ -120,6 +121,36 @@ async def test_advance_goes_no_further_than_it_is_told(queue, clock):
     assert runs == [1, 2]
     with pytest.raises(ValueError, match="cannot be advanced by a negative delta"):
         await advance(queue, clock, -HOUR)
+
+
+async def test_advance_lets_time_pass_for_a_paused_queue(inner, clock):
+    """S12.3: deadlines pass at their own time, and no task starts."""
+    async with DurableQueue(YieldingStorage(inner), clock=clock) as queue:
+        queue.register(Work, lambda _, context: context.hand_off(deadline=FAKE_START + HOUR))
+        handed_off = await queue.enqueue(Work(1))
+        await run_until_idle(queue)
+        await queue.pause()
+        ready = await queue.enqueue(Work(2))
+        await advance(queue, clock, 2 * HOUR)
+
+        assert (await inner.get(handed_off)).last_failure.failed_at == FAKE_START + HOUR
+        assert (await inner.get(ready)).status is TaskStatus.PENDING
+        assert clock.now() == FAKE_START + 2 * HOUR
+
+
+async def test_advance_lets_a_standby_wait_and_take_over(queue, storage, clock):
+    """S12.3: a year in standby is a few steps, and after the take-over a task runs at its own time."""
+    runs = []
+    async with DurableQueue(storage, clock=clock, standby=True) as standby:
+        standby.register(Work, lambda _, __: runs.append(clock.now()))
+        await advance(standby, clock, timedelta(days=365))
+        assert standby.run_state is RunState.STANDBY
+
+        await queue.stop()
+        await standby.enqueue(Work(), delay=HOUR)
+        await advance(standby, clock, 2 * HOUR)
+
+        assert runs == [clock.now() - HOUR]
 
 
 async def test_a_crash_leaves_what_ran_to_the_next_queue(storage, inner, clock):
