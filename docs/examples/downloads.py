@@ -1,0 +1,195 @@
+"""A download manager without its window; `downloads_qt.py` and `downloads_tk.py` add one each."""
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+from urllib.request import urlopen
+
+from durable_queue import (
+    DurableQueue,
+    DurableQueueError,
+    QueueClosedError,
+    QueueStorageFailure,
+    RunState,
+    StorageError,
+    StoredTask,
+    TaskContext,
+    TaskStatus,
+)
+
+DATABASE = "downloads.db"
+COLUMNS = ("Address", "Status", "Details")
+GRACE = timedelta(minutes=1)
+NO_GRACE = timedelta(0)
+FINISHING = "Finishing... Close this window to interrupt the downloads."
+
+
+@dataclass
+class Download:
+    """Save a URL in the current folder."""
+
+    task_type = "download"
+    url: str  # called "address" in version 1
+
+
+@dataclass
+class Show:
+    """A message from a second instance to the first; it never runs."""
+
+    task_type = "show"
+
+
+def migrate(payload: dict[str, Any], _version: int) -> dict[str, Any]:
+    """Convert a download that version 1 has stored."""
+    return {"url": payload["address"]}
+
+
+def download(task: Download, context: TaskContext) -> str:
+    """Return the name of the saved file. A plain function runs in a thread, so it may block."""
+    name = f"{context.task_id[-6:]}-{Path(urlsplit(task.url).path).name}"
+    part = Path(f"{name}.part")
+    try:
+        with urlopen(task.url, timeout=30) as response, part.open("wb") as file:
+            size = int(response.headers.get("Content-Length", 0))
+            while chunk := response.read1(65536):
+                context.raise_if_cancelled()
+                file.write(chunk)
+                context.report_progress(min(1, file.tell() / size) if size else 0)
+            if file.tell() < size:
+                raise ConnectionError("the server closed the connection early")
+        return part.replace(name).name
+    finally:
+        part.unlink(missing_ok=True)
+
+
+class Downloads:
+    """What a window shows and does. The coroutines run in the queue's loop; any thread may read the attributes.
+
+    Attributes:
+        rows: the texts of the columns by task id, newest first; replaced, never changed in place.
+        notice: the text of the status line.
+        raised: how often the window was asked to come to the front; it stays hidden while this is 0.
+    """
+
+    def __init__(self, queue: DurableQueue) -> None:
+        self.rows: dict[str, tuple[str, str, str]] = {}
+        self.notice = ""
+        self.raised = 0
+        self.is_finishing = False
+        self.queue = queue
+        self.commands = {"Pause": self.pause, "Resume": self.resume}
+        self.row_commands = {"Cancel": self.cancel, "Retry": self.retry, "Why not?": self.explain}
+        self._is_failing = False
+        queue.register(Download, download, version=2, migrate=migrate, rerun_interrupted=True)
+        queue.register(Show)
+
+    async def run(self, urls: list[str]) -> None:
+        """Add the URLs, then return when the queue is closed or another instance has shown its window."""
+        with suppress(QueueClosedError), self.queue.subscribe() as events:
+            while True:
+                try:
+                    await self._refresh()
+                    if not await self._start(urls):
+                        return
+                    break
+                except StorageError as error:
+                    self.report(error)
+                    await asyncio.sleep(1)
+            self.raised = self.raised or 1
+            await self.attempt(self._refresh())
+            async for event in events:
+                *_, latest = event, *events.take()
+                if isinstance(latest, QueueStorageFailure):
+                    self.report(latest.error)
+                else:
+                    await self.attempt(self._refresh())
+                await asyncio.sleep(0.1)  # one refresh for a burst of events
+
+    async def _start(self, urls: list[str]) -> bool:
+        queue = self.queue
+        while urls:
+            await self.add(urls[0])
+            del urls[0]
+        if queue.run_state is RunState.IDLE:
+            await queue.start()
+        if queue.run_state is RunState.STANDBY:
+            message = await queue.enqueue(Show(), delay=timedelta(days=365))
+            while queue.run_state is RunState.STANDBY:
+                if await queue.get_task(message) is None:
+                    return False  # the first instance has shown its window
+                await asyncio.sleep(0.1)
+        return True
+
+    async def _refresh(self) -> None:
+        queue = self.queue
+        tasks = await queue.get_tasks(type="download", newest_first=True, limit=100)
+        self.rows = {task.id: (task.name or task.id, str(task.status), self._details(task)) for task in tasks}
+        if queue.run_state in (RunState.RUNNING, RunState.PAUSED):
+            if self._is_failing:
+                self._is_failing, self.notice = False, ""
+            for message in await queue.get_tasks(type="show"):
+                self.raised += 1
+                if message.status is not TaskStatus.CANCELLED:
+                    await queue.cancel(message.id)
+                await queue.delete(message.id)
+
+    def _details(self, task: StoredTask) -> str:
+        if task.status is TaskStatus.FAILED and task.last_failure:
+            return task.last_failure.error
+        progress = self.queue.progress_of(task.id) if task.status is TaskStatus.RUNNING else None
+        return task.result or (f"{progress.fraction:.0%}" if progress else "")
+
+    def report(self, error: BaseException) -> None:
+        """Show a failure of the storage until it is over."""
+        is_full = isinstance(error, StorageError) and error.kind == "full"
+        self.notice = f"{'The disk is full' if is_full else error}. Trying again..."
+        self._is_failing, self.raised = True, self.raised or 1
+
+    async def attempt(self, command: Awaitable[None]) -> None:
+        """Await a command, and show its error in the status line."""
+        try:
+            await command
+        except (DurableQueueError, ValueError) as error:
+            self.notice = str(error)
+
+    async def add(self, url: str) -> None:
+        """Store a download, unless the same one is unfinished."""
+        if url := url.strip():
+            key = sha256(url.encode()).hexdigest()  # a URL can be longer than a key
+            await self.queue.enqueue(Download(url), name=url, deduplication_key=key)
+
+    async def pause(self) -> None:
+        """Start no more downloads; running ones go on."""
+        await self.queue.pause()
+        self.notice = "Paused."
+
+    async def resume(self) -> None:
+        """Start downloads again."""
+        await self.queue.resume()
+        self.notice = ""
+
+    async def cancel(self, task_id: str) -> None:
+        """Cancel a download, running or not."""
+        self.notice = "" if await self.queue.cancel(task_id) else "It has ended already."
+
+    async def retry(self, task_id: str) -> None:
+        """Start a failed or cancelled download again."""
+        await self.queue.retry(task_id)
+        self.notice = ""
+
+    async def explain(self, task_id: str) -> None:
+        """Show why a download does not run."""
+        self.notice = str(await self.queue.explain(task_id))
+
+    async def finish(self, grace: timedelta = GRACE) -> None:
+        """Close the queue after the running downloads; a second call interrupts them."""
+        grace = NO_GRACE if self.is_finishing else grace
+        self.is_finishing, self.notice = True, FINISHING
+        await self.queue.stop(grace=grace)
+        await self.queue.close(grace=NO_GRACE)

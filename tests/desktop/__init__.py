@@ -1,0 +1,1 @@
+"""The desktop programs of the documentation, each in a process of its own."""
