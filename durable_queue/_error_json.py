@@ -14,6 +14,10 @@ _OS_ERROR_FIELDS = ("errno", "strerror", "filename")
 def error_to_json(error: BaseException) -> dict[str, Any]:
     """Return the classes and the text of an exception, and those of its attributes that are JSON."""
     attributes = {"args": error.args, **vars(error)}
+    for kind in type(error).__mro__:
+        attributes |= {
+            name: getattr(error, name, None) for name in vars(kind).get("__slots__", ()) if name[:2] != "__"
+        }
     if isinstance(error, OSError):
         attributes |= {name: value for name in _OS_ERROR_FIELDS if (value := getattr(error, name))}
     data: dict[str, Any] = {

@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from os import urandom
 from typing import Any, NamedTuple
 
@@ -23,8 +24,17 @@ from durable_queue.health import Consumer
 PATIENCE = 10.0
 """Seconds that a caller waits for a consumer to take its request, or to appear at all."""
 
+ABANDONED_AFTER = 30
+"""Seconds after which a request that is still not taken is void: its caller was killed, or could not withdraw it."""
+
+BRIEFLY = 0.5
+"""Seconds that a write which can be done without waits for a lock."""
+
 MOST_ARRIVALS = 100
 """How many tasks one `News` names."""
+
+is_borrowing = ContextVar("durable_queue_is_borrowing", default=False)
+"""True inside an `acquire_consumer` that is for one call."""
 
 
 class Request(NamedTuple):
@@ -46,6 +56,10 @@ class Request(NamedTuple):
 
     def __repr__(self) -> str:
         return f"<Request {self.verb}>"
+
+
+answers: ContextVar[Sequence[Request]] = ContextVar("durable_queue_answers", default=())
+"""Inside `apply`, which may then have no changes: requests that replace the stored ones in the same transaction."""
 
 
 class News(NamedTuple):
@@ -80,8 +94,8 @@ class Stopwatch:
 class Mailbox(ABC):
     """The requests of one store.
 
-    Its storage is `atomic` and overrides `changes_elsewhere`. Its `apply` also accepts a `Request` among the changes,
-    which replaces the stored one with that id, if there still is one.
+    Its storage is `atomic` and overrides `changes_elsewhere`. Its `acquire_consumer` reads `is_borrowing`, and its
+    `apply` reads `answers`: context variables pass through subclasses and wrappers that know nothing of them.
 
     Attributes:
         news: appended to by the storage while it holds the claim, in `changes_elsewhere` and `apply`; the queue
@@ -93,8 +107,8 @@ class Mailbox(ABC):
         self.news: deque[News] = deque(maxlen=64)
 
     @abstractmethod
-    async def post(self, request: Request) -> None:
-        """Store a new request durably."""
+    async def post(self, request: Request, *, timeout: float | None = None) -> None:
+        """Store a new request durably; `timeout` shortens the wait for a lock."""
 
     @abstractmethod
     async def get(self, request_id: str) -> Request | None:
@@ -102,19 +116,18 @@ class Mailbox(ABC):
 
     @abstractmethod
     async def take(self) -> list[Request]:
-        """Mark all unanswered requests as taken, and return them in the order of posting."""
+        """Mark all unanswered requests as taken, and return them in the order of posting.
+
+        One that was not taken within `ABANDONED_AFTER` is answered with ``{}`` instead.
+        """
 
     @abstractmethod
-    async def delete(self, request_id: str, *, force: bool = False) -> bool:
+    async def delete(self, request_id: str, *, force: bool = False, timeout: float | None = None) -> bool:
         """Delete a request unless it is taken, or with `force` in any case; return whether it was deleted."""
 
     @abstractmethod
     async def consumer(self) -> Consumer | None:
         """Return the holder of the consumer claim, or None, without taking the claim."""
-
-    @abstractmethod
-    async def borrow_consumer(self) -> None:
-        """Do what `QueueStorage.acquire_consumer` does, and show others that it is for one call."""
 
     async def compact(self) -> int:
         """Return free space to the system, with the claim held, and return the number of bytes saved."""
@@ -141,18 +154,33 @@ class Mailbox(ABC):
         Raises:
             QueueInUseError: it was not taken within `PATIENCE`, and is withdrawn.
         """
-        request_id, is_answered = urandom(16).hex(), False
+        request = Request(urandom(16).hex(), verb, json.dumps(arguments))
+        timeout, is_posted = BRIEFLY if is_repeatable else None, False
         try:
-            await self.post(Request(request_id, verb, json.dumps(arguments)))
-            answer = json.loads(await self._answer_to(request_id, Stopwatch(clock), meanwhile))
-            is_answered = True
-        finally:
-            # The caller gets the answer or the first error; a row that stays is harmless.
-            with suppress(StorageError):
-                await self.delete(request_id, force=is_answered or is_repeatable)
+            await self.post(request, timeout=timeout)
+            is_posted = True
+            answer = json.loads(await self._answer_to(request.id, Stopwatch(clock), meanwhile))
+        except BaseException as error:
+            # A post that was cancelled is stored.
+            may_stay = is_posted or not isinstance(error, Exception)
+            if may_stay and not await self._discard(request.id, force=is_repeatable):
+                error.add_note(f"The request to {verb} could not be withdrawn, and may still take effect.")
+            raise
+        await self._discard(request.id, force=True)
+        if not answer:
+            raise QueueInUseError(
+                f"{await self.consumer() or 'the consumer'} has not taken up the request to {verb} within "
+                f"{PATIENCE:.0f} s, so nothing was changed; it is blocked or stopped, cannot write, or is too old "
+                "to know requests"
+            )
         if "error" in answer:
             raise error_from_json(answer["error"])
         return answer["value"]
+
+    async def _discard(self, request_id: str, *, force: bool) -> bool:
+        with suppress(StorageError):
+            return await self.delete(request_id, force=force, timeout=BRIEFLY)
+        return False
 
     async def _answer_to(
         self, request_id: str, waited: Stopwatch, meanwhile: Callable[[], Awaitable[object]]
@@ -168,10 +196,6 @@ class Mailbox(ABC):
             if request.is_answered:
                 return request.body
             if not request.is_taken and waited.seconds >= PATIENCE and await self.delete(request_id):
-                raise QueueInUseError(
-                    f"{await self.consumer() or 'the consumer'} has not taken up the request to {request.verb} within "
-                    f"{PATIENCE:.0f} s, so nothing was changed; it is blocked, or too old to know requests: "
-                    "restart or upgrade it"
-                )
+                return "{}"
             await asyncio.sleep(pause)
             pause = min(2 * pause, 0.05)

@@ -513,6 +513,9 @@ class DurableQueue:
                 lambda _: self._worker.chores.factories.update({name: factory}),
             )
         except QueueInUseError as error:
+            if self.run_state is RunState.STANDBY:
+                # Or the schedule would repeat its last task after a take-over.
+                self._worker.chores.factories[name] = factory
             raise QueueInUseError(f"{error}; a function cannot be sent there, so schedule a task") from None
         return _schedule_of(run, rule)
 
@@ -1040,11 +1043,13 @@ class DurableQueue:
         """
         check_limit(limit)
         check_kind(after, StoredTask, "after", "a StoredTask")
+        if type is not None:
+            type = check_name(type, "type") if isinstance(type, str) else self._registry.name_of(type)  # noqa: A001
         wanted = TaskFilter(
             _statuses(status),
-            None if type is None else self._registry.name_of(type),
+            type,
             None if group is None else check_name(group, "group"),
-            label(name),
+            label(name) or name,
         )
         self._lifecycle.bind()
         return await self._queries.get_tasks(wanted, newest_first=newest_first, limit=limit, after=after)
@@ -1101,6 +1106,10 @@ class DurableQueue:
         """
         self._lifecycle.bind()
         (told, consumer), counts = await self._dispatcher.ask(verbs.Health()), await self._queries.survey()
+        if told is None and consumer is not None:
+            counts["warning"] = (
+                f"the consumer, {consumer}, did not answer, so this is all that the file tells"
+            )
         return attrs.evolve(told or self._queries.health(), consumer=consumer, **counts)
 
     async def explain(self, task_id: str) -> Explanation:

@@ -71,6 +71,10 @@ class ConsumerClaim:
             with Path(self._lock_path).open("rb") as file:
                 file.seek(_NOTE_AT)
                 note = json.loads(file.read(4096))
+            if sys.platform != "win32" and note["host"] == platform.node():
+                # Raises for the note of a killed holder, which release 0.1 does not replace when it takes the claim.
+                with suppress(PermissionError):
+                    os.kill(note["pid"], 0)
             return Consumer(
                 pid=note["pid"],
                 host=note["host"],
@@ -160,6 +164,9 @@ class ConsumerClaim:
         """Release the claim, if it is held."""
         self._is_held = False
         if self._lock is not None:
+            with suppress(OSError):
+                if identity(self._lock_path) == self._locked:
+                    os.truncate(self._lock_path, _NOTE_AT)
             self._lock.release()
             self._lock = None
 

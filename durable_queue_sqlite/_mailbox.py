@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
 from durable_queue.clock import SystemQueueClock
 from durable_queue.health import Consumer
-from durable_queue.mailbox import Mailbox, Request
+from durable_queue.mailbox import ABANDONED_AFTER, Mailbox, Request
 from durable_queue_sqlite import _maintenance
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._connection import Connection
 from durable_queue_sqlite._session import Session
 
-KEPT_ANSWERS: Final = 10_000
-"""After how many later requests an answer that was not collected is taken for that of a killed caller."""
+KEPT_ANSWERS: Final = 7 * 24 * 3600
+"""After how many seconds an answer that was not collected is taken for that of a killed caller."""
 
 
 class SqliteMailbox(Mailbox):
@@ -29,8 +30,10 @@ class SqliteMailbox(Mailbox):
         super().__init__()
         self._connection = connection
 
-    async def post(self, request: Request) -> None:
-        await self._connection().run(request.verb, _write, sql.POST_REQUEST, request[:3])
+    async def post(self, request: Request, *, timeout: float | None = None) -> None:
+        await self._connection().run(
+            request.verb, lambda session: _change(session, sql.POST_REQUEST, request[:3], timeout)
+        )
 
     async def get(self, request_id: str) -> Request | None:
         found = await self._connection().run("request", _read, sql.GET_REQUEST, (request_id,))
@@ -39,16 +42,15 @@ class SqliteMailbox(Mailbox):
     async def take(self) -> list[Request]:
         return await self._connection().run("request", _take)
 
-    async def delete(self, request_id: str, *, force: bool = False) -> bool:
-        return await self._connection().run("request", _write, sql.DELETE_REQUEST, (request_id, force)) > 0
+    async def delete(self, request_id: str, *, force: bool = False, timeout: float | None = None) -> bool:
+        return bool(
+            await self._connection().run(
+                "request", lambda session: _change(session, sql.DELETE_REQUEST, (request_id, force), timeout)
+            )
+        )
 
     async def consumer(self) -> Consumer | None:
         return await self._connection().run("consumer", _holder)
-
-    async def borrow_consumer(self) -> None:
-        await self._connection().run(
-            "acquire_consumer", lambda session: session.claim.acquire(is_borrowed=True)
-        )
 
     async def compact(self) -> int:
         return await self._connection().run("compact", _maintenance.compact)
@@ -74,8 +76,18 @@ def _holder(session: Session) -> Consumer | None:
     return session.claim.holder()
 
 
-def _write(session: Session, statement: str, parameters: tuple[Any, ...]) -> int:
-    return session.write(lambda: session.database.execute(statement, parameters).rowcount)
+def _change(session: Session, statement: str, parameters: tuple[Any, ...], timeout: float | None) -> int:
+    def work() -> int:
+        return session.database.execute(statement, parameters).rowcount
+
+    if timeout is None:
+        return session.write(work)
+    try:
+        with session.busy_timeout(timeout):
+            return session.write(work)
+    except sqlite3.OperationalError as error:
+        # Wrapped here, or the session would take it for a full wait and shorten those of the next calls.
+        raise session.error_for("request", error) from error
 
 
 def _read(session: Session, statement: str, parameters: tuple[Any, ...] = ()) -> list[Request]:
@@ -85,6 +97,7 @@ def _read(session: Session, statement: str, parameters: tuple[Any, ...] = ()) ->
 
 def _take(session: Session) -> list[Request]:
     def mark() -> list[Request]:
+        session.database.execute(sql.VOID_REQUESTS, (ABANDONED_AFTER,))
         session.database.execute(sql.TAKE_REQUESTS)
         session.database.execute(sql.SWEEP_REQUESTS, (KEPT_ANSWERS,))
         return _read(session, sql.OPEN_REQUESTS)

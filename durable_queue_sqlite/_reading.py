@@ -59,15 +59,19 @@ def get_matching(
     codes = [STATUS_CODES[status] for status in wanted.statuses]
     keys: list[tuple[Any, ...]]
     if wanted.name is not None:
-        statements, keys = _queries.MATCHING_BY_NAME, [(wanted.name,)]
+        statements = _queries.MATCHING_BY_NAME
+        keys = [(wanted.name,)]
     elif wanted.group is not None:
-        statements, keys = _queries.MATCHING_BY_GROUP, [(wanted.group, code) for code in codes]
+        statements = _queries.MATCHING_BY_GROUP
+        keys = [(wanted.group, code) for code in codes]
     elif wanted.type is not None and (
         len(codes) == len(STATUS_CODES) or not session.fetch(_queries.IS_FREQUENT_TYPE, (wanted.type,))
     ):
-        statements, keys = _queries.MATCHING_BY_TYPE, [(wanted.type,)]
+        statements = _queries.MATCHING_BY_TYPE
+        keys = [(wanted.type,)]
     else:
-        statements, keys = _queries.MATCHING_BY_STATUS, [(code,) for code in codes]
+        statements = _queries.MATCHING_BY_STATUS
+        keys = [(code,) for code in codes]
     rest = (sum(1 << code for code in codes), wanted.type, wanted.group)
     start = (~FIRST if newest_first else FIRST, 0, "") if after is None else place_of(after)
     found: list[StoredTask] = []
@@ -248,8 +252,8 @@ def changes_elsewhere(session: Session) -> list[str] | None:
     """
     version, last_row = session.seen
     if session.is_new_consumer:
-        session.is_new_consumer = False
         session.seen = (session.data_version(), session.read_news())
+        session.is_new_consumer = False
         return [row[0] for row in session.fetch(_queries.STRANDED)]
     if session.data_version() == version:
         # All rows so far are this session's or were reported, so the next call can skip them.

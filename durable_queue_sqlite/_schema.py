@@ -103,14 +103,16 @@ _MARKERS: Final = (
 _STARTED_AT: Final = ("ALTER TABLE tasks ADD COLUMN started_at INTEGER",)
 
 _REQUESTS_AND_NAMES: Final = (
-    # state: 0 posted, 1 taken, 2 answered. The long name for the same reason as that of the markers.
+    # state: 0 posted, 1 taken, 2 answered. written_at: in seconds by the computer's clock, which all processes share.
+    # The long name for the same reason as that of the markers.
     """
     CREATE TABLE consumer_requests (
         "row" INTEGER PRIMARY KEY,
         id TEXT NOT NULL UNIQUE,
         verb TEXT NOT NULL,
         body TEXT NOT NULL,
-        state INTEGER NOT NULL
+        state INTEGER NOT NULL,
+        written_at INTEGER NOT NULL
     ) STRICT
     """,
     'CREATE INDEX consumer_requests_open ON consumer_requests ("row") WHERE state < 2',

@@ -248,7 +248,7 @@ class Session:
         try:
             if patience >= BUSY_SECONDS:
                 return operation(self, *arguments)
-            with self._busy_timeout(patience):
+            with self.busy_timeout(patience):
                 return operation(self, *arguments)
         except sqlite3.OperationalError as error:
             if kind_of(error, self.path) == "locked":
@@ -256,7 +256,7 @@ class Session:
             raise
 
     @contextmanager
-    def _busy_timeout(self, seconds: float) -> Iterator[None]:
+    def busy_timeout(self, seconds: float) -> Iterator[None]:
         """Wait less than usual for the locks of others; the connection may be closed or replaced meanwhile."""
         try:
             if self._database is not None:
@@ -308,7 +308,7 @@ class Session:
                 self._log_lock.is_in_place(wait=False) if self._log_lock else not identity(f"{self.path}-shm")
             )
             if has_its_log and identity(self.path) == self._identity and not self.claim.needs_renewal():
-                with self._busy_timeout(0):
+                with self.busy_timeout(0):
                     return self.data_version() == self.seen[0]
         return False
 
@@ -327,11 +327,11 @@ class Session:
                 kind="missing",
             )
 
-    def begin_consuming(self, news: deque[News] | None) -> None:
+    def begin_consuming(self, news: deque[News] | None, is_borrowed: bool) -> None:
         """Take the consumer claim, and report to `news` from now on."""
-        self.claim.acquire()
+        self.claim.acquire(is_borrowed=is_borrowed)
+        self.is_new_consumer, self.news = True, news
         try:
-            self.is_new_consumer, self.news, self.announced = True, news, self.last_row()
             # Since the last write, others may have run tasks.
             self.refresh_markers()
         except BaseException:
@@ -373,7 +373,8 @@ class Session:
         """Return `last_row`, and report to a consumer what others have stored."""
         if self.news is None or not self.claim.is_consuming:
             return self.last_row()
-        foreign = (max(self.announced, self.last_own_row), self.writer)
+        # NULL selects no row: what was stored before the start is no news.
+        foreign = (None if self.is_new_consumer else max(self.announced, self.last_own_row), self.writer)
         self.announced, has_requests, count, head = self.fetch(sql.NEWS, (*foreign, *foreign, MOST_ARRIVALS))[
             0
         ]

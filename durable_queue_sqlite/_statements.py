@@ -211,12 +211,14 @@ SELECT ({LAST_ROW}),
     (SELECT count(*) FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ?),
     (
         SELECT json_group_array(json_array(id, type))
-        FROM (SELECT id, type FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ? ORDER BY "row" LIMIT ?) AS head
+        FROM (SELECT id, type FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ? ORDER BY "row" LIMIT ?) AS new
     )
 """  # noqa: S608 - made of constants
 """`LAST_ROW` for a consumer, which learns of requests and of the tasks of others without a statement more."""
 
-POST_REQUEST: Final = "INSERT OR IGNORE INTO consumer_requests (id, verb, body, state) VALUES (?, ?, ?, 0)"
+POST_REQUEST: Final = """
+INSERT OR IGNORE INTO consumer_requests (id, verb, body, state, written_at) VALUES (?, ?, ?, 0, strftime('%s'))
+"""
 GET_REQUEST: Final = "SELECT id, verb, body, state FROM consumer_requests WHERE id = ?"
 OPEN_REQUESTS: Final = """
 SELECT id, verb, body, state FROM consumer_requests INDEXED BY consumer_requests_open WHERE state < 2 ORDER BY "row"
@@ -224,10 +226,15 @@ SELECT id, verb, body, state FROM consumer_requests INDEXED BY consumer_requests
 TAKE_REQUESTS: Final = (
     "UPDATE consumer_requests INDEXED BY consumer_requests_open SET state = 1 WHERE state < 2"
 )
-ANSWER_REQUEST: Final = "UPDATE consumer_requests SET body = ?, state = 1 + ? WHERE id = ?"
+ANSWER_REQUEST: Final = """
+UPDATE consumer_requests SET body = ?, state = 1 + ?, written_at = strftime('%s') WHERE id = ?
+"""
+VOID_REQUESTS: Final = """
+UPDATE consumer_requests SET body = '{}', state = 2 WHERE state = 0 AND written_at < strftime('%s') - ?
+"""
 DELETE_REQUEST: Final = "DELETE FROM consumer_requests WHERE id = ? AND (state = 0 OR ?)"
 SWEEP_REQUESTS: Final = """
-DELETE FROM consumer_requests WHERE state = 2 AND "row" <= (SELECT max("row") FROM consumer_requests) - ?
+DELETE FROM consumer_requests WHERE state = 2 AND written_at < strftime('%s') - ?
 """
 
 PAGE_COUNT: Final = "PRAGMA page_count"

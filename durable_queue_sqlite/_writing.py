@@ -17,24 +17,33 @@ from durable_queue_sqlite._rows import Row, fixed_columns, fixed_fields, state_c
 from durable_queue_sqlite._session import Session
 
 
-def apply(session: Session, changes: Sequence[Change | Request], equal_is_saved: bool = True) -> None:
+def apply(
+    session: Session, changes: Sequence[Change], answers: Sequence[Request] = (), equal_is_saved: bool = True
+) -> None:
     """Write all changes in one transaction, or none.
 
     Args:
         session: the open database.
         changes: the changes, in order.
+        answers: requests that replace the stored ones.
         equal_is_saved: whether a `Save` that finds an equal record counts as done.
 
     Raises:
         TaskAlreadyExistsError: a `Save` found another record under its id.
         TaskNotFoundError: an `Update` found none.
     """
-    if changes:
+
+    def write() -> int:
+        for request in answers:
+            session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
+        return _Writer(session).apply(changes, equal_is_saved or session.is_repeating)
+
+    if changes or answers:
         # Assigned after the commit: a row number that was rolled back may go to another connection.
         session.last_own_row = session.write(
-            lambda: _Writer(session).apply(changes, equal_is_saved or session.is_repeating),
+            write,
             # Any connection may enqueue; only the consumer changes what is stored (S7.13).
-            needs_claim=set(map(type, changes)) != {Save},
+            needs_claim=bool(answers) or set(map(type, changes)) != {Save},
         )
 
 
@@ -56,15 +65,9 @@ class _Writer:
         self._cache = session.cache
         self._edges: list[tuple[int, tuple[str, ...]]] = []
 
-    def apply(self, given: Sequence[Change | Request], equal_is_saved: bool) -> int:
+    def apply(self, changes: Sequence[Change], equal_is_saved: bool) -> int:
         """Write the changes and return the last row number in use."""
         last_row = self._session.catch_up()
-        changes: list[Change] = []
-        for change in given:
-            if isinstance(change, Request):
-                self._database.execute(sql.ANSWER_REQUEST, (change.body, change.is_answered, change.id))
-            else:
-                changes.append(change)
         known = self._look_up(changes)
         deleted: list[int] = []
         inserted: list[tuple[Known, StoredTask]] = []

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Literal, Self, TypeVar, TypeVarTuple
 
 from durable_queue.clock import check_instant
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageClosedError
-from durable_queue.mailbox import Request
+from durable_queue.mailbox import answers, is_borrowing
 from durable_queue.serialization import JsonText
 from durable_queue.storage import (
     Change,
@@ -205,9 +205,9 @@ class SqliteQueueStorage(QueueStorage):
         """Remove a record, readable or not; a no-op when it is gone."""
         await self._consume("delete", _writing.apply, [Delete(task_id)])
 
-    async def apply(self, changes: Sequence[Change | Request]) -> None:
+    async def apply(self, changes: Sequence[Change]) -> None:
         """Carry out all changes in their order in one transaction, or none."""
-        await self._consume("apply", _writing.apply, list(changes))
+        await self._consume("apply", _writing.apply, list(changes), answers.get())
 
     async def get_pending(self) -> list[StoredTask]:
         """Return every pending record, in order."""
@@ -388,9 +388,8 @@ class SqliteQueueStorage(QueueStorage):
 
     async def acquire_consumer(self) -> None:
         """Claim the right to consume this file, for this object alone among all processes."""
-        await self._run(
-            "acquire_consumer", Session.begin_consuming, self.mailbox.news if self.mailbox else None
-        )
+        news = self.mailbox.news if self.mailbox else None
+        await self._run("acquire_consumer", Session.begin_consuming, news, is_borrowing.get())
 
     async def release_consumer(self) -> None:
         """Release the consumer claim; a no-op without one."""

@@ -156,8 +156,7 @@ class Step:
                 updates[task_id] = task
         if updates:
             changes += map(Update, updates.values() if self.storage.atomic else _safe_order(updates))
-        # Only a storage with a mailbox gets requests.
-        return [*changes, *deletes, *self.requests.values()]  # type: ignore[list-item]
+        return changes + deletes
 
     def events(self) -> list[QueueEvent]:
         """Return the events to publish after the write, in causal order."""

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, cast, get_args
 import cattrs
 
 from durable_queue._core.step import Step
+from durable_queue._engine.context import PROGRESS_INTERVAL
 from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.ledger import Caller, Ledger
 from durable_queue._engine.verbs import VERBS, Engine, Progress, Question, Verb
@@ -50,7 +51,9 @@ class Dispatcher:
         self._worker = engine.worker
         self._local = Caller(ledger)
         self._jobs: dict[str, asyncio.Task[None]] = {}
-        self._has_untaken = False
+        self._calls: set[asyncio.Future[None]] = set()
+        self._failure: Exception | None = None
+        self._has_untaken = self._is_closed = False
         self._progress: tuple[dict[str, ProgressReport], Stopwatch] | None = None
 
     # The caller's side
@@ -58,6 +61,16 @@ class Dispatcher:
     async def call(self, verb: Verb[T], check_open: Callable[[], None]) -> T:
         """Return the answer of a verb that changes stored tasks."""
         check_open()
+        ended = asyncio.get_running_loop().create_future()
+        if self._storage.mailbox is not None and not self._worker.is_started:
+            self._calls.add(ended)
+        try:
+            return await self._call(verb, check_open)
+        finally:
+            self._calls.discard(ended)
+            ended.set_result(None)
+
+    async def _call(self, verb: Verb[T], check_open: Callable[[], None]) -> T:
         try:
             while isinstance(answer := await verb.run(self._engine, self._local), Verb):
                 verb = answer
@@ -67,7 +80,16 @@ class Dispatcher:
                 raise
         else:
             return answer
+        await verb.prepare_request(self._engine, self._storage)
         return await self._send(verb, self._serve_if_possible)
+
+    async def close(self) -> None:
+        """Give the waiting callers a moment for their answers, then one to withdraw before the storage is closed."""
+        for _ in range(2):
+            if self._calls:
+                await asyncio.wait(self._calls, timeout=QUESTION_SECONDS)
+            self._is_closed = True
+        self.stop()
 
     async def ask(self, question: Question[T]) -> tuple[T | None, Consumer | None]:
         """Return the answer of another queue that consumes the store, None if there is none in time, and who it is."""
@@ -104,9 +126,10 @@ class Dispatcher:
             with suppress(QueueClosedError):
                 await self.progress()
 
-        # There may be no event loop.
-        with suppress(RuntimeError):
-            self._spawn("progress", refresh)
+        if self._progress is None or self._progress[1].seconds >= PROGRESS_INTERVAL:
+            # There may be no event loop.
+            with suppress(RuntimeError):
+                self._spawn("progress", refresh)
         if self._progress is None or self._progress[1].seconds > PROGRESS_SECONDS:
             return None
         return self._progress[0].get(task_id)
@@ -125,12 +148,13 @@ class Dispatcher:
 
     async def _serve_if_possible(self) -> None:
         """Carry out the open requests here if their consumer has gone (S19.6)."""
-        if self._ledger.is_closing and not self._worker.is_started:
-            raise QueueClosedError(
-                "the queue was closed before its request was answered; it may still take effect"
-            )
+        if self._is_closed:
+            raise QueueClosedError("the queue was closed before its request was answered")
         if not self._wake_neighbour() and await self._mailbox.consumer() is None:
             await self.serve()
+            failure, self._failure = self._failure, None
+            if failure is not None and not isinstance(failure, QueueInUseError):
+                raise failure
 
     def _wake_neighbour(self) -> bool:
         # A storage does not report a request that came through the same object.
@@ -148,6 +172,7 @@ class Dispatcher:
 
     async def serve(self) -> None:
         """Carry out the open requests; long ones go on after the return."""
+        self._failure = None
         self.notice_requests()
         # The first round takes them, and the second carries them out.
         for _ in range(2):
@@ -179,8 +204,9 @@ class Dispatcher:
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 if not self._worker.is_started:
                     # The claim was borrowed or is lost; the callers that wait try for it again.
+                    self._failure = error
                     return None
-                self._faults.report("request", error)
+                self._faults.report("request", error, is_write=True)
                 self._has_untaken = True
                 await self._faults.wait()
 

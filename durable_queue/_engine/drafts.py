@@ -192,7 +192,7 @@ def graph_nodes(graph: TaskGraph, key: str | None, group: str | None) -> Sequenc
 
 
 def _keyed_id(key: str, node: Node) -> str:
-    """Return the id that every program, and every release, makes for a node of a graph with a key (S2.16)."""
+    """Return the id that every program, and every release, makes for a node of a graph with a key (S2.13)."""
     if node.name.startswith(AUTOMATIC):
         raise ValueError(
             f"a graph with a key needs a name for each node, to make its id from; {node.name} has none"

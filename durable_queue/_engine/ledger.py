@@ -22,6 +22,7 @@ from durable_queue._engine.subscriptions import Listeners
 from durable_queue._engine.worker import Batch, Worker
 from durable_queue.clock import QueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageClosedError
+from durable_queue.mailbox import answers, is_borrowing
 from durable_queue.storage import QueueStorage
 
 T = TypeVar("T")
@@ -273,7 +274,9 @@ class Ledger:
                 step.requests = answered
         if step.records or step.requests:
             try:
-                await self._storage.apply(step.changes())
+                await (
+                    self._apply_with_answers(step) if step.requests else self._storage.apply(step.changes())
+                )
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 if not await self._recover(step, batch, decided, error):
                     return
@@ -286,6 +289,15 @@ class Ledger:
                 call.on_written(call.answer)
             if not call.future.done():
                 call.future.set_result(call.answer)
+
+    async def _apply_with_answers(self, step: Step) -> None:
+        token = answers.set(list(step.requests.values()))
+        try:
+            await self._storage.apply(step.changes())
+        finally:
+            answers.reset(token)
+        if self._faults.is_failing and not self._worker.retries.parts:
+            self._faults.clear(wrote=True, quiet=False)
 
     async def _write_one_by_one(self, calls: list[_Call]) -> None:
         while self._worker.parts:
@@ -378,14 +390,16 @@ class Ledger:
                 self._fail(call.future, error)
 
     async def _borrow_consumer(self, calls: list[_Call]) -> None:
+        token = is_borrowing.set(True)
         try:
-            mailbox = self._storage.mailbox
-            await (self._storage.acquire_consumer() if mailbox is None else mailbox.borrow_consumer())
+            await self._storage.acquire_consumer()
             self.has_consumer = self._is_borrowing = True
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:
                 if call.needs_consumer:
                     self._fail(call.future, error)
+        finally:
+            is_borrowing.reset(token)
 
     async def _return_consumer(self) -> None:
         self.has_consumer = False

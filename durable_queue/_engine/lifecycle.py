@@ -74,7 +74,7 @@ class Lifecycle:
         self._listeners = listeners
         self._faults = faults
         self._retention = retention
-        self._is_starting = False
+        self._is_starting = self._is_stop_asked = False
         self._stopping: asyncio.Task[list[str]] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._grace_timers: list[TimerHandle] = []
@@ -124,28 +124,33 @@ class Lifecycle:
                     extra={"task_id": None, "task_type": None},
                 )
                 raise
-            self._stand_by(paused=paused)
+            self._stand_by(self.standby, paused=paused)
 
-    def _stand_by(self, *, paused: bool) -> None:
+    def _stand_by(self, standby: Standby, *, paused: bool) -> None:
         async def take_over() -> None:
             if any(attempt.is_running for attempt in self._survivors):
                 raise QueueInUseError("handlers from before the claim was lost are still running")
-            await self._consume(paused=paused)
+            await self._consume(paused=True)
+            if not standby.is_paused:
+                self.resume()
 
-        assert self.standby is not None
         self._enter(RunState.STANDBY)
-        self.standby.start(take_over)
+        standby.is_paused = paused
+        standby.start(take_over)
+
+    def _gives_up_waiting(self, seconds: float) -> bool:
+        return self._is_stop_asked or (self.standby is not None and seconds >= 1)
 
     async def _consume(self, *, paused: bool) -> None:
         """Take the consumer claim, recover, then start the worker (S7.1)."""
-        self._is_starting = True
+        self._is_starting, self._is_stop_asked = True, False
         mailbox = self._storage.mailbox
         try:
             acquire = partial(self._ledger.exclusive, self._acquire_claim)
             await (
                 acquire()
                 if mailbox is None or self._status.state is RunState.STANDBY
-                else outwait_calls(acquire, mailbox)
+                else outwait_calls(acquire, mailbox, self._gives_up_waiting)
             )
             await self._recover()
             # Another process may have inserted waiting tasks while there was no consumer to judge them.
@@ -198,14 +203,17 @@ class Lifecycle:
         await self._ledger.exclusive(checkpoint)
 
     def resume(self) -> None:
-        """Claim again."""
+        """Claim again; for a standby that was started paused, once it takes over."""
+        if self._status.state is RunState.STANDBY and self.standby is not None and self.standby.is_paused:
+            self.standby.is_paused = False
+            return
         self._require(RunState.RUNNING, RunState.PAUSED, verb="resumed")
         self._enter(RunState.RUNNING)
         self._worker.claim_again()
 
     async def stop(self, grace: timedelta | None) -> list[str]:
         """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks (S7.5)."""
-        interrupted = []
+        interrupted, self._is_stop_asked = [], True
         if self._is_in_use:
             self.bind()
             self._end_standby()
@@ -317,6 +325,7 @@ class Lifecycle:
     async def _close(self, grace: timedelta | None) -> None:
         try:
             await self.stop(grace)
+            await self.dispatcher.close()
         finally:
             self.is_closed = True
             self._listeners.close()
@@ -373,10 +382,11 @@ class Lifecycle:
         self._survivors = [attempt for attempt in self._worker.running if attempt.is_in_thread]
         # For the answer of a stop that is under way.
         self._worker.put_back += self._abort()
-        if is_final := self.standby is None or self._stopping is not None:
+        if self.standby is None or self._stopping is not None:
             self._enter(RunState.IDLE if self._stopping is None else RunState.STOPPING)
         else:
-            self._stand_by(paused=self._status.state is RunState.PAUSED)
+            self._stand_by(self.standby, paused=self._status.state is RunState.PAUSED)
+        is_final = self.standby is None or self.standby.timer is None
         self._faults.report_end(
             QueueStateError(
                 "the queue has lost its claim on the storage, which was closed or is consumed by another queue; "

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
@@ -10,7 +11,7 @@ from datetime import timedelta
 from durable_queue._engine.faults import Faults
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.errors import QueueInUseError, StorageClosedError
-from durable_queue.mailbox import Mailbox
+from durable_queue.mailbox import PATIENCE, Mailbox
 
 logger = logging.getLogger("durable_queue")
 
@@ -21,17 +22,26 @@ CONFIRMATIONS, CONFIRM_AFTER = 5, 0.02
 has taken the claim."""
 
 
-async def outwait_calls(acquire: Callable[[], Awaitable[None]], mailbox: Mailbox) -> None:
-    """Take the claim, waiting while it is held for one call; QueueInUseError if a started queue holds it."""
+async def outwait_calls(
+    acquire: Callable[[], Awaitable[None]], mailbox: Mailbox, gives_up: Callable[[float], bool]
+) -> None:
+    """Take the claim, waiting while it is held for one call.
+
+    Raises:
+        QueueInUseError: a started queue holds it, or `gives_up` is true of the seconds waited.
+    """
     refusals = 0
-    while True:
+    for tries in itertools.count():
         try:
-            return await acquire()
+            await acquire()
+            break
         except QueueInUseError:
             holder = await mailbox.consumer()
             refusals = 0 if holder is not None and holder.is_borrowed else refusals + 1
-            if refusals == CONFIRMATIONS:
+            if refusals == CONFIRMATIONS or gives_up(tries * CONFIRM_AFTER):
                 raise
+            if tries == round(PATIENCE / CONFIRM_AFTER):
+                logger.warning("the start still waits for %s to finish a call", holder)
         await asyncio.sleep(CONFIRM_AFTER)
 
 
@@ -40,10 +50,12 @@ class Standby:
 
     Attributes:
         timer: the timer for the next try, if one is armed.
+        is_paused: whether the queue takes over paused.
     """
 
     def __init__(self, clock: QueueClock, faults: Faults) -> None:
         self.timer: TimerHandle | None = None
+        self.is_paused = False
         self._clock = clock
         self._faults = faults
         self._trying: asyncio.Task[None] | None = None

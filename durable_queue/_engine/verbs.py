@@ -36,6 +36,7 @@ from durable_queue.health import (
 )
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import ScheduleRule
+from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
 
 T = TypeVar("T")
@@ -77,6 +78,9 @@ class Verb(Generic[T]):
 
     def written(self, worker: Worker) -> None:
         """Update what is in memory, once the step is stored."""
+
+    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+        """Do what only the caller's process can, before the verb is sent."""
 
 
 class Question(Verb[T]):
@@ -172,14 +176,20 @@ class Purge(Verb[int], name="purge"):
     not_after: datetime | None
     so_far: int = 0
     after: StoredTask | None = None
+    is_request: bool = False
+
+    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+        self.is_request = True
 
     async def decide(self, step: Step) -> int | Verb[int]:
         status, *others = self.statuses
-        count, last = await requests.purge_batch(step, status, not_after=self.not_after, after=self.after)
+        # A request may go on long after a crash, and must not delete what has ended since.
+        bound = self.not_after or (step.now if self.is_request else None)
+        count, last = await requests.purge_batch(step, status, not_after=bound, after=self.after)
         count += self.so_far
         if last is not None:
-            return Purge(self.statuses, self.not_after, count, _cursor(last))
-        return Purge(others, self.not_after, count) if others else count
+            return Purge(self.statuses, bound, count, _cursor(last))
+        return Purge(others, bound, count) if others else count
 
 
 class SetSchedule(Verb[StoredTask], name="schedule"):
@@ -219,13 +229,27 @@ class FailHandOff(Verb[bool], name="fail_hand_off"):
     reference: str
     error: BaseException
     trace: str | None
+    may_retry: bool | None = None
+    delay: timedelta | None = None
+
+    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+        # Only here is the error whole, with its cause and the attributes that are no JSON.
+        task = await storage.get(self.task_id)
+        if task is not None and (task_type := engine.worker.registry.types.get(task.type)):
+            self.may_retry = None if task_type.retry_if is None else task_type.may_retry(self.error)
+            self.delay = task_type.delay_for(self.error)
 
     async def run(self, engine: Engine, caller: Caller) -> bool:
         def outcome_of(task: StoredTask) -> Outcome:
             task_type = engine.worker.registry.types.get(task.type)
             outcome = failed_outcome(task, task_type, self.error, at=engine.clock.now())
             # An error from another process has no frames.
-            return attrs.evolve(outcome, failure=attrs.evolve(outcome.failure, stack_trace=self.trace))
+            return attrs.evolve(
+                outcome,
+                failure=attrs.evolve(outcome.failure, stack_trace=self.trace),
+                may_retry=outcome.may_retry if self.may_retry is None else self.may_retry,
+                delay=outcome.delay if self.delay is None else self.delay,
+            )
 
         return await engine.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
 

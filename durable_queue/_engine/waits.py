@@ -104,10 +104,12 @@ class Waits:
             waits.setdefault(task_id, set()).add(waiter)
         began = 0.0 if timeout is None else self._clock.monotonic()
         try:
+            if waiter.needs_consumer:
+                # Before the read too: this queue may take over during it.
+                self.poll_if_needed()
             await self._look(ids)
             if not waiter.done.done():
                 self._check_can_end()
-                self.poll_if_needed()
                 try:
                     await within(self._clock, self._left_of(timeout, began), waiter.done, "")
                 except TimeoutError:

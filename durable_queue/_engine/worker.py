@@ -123,6 +123,8 @@ class Worker:
         """Begin to take part in steps."""
         self.is_started, self.is_claiming, self.is_grace_over = True, claiming, False
         self.put_back.clear()
+        # The call that has found the claim lost has failed after the stop.
+        self.retries.clear()
         self.loop, self._process = asyncio.get_running_loop(), Process.current
         self.chores.start()
         self.flow.start()

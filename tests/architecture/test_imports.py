@@ -11,9 +11,9 @@ from tests.architecture.sources import MODULES, PACKAGES, ROOT, files, imports
 
 # From the bottom up: a module imports from its own layer and from those below.
 LAYERS = (
-    {"_checks", "_json", "clock", "errors"},
+    {"_checks", "_error_json", "_json", "clock", "errors"},
     {"_ordering", "events", "health", "limits", "retry", "schedules", "tasks"},
-    {"storage"},
+    {"mailbox", "storage"},
     {"_core"},
     {"_collection_hooks", "_converter", "_flaky_storage", "effects", "memory", "serialization"},
     {"_engine"},
@@ -138,7 +138,10 @@ def test_an_import_loads_no_more_than_it_needs(statement, absent):
 
 
 LIMIT = 450
-LONG_FILES = {"durable_queue/queue.py": "a list of verbs with their docstrings"}
+LONG_FILES = {
+    "durable_queue/queue.py": "a list of verbs with their docstrings",
+    "durable_queue/storage.py": "one interface, with the docstring and the default of each method",
+}
 """Files that may be longer, each with the reason."""
 
 

@@ -33,6 +33,7 @@ DURABLE_QUEUE = {
     *("Explanation", "GroupExplanation", "ExplanationReason", "ReasonKind"),
     *("DeadLetter", "DeadReason", "ReplayResult", "TaskParkedError", "TaskStoppedError"),
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
+    *("Consumer", "Task", "TaskEvent", "TaskFailedError"),
 }
 TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),
@@ -95,7 +96,7 @@ SIGNATURES = {
     DurableQueue.__init__: (
         "storage, *, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
         "max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
-        "rerun_interrupted"
+        "rerun_interrupted, standby"
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "
@@ -105,13 +106,15 @@ SIGNATURES = {
     DurableQueue.enqueue: "task, **options",
     DurableQueue.enqueue_all: "tasks, **options",
     DurableQueue.enqueue_chain: "tasks, **options",
-    DurableQueue.enqueue_graph: "graph",
+    DurableQueue.enqueue_graph: "graph, *, key, group",
     DurableQueue.start: "*, paused",
     DurableQueue.pause: "",
     DurableQueue.resume: "",
     DurableQueue.stop: "*, grace",
     DurableQueue.close: "*, grace",
-    DurableQueue.drain: "*, within, timeout",
+    DurableQueue.drain: "*, within, timeout, retries",
+    DurableQueue.result: "task_id, *, timeout",
+    DurableQueue.wait_all: "task_ids, *, group, timeout",
     DurableQueue.wait: "task_id, *, timeout",
     DurableQueue.cancel: "task_id, *, force",
     DurableQueue.cancel_group: "group",
@@ -122,7 +125,7 @@ SIGNATURES = {
     DurableQueue.delete: "task_id",
     DurableQueue.purge: "*, statuses, older_than",
     DurableQueue.get_task: "task_id",
-    DurableQueue.get_tasks: "*, status, group, limit, after",
+    DurableQueue.get_tasks: "*, status, type, group, name, newest_first, limit, after",
     DurableQueue.counts: "",
     DurableQueue.complete_hand_off: "task_id, *, reference, result",
     DurableQueue.fail_hand_off: "task_id, error, *, reference",
@@ -161,7 +164,7 @@ SIGNATURES = {
     SqliteEnqueuer.enqueue: "task, **options",
     SqliteEnqueuer.enqueue_all: "tasks, **options",
     SqliteEnqueuer.enqueue_chain: "tasks, **options",
-    SqliteEnqueuer.enqueue_graph: "graph",
+    SqliteEnqueuer.enqueue_graph: "graph, *, key, group",
     SqliteQueueStorage.compact: "",
     SqliteQueueStorage.open: "path, *, synchronous, shared",
     SqliteQueueStorage.__init__: "path, *, synchronous, shared",
@@ -215,7 +218,7 @@ def test_every_error_is_in_one_tree():
     """Everything that the package raises on purpose is caught by one base class."""
     errors = [getattr(durable_queue, name) for name in DURABLE_QUEUE if name.endswith("Error")]
 
-    assert len(errors) == 24
+    assert len(errors) == 25
     for error in errors:
         assert issubclass(error, durable_queue.DurableQueueError)
 

@@ -146,8 +146,8 @@ async def test_a_consumer_that_is_never_idle_notices_too(storage, open_queue):
     "verb",
     ["cancel", "cancel_group", "retry", "delete", "purge", "complete_hand_off", "fail_hand_off", "start"],
 )
-async def test_other_verbs_need_the_consumer_claim(consumer, elsewhere, verb):
-    """S7.13: beside a live consumer they raise QueueInUseError and change nothing; after its stop they work."""
+async def test_other_verbs_borrow_the_consumer_claim(consumer, elsewhere, verb):
+    """S7.13: without a live consumer they are carried out by their caller."""
 
     async def hand_off(task, context):
         context.hand_off("ref")
@@ -170,11 +170,6 @@ async def test_other_verbs_need_the_consumer_claim(consumer, elsewhere, verb):
         "start": elsewhere.start,
     }
     before = await consumer.get_tasks()
-    with pytest.raises(QueueInUseError):
-        await verbs[verb]()
-    assert await consumer.get_tasks() == before
-    assert elsewhere.run_state is RunState.IDLE
-
     await consumer.stop()
     await verbs[verb]()
     if verb == "start":

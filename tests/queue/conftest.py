@@ -2,6 +2,7 @@
 
 import signal
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -9,6 +10,7 @@ from durable_queue import DurableQueue, FakeQueueClock, ManualGate, MemoryQueueS
 from durable_queue.testing import FlakyStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.queue.handlers import Handler, Notes, Script
+from tests.queue.two_programs import Programs
 from tests.support import Other, ThirteenMethodStorage, Work
 
 MakeQueue = Callable[..., DurableQueue]
@@ -104,3 +106,9 @@ async def make_queue(storage, clock):
 def queue(make_queue):
     """A queue with default options, not started."""
     return make_queue()
+
+
+@pytest.fixture
+async def programs(tmp_path, clock):
+    async with AsyncExitStack() as stack:
+        yield Programs(tmp_path / "shared.db", clock, stack)

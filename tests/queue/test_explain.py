@@ -174,6 +174,7 @@ async def test_another_program_tells_why_a_task_is_parked(make_queue):
     task_id = await writer.enqueue(Work())
     old = make_queue(work=succeed)
     await run_all(old)
+    await old.stop()
 
     parked, idle = await reasons(writer, task_id)
     assert (parked.kind, idle.kind) == (ReasonKind.PARKED, ReasonKind.QUEUE_IDLE)

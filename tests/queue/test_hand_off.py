@@ -24,6 +24,7 @@ from tests.queue.common import (
     RUN,
     SECOND,
     handed_off,
+    in_process,
     memory_only,
     outcome,
     run_all,
@@ -147,6 +148,7 @@ async def test_a_hand_off_survives_a_restart(make_queue, clock, stop):
     assert handler.references == [f"{task_id}:1"]
 
 
+@in_process
 async def test_a_report_through_an_idle_queue(make_queue):
     """S9.2, S7.13: an idle queue takes the consumer claim for the report; a second consumer is refused."""
     queue, handler = make_queue(), HandsOff()

@@ -10,6 +10,7 @@ from tests.queue.common import (
     HOUR,
     SECOND,
     assert_task,
+    in_process,
     memory_only,
     registered,
     run_all,
@@ -65,8 +66,9 @@ async def test_a_paused_and_a_stopped_consumer_start_nothing(make_queue):
         assert_task(await consumer.wait(task_id), "completed")
 
 
+@in_process
 async def test_only_the_consumer_changes_tasks(make_queue):
-    """S7.13: beside a running consumer another queue may read and enqueue; every other verb is refused."""
+    """S7.13: without a mailbox another queue may read and enqueue; every other verb is refused."""
     consumer = make_queue(work=succeed)
     await consumer.start()
     producer = registered(make_queue(), None)

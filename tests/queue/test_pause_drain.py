@@ -20,6 +20,7 @@ from tests.queue.common import (
     after_the_storage,
     assert_task,
     begin_stop,
+    in_process,
     memory_only,
     settle,
     started,
@@ -254,6 +255,7 @@ async def test_wait_and_drain_give_up_at_their_timeout(queue, clock, handler, ve
     assert_task(await long, "completed")
 
 
+@in_process
 async def test_wait_is_refused_where_it_could_never_end(queue):
     """S7.15: an idle queue refuses to wait for an active task; an unknown id is TaskNotFoundError."""
     queue.register(Work, succeed)

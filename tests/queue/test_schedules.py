@@ -14,6 +14,7 @@ from tests.queue.common import (
     NOW,
     SECOND,
     assert_task,
+    in_process,
     memory_only,
     next_times,
     pending,
@@ -181,6 +182,7 @@ async def test_a_schedule_that_makes_no_sense_is_refused(queue, notes, arguments
     await assert_untouched(queue)
 
 
+@in_process
 async def test_only_the_consumer_changes_schedules(queue, make_queue, hourly):
     """S18.2, S7.13: a second queue can list them, and is refused where it would change one."""
     other = make_queue(work=succeed)

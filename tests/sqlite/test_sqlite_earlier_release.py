@@ -1,5 +1,8 @@
 """What the release d8ad652 stored opens whole and runs on. ``data/make_dump.py`` tells how each task came about."""
 
+import asyncio
+import json
+import platform
 import shutil
 import sqlite3
 import subprocess
@@ -10,7 +13,15 @@ from pathlib import Path
 import attrs
 import pytest
 
-from durable_queue import DependencyFailurePolicy, DurableQueue, ManualGate, RetryPolicy, TaskStatus
+from durable_queue import (
+    DependencyFailurePolicy,
+    DurableQueue,
+    FakeQueueClock,
+    ManualGate,
+    QueueInUseError,
+    RetryPolicy,
+    TaskStatus,
+)
 from durable_queue.testing import advance, run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import execute, start_python
@@ -261,3 +272,26 @@ async def test_its_consumer_runs_on_while_the_file_is_migrated(release, path):
             assert consumer.communicate("\n", timeout=40) == ("", "")
             ended = [(task.result, task.attempts, task.started_at) for task in await storage.get_all()]
     assert ended == [("before", 1, None), ("new", 1, None), ("after", 1, None)]
+
+
+async def test_its_consumer_takes_no_request_and_a_standby_follows_it(release, path):
+    """S19.4: what a killed caller has left in the lock file is not taken for that consumer."""
+    note = {"pid": 2**30, "host": platform.node(), "since": "2030-01-01", "program": "", "borrowed": True}
+    path.with_suffix(".db.lock").write_text(json.dumps(note))
+    clock = FakeQueueClock()
+    with start_python(CONSUMER, release, path) as consumer:
+        running = consumer.stdout.readline().strip()
+        async with (
+            SqliteQueueStorage(path) as storage,
+            DurableQueue(storage, clock=clock, standby=True) as queue,
+        ):
+            calling = asyncio.create_task(queue.cancel(running))
+            while not (await asyncio.wait([calling], timeout=0.01))[0]:
+                clock.advance(MINUTE)
+            with pytest.raises(QueueInUseError, match=r"unknown process .* too old"):
+                await calling
+            consumer.kill()
+            waiting = asyncio.create_task(queue.wait(running))
+            await asyncio.to_thread(consumer.wait)
+            await advance(queue, clock, MINUTE / 60)
+            assert (await waiting).last_failure.error_type == "TaskInterruptedError"

@@ -7,9 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from durable_queue import DurableQueue, QueueInUseError, StorageError, TaskStatus
+from durable_queue import DurableQueue, StorageError, TaskStatus
 from durable_queue.testing import run_until_idle
-from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import execute, other_connection, query, run_python, with_mount
 from tests.support import Anything
 
@@ -96,16 +95,6 @@ async def test_compact_gives_the_room_of_deleted_tasks_back(path, storage, queue
     assert (await queue.wait(await queue.enqueue(Anything(1)))).status is TaskStatus.COMPLETED
     assert await storage.compact() <= 0
     assert await query(storage, "PRAGMA temp_store") == [(2,)]
-
-
-async def test_only_the_consumer_compacts(path, queue):
-    """S17.9: through another object it would hold up the queue; without a queue anybody may."""
-    async with SqliteQueueStorage(path) as other:
-        with pytest.raises(QueueInUseError):
-            await other.compact()
-        await queue.stop()
-        await other.compact()
-        await queue.start()
 
 
 async def test_a_compact_that_fails_changes_nothing(path, storage, queue):

@@ -13,7 +13,7 @@ from durable_queue_sqlite._schema import with_prefix
 from tests.sqlite.support import T0, other_connection, task
 
 STATEMENTS = {
-    name: value if isinstance(value, str) else value[32]
+    name: value if isinstance(value, str) else value[max(value)]
     for name, value in (vars(_statements) | vars(_queries)).items()
     if name.isupper()
     and not name.startswith("_")
@@ -21,6 +21,12 @@ STATEMENTS = {
     and not str(value).startswith(("PRAGMA", "VACUUM"))
 }
 SCANS = {
+    **{
+        name: {"consumer_requests USING INDEX consumer_requests_open"}
+        for name in ("NEWS", "OPEN_REQUESTS", "TAKE_REQUESTS")
+    },
+    "SWEEP_REQUESTS": {"consumer_requests"},
+    "VOID_REQUESTS": {"consumer_requests"},
     "GET_ALL": {"task"},
     "COUNT_BY_STATUS": {"tasks USING INDEX by_status"},
     "SURVEY": {"tasks USING INDEX by_readiness"},

@@ -106,12 +106,23 @@ def test_an_old_file_is_brought_up_step_by_step(old):
     assert records(old) == before
 
 
-def test_a_file_without_markers_gets_a_place_for_them(old):
-    """S17.1: the first open brings a file of the first version up to date; its tasks stay as they are."""
+def undo_migrations(path, version, prefix=""):
+    for statement in reversed([one for step in _schema.MIGRATIONS[version:] for one in step]):
+        verb, kind, name, *rest = statement.split()
+        undo = (
+            f"DROP {kind} {prefix}{name}"
+            if verb == "CREATE"
+            else f"ALTER TABLE {prefix}{name} DROP {rest[2]}"
+        )
+        execute(path, undo)
+
+
+@pytest.mark.parametrize("version", range(1, NEWEST))
+def test_a_file_of_each_earlier_version_is_migrated(old, version):
+    """S17.1: the first open brings it up to date; its tasks stay as they are."""
     before = records(old)
-    execute(old, "DROP TABLE completion_markers")
-    execute(old, "ALTER TABLE tasks DROP COLUMN started_at")
-    execute(old, "PRAGMA user_version = 1")
+    undo_migrations(old, version)
+    execute(old, f"PRAGMA user_version = {version}")
 
     async def read():
         async with SqliteQueueStorage(old) as storage:
@@ -127,7 +138,7 @@ async def test_a_shared_database_gets_a_column_for_the_start(path):
     execute(path, "CREATE TABLE tasks (title TEXT)")
     async with SqliteQueueStorage(path, shared=True) as storage:
         await storage.save(FULL)
-    execute(path, "ALTER TABLE durable_queue_tasks DROP COLUMN started_at")
+    undo_migrations(path, 2, "durable_queue_")
     execute(path, "DELETE FROM durable_queue_migrations WHERE version > 2")
 
     async with storage:
@@ -289,7 +300,7 @@ async def test_the_tables_are_strict(path):
         sql for name, sql in structure(path) if sql and "CREATE TABLE" in sql and name != "sqlite_sequence"
     ]
     assert all("STRICT" in sql for sql in tables)
-    assert len(tables) == 5
+    assert len(tables) == 6
 
 
 @pytest.mark.parametrize(("synchronous", "level"), [("FULL", 3), ("NORMAL", 1)])
