@@ -1,0 +1,137 @@
+"""Checked, never run. The lines that end in ``# error`` must be rejected, and no others."""
+
+import sqlite3
+from concurrent.futures import Future
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import assert_type
+
+import aiosqlite
+import attrs
+
+from durable_queue import (
+    BlockingQueue,
+    DurableQueue,
+    EventsMissed,
+    QueueEvent,
+    StoredTask,
+    TaskCompleted,
+    TaskContext,
+    TaskFailed,
+    TaskGraph,
+    TaskStatus,
+)
+from durable_queue_sqlite import SqliteEnqueuer
+
+
+@dataclass
+class Mail:
+    to: str
+
+
+@dataclass(frozen=True, slots=True)
+class Ping:
+    host: str
+
+
+@attrs.frozen
+class Resize:
+    width: int
+
+
+@attrs.define
+class Crop:
+    width: int
+
+
+async def send(task: Mail, context: TaskContext) -> str:
+    assert_type(await context.dependencies(), list[StoredTask])
+    return task.to
+
+
+def resize(task: Resize, context: TaskContext) -> int:
+    return task.width
+
+
+def for_any_class(task: object, context: TaskContext) -> None: ...
+def without_context(task: Mail) -> None: ...
+
+
+async def asynchronous(queue: DurableQueue, context: TaskContext) -> None:
+    queue.register(Mail, send)
+    queue.register(Resize, resize, max_concurrent=2)
+    queue.register(Ping, for_any_class)
+    queue.register(Crop)
+    queue.register(Mail, resize)  # error
+    queue.register(Resize, send)  # error
+    queue.register(Mail, without_context)  # error
+    queue.register(int, for_any_class)  # error
+    queue.register(Mail, send, timeout=5)  # error
+
+    assert_type(await queue.handler(Mail)(send)(Mail("ada"), context), str)
+    assert_type(queue.handler(Resize)(resize)(Resize(1), context), int)
+    queue.handler(Mail)(resize)  # error
+    queue.handler(Mail)(without_context)  # error
+    queue.handler(int)  # error
+
+    assert_type(await queue.enqueue(Resize(1), name="cat.png"), str)
+    assert_type(await queue.enqueue_chain([Mail("ada"), Crop(1), Ping("a")]), list[str])
+    assert_type(await queue.wait_all(["a"]), list[StoredTask])
+    await queue.schedule("a", lambda at: Resize(at.day), every=timedelta(days=1))
+    await queue.enqueue(5)  # error
+    await queue.enqueue_all([5])  # error
+    await queue.enqueue(Mail("ada"), priorty=1)  # error
+
+    assert_type(await anext(queue.subscribe()), QueueEvent | EventsMissed)
+    with queue.subscribe(TaskCompleted) as events:
+        async for event in events:
+            assert_type(event, TaskCompleted | EventsMissed)
+    async for end in queue.subscribe(TaskCompleted, TaskFailed):
+        if not isinstance(end, EventsMissed):
+            assert_type(end.task_id, str)
+    queue.subscribe(Mail)  # error
+
+
+def blocking(queue: BlockingQueue, context: TaskContext) -> None:
+    queue.register(Mail, send)
+    queue.register(Resize, resize, max_concurrent=2)
+    queue.register(Ping, for_any_class)
+    queue.register(Crop)
+    queue.register(Mail, resize)  # error
+    queue.register(Resize, send)  # error
+    queue.register(Mail, without_context)  # error
+    queue.register(int, for_any_class)  # error
+    queue.register(Mail, send, timeout=5)  # error
+
+    assert_type(queue.handler(Resize)(resize)(Resize(1), context), int)
+    queue.handler(Mail)(resize)  # error
+    queue.handler(Mail)(without_context)  # error
+    queue.handler(int)  # error
+
+    assert_type(queue.enqueue(Resize(1)), str)
+    assert_type(queue.enqueue_graph(TaskGraph(), key="a"), dict[str, str])
+    assert_type(queue.get_tasks(type=Mail, status={TaskStatus.FAILED}), list[StoredTask])
+    queue.enqueue(5)  # error
+    queue.enqueue(Mail("ada"), priority="high")  # error
+
+    with queue.subscribe(TaskCompleted) as events:
+        assert_type(events.take(), list[TaskCompleted | EventsMissed])
+    queue.subscribe(Mail)  # error
+
+    assert_type(queue.begin(queue.asynchronous.cancel("a")), Future[bool])
+    queue.begin(queue.cancel("a"))  # error
+
+
+def nodes(graph: TaskGraph) -> None:
+    assert_type(graph.add(Mail("ada"), depends_on=[graph.add(Resize(1), name="a")]), str)
+    graph.add(5)  # error
+
+
+async def in_a_transaction(plain: sqlite3.Connection, awaited: aiosqlite.Connection) -> None:
+    SqliteEnqueuer(plain).register(Mail)
+    SqliteEnqueuer(plain).register(Resize)
+    SqliteEnqueuer(plain).register(int)  # error
+    assert_type(SqliteEnqueuer(plain).enqueue(Mail("ada")), str)
+    assert_type(await SqliteEnqueuer(awaited).enqueue(Resize(1)), str)
+    SqliteEnqueuer(plain).enqueue(5)  # error
+    await SqliteEnqueuer(awaited).enqueue(5)  # error
