@@ -24,6 +24,8 @@ pytest.register_assert_rewrite(
     "contract_tests._durability",
     "contract_tests._expiry",
     "contract_tests._keys",
+    "contract_tests._mailbox",
+    "contract_tests._matching",
     "contract_tests._paging",
     "contract_tests._queries",
     "contract_tests._readiness",
@@ -41,6 +43,8 @@ from contract_tests._dependents import DependentsArea  # noqa: E402
 from contract_tests._durability import DurabilityArea  # noqa: E402
 from contract_tests._expiry import ExpiryArea  # noqa: E402
 from contract_tests._keys import KeysArea  # noqa: E402
+from contract_tests._mailbox import MailboxArea  # noqa: E402
+from contract_tests._matching import MatchingArea  # noqa: E402
 from contract_tests._paging import PagingArea  # noqa: E402
 from contract_tests._queries import QueriesArea  # noqa: E402
 from contract_tests._readiness import ReadinessArea  # noqa: E402
@@ -54,6 +58,7 @@ __all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "make_t
 # Pytest runs the tests of the last base first: simple ones lead, and the random walk ends what they leave open.
 class QueueStorageContract(
     WalkArea,
+    MailboxArea,
     UnreadableArea,
     ConsumerArea,
     DurabilityArea,
@@ -64,6 +69,7 @@ class QueueStorageContract(
     KeysArea,
     AheadArea,
     ReadinessArea,
+    MatchingArea,
     PagingArea,
     QueriesArea,
     RecordsArea,

@@ -119,7 +119,7 @@ def in_status(status: TaskStatus, id: str | None = None, **fields: Any) -> Store
 
 
 def full_task(id: str = "full", **fields: Any) -> StoredTask:
-    """Make a record in which no field has its default value, except `started_at`, which an adapter may drop."""
+    """Make a record in which no field has its default, except `started_at` and `name`, which an adapter may drop."""
     failure = TaskFailure(
         error="it's broken: 50 % \n😀",
         error_type="ValueError",

@@ -9,6 +9,7 @@ import pytest
 
 from contract_tests._base import T0, ContractBase, Damage, OpenStorage, fill, ids, in_status, make_task
 from durable_queue import CorruptRecordError, QueueStorage, TaskAlreadyExistsError, TaskStatus
+from durable_queue.storage import TaskFilter
 
 
 class UnreadableArea(ContractBase):
@@ -99,3 +100,13 @@ class UnreadableArea(ContractBase):
 
             await storage.save(make_task("bad"))
             assert ids(await storage.get_pending()) == ["bad", "good"]
+
+    @pytest.mark.asyncio
+    async def test_a_filter_leaves_it_out(self, open_storage: OpenStorage, damage: Damage | None) -> None:
+        """C12.3, C12.4, C4.16: an unreadable record is reported, and uses up no place of a page of matches."""
+        async with self._with_a_damaged_record(open_storage, damage) as storage:
+            for wanted in TaskFilter(), TaskFilter(type="mail"), TaskFilter(group="g"):
+                assert ids(await storage.get_matching(wanted)) == ["good", "good waits"]
+                assert ids(await storage.get_matching(wanted, limit=1)) == ["good"]
+                assert ids(await storage.get_matching(wanted, newest_first=True, limit=1)) == ["good waits"]
+            assert {error.task_id for error in await storage.take_unreadable()} == {"bad", "bad waits"}

@@ -289,3 +289,31 @@ class HeldNeverExpires(Memory):
 class NeverSaysWhenItExpires(Memory):
     async def get_next_expiry_at(self):
         return None
+
+
+@breaks("matching")
+class IgnoresTheTypeWithinAGroup(Memory):
+    async def get_matching(self, wanted, **options):
+        return await super().get_matching(wanted._replace(type=None) if wanted.group else wanted, **options)
+
+
+@breaks("matching")
+class FoldsTheCaseOfNames(Memory):
+    async def get_matching(self, wanted, **options):
+        return await super().get_matching(
+            wanted._replace(name=wanted.name and wanted.name.lower()), **options
+        )
+
+
+@breaks("matching")
+class MatchesWithoutResults(Memory):
+    async def get_matching(self, wanted, **options):
+        return [attrs.evolve(task, result=None) for task in await super().get_matching(wanted, **options)]
+
+
+@breaks("matching")
+class LosesTiesWhenPagingBack(Memory):
+    async def get_matching(self, wanted, *, after=None, **options):
+        if after and options.get("newest_first"):
+            after = attrs.evolve(after, id=" ")
+        return await super().get_matching(wanted, after=after, **options)

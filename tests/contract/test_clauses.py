@@ -54,7 +54,7 @@ def test_every_method_is_on_the_page():
     first, second = (
         part.split("\n\n")[0] for part in re.split(r"^\|---\|---\|---\|\n", PAGE, flags=re.MULTILINE)[1:3]
     )
-    attributes = {"atomic", "consumed_by", "has_markers", "reads_ahead"}
+    attributes = {"atomic", "consumed_by", "has_markers", "mailbox", "reads_ahead"}
     methods = {name for name in vars(QueueStorage) if not name.startswith("_")} - attributes
 
     assert set(re.findall(r"^\| `(\w+)", first, re.MULTILINE)) == QueueStorage.__abstractmethods__
@@ -66,7 +66,11 @@ def test_every_key_of_the_encoding_is_on_the_page():
     table = PAGE.split("### Canonical JSON")[1].split("An instant is")[0]
     first_column = re.findall(r"^\| (`[^|]*) \|", table, re.MULTILINE)
 
-    assert set(re.findall(r"`(\w+)`", " ".join(first_column))) == {*full_task().to_json(), "startedAt"}
+    assert set(re.findall(r"`(\w+)`", " ".join(first_column))) == {
+        *full_task().to_json(),
+        "startedAt",
+        "name",
+    }
 
 
 def test_the_full_record_has_no_default():
@@ -74,7 +78,7 @@ def test_the_full_record_has_no_default():
     bare = StoredTask(id="bare", type="t", created_at=make_task().created_at)
     same = [f.name for f in attrs.fields(StoredTask) if getattr(full_task(), f.name) == getattr(bare, f.name)]
 
-    assert same == ["started_at"]
+    assert same == ["started_at", "name"]
 
 
 def test_every_area_explains_its_failures():
@@ -85,5 +89,5 @@ def test_every_area_explains_its_failures():
         if any(name.startswith("test_") for name in vars(base))
     }
 
-    assert len(loaders) == 14
+    assert len(loaders) == 16
     assert set(loaders.values()) == {"AssertionRewritingHook"}

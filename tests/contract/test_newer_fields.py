@@ -1,4 +1,4 @@
-"""`started_at` and `hold_reason` ask nothing new of an adapter."""
+"""`started_at`, `name` and `hold_reason` ask nothing new of an adapter."""
 
 import copy
 from datetime import UTC, timedelta, timezone
@@ -6,9 +6,9 @@ from datetime import UTC, timedelta, timezone
 import attrs
 import pytest
 
-from contract_tests import QueueStorageContract, make_task
+from contract_tests import MatchingArea, QueueStorageContract, make_task
 from contract_tests._base import T0
-from durable_queue import MemoryQueueStorage, ScheduleRule, StoredTask, TaskFailure
+from durable_queue import MemoryQueueStorage, Save, ScheduleRule, StoredTask, TaskFailure
 
 PARKED = TaskFailure(error="", error_type="TaskParkedError", failed_at=T0)
 HOURLY = ScheduleRule(name="hourly", every=timedelta(hours=1))
@@ -23,13 +23,13 @@ def test_the_start_is_encoded_when_set_and_never_compared():
     assert StoredTask.from_json(task.to_json()).started_at == copy.deepcopy(task).started_at == T0
 
 
-def test_a_record_that_was_pickled_without_a_start_has_none():
+def test_a_record_that_was_pickled_without_start_and_name_has_neither():
     state = make_task().__getstate__()
-    del state["started_at"]
+    del state["started_at"], state["name"]
     task = object.__new__(StoredTask)
     task.__setstate__(state)
 
-    assert (task, task.started_at) == (make_task(), None)
+    assert (task, task.started_at, task.name) == (make_task(), None, None)
 
 
 @pytest.mark.parametrize(
@@ -50,17 +50,35 @@ def test_the_reason_of_a_hold_follows_from_other_fields(fields, reason):
 
 class DropsInUpdates(MemoryQueueStorage):
     async def update(self, task):
-        await super().update(attrs.evolve(task, started_at=None))
+        await super().update(attrs.evolve(task, started_at=None, name=None))
 
 
 class DropsAlways(DropsInUpdates):
     async def save(self, task):
-        await super().save(attrs.evolve(task, started_at=None))
+        await super().save(attrs.evolve(task, started_at=None, name=None))
+
+    async def apply(self, changes):
+        await super().apply(
+            [
+                Save(attrs.evolve(change.task, name=None)) if isinstance(change, Save) else change
+                for change in changes
+            ]
+        )
 
 
 @pytest.mark.parametrize(
     ("kind", "outcome"), [(DropsAlways, pytest.skip.Exception), (DropsInUpdates, AssertionError)]
 )
-async def test_an_adapter_may_drop_the_start_but_not_in_part(kind, outcome):
+async def test_an_adapter_may_drop_start_and_name_but_not_in_part(kind, outcome):
     with pytest.raises(outcome):
         await QueueStorageContract().test_the_start_of_an_attempt_comes_back(kind)
+    with pytest.raises(outcome):
+        await QueueStorageContract().test_a_name_comes_back(kind)
+
+
+class TestFiltersWithoutNames(MatchingArea):
+    test_a_name_comes_back = None
+
+    @pytest.fixture
+    def open_storage(self):
+        return DropsAlways

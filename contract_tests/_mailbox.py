@@ -1,0 +1,168 @@
+"""Area: requests between processes, for a storage that has a mailbox (C14)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from contract_tests._base import ContractBase, OpenStorage, fill, ids, make_task
+from durable_queue import QueueInUseError, QueueStorage, Save, TaskNotFoundError, Update
+from durable_queue.mailbox import MOST_ARRIVALS, Mailbox, News, Request, answers, is_borrowing
+from durable_queue.storage import Change
+
+POSTED = Request("request", "cancel", '{"task_id": "it\'s 👾"}')
+TAKEN = POSTED._replace(is_taken=True)
+ANSWERED = TAKEN._replace(body='{"value": true}', is_answered=True)
+
+
+def _mailbox(storage: QueueStorage) -> Mailbox:
+    if storage.mailbox is None:
+        pytest.skip("this adapter has no mailbox: beside a consumer, other processes only read and enqueue")
+    return storage.mailbox
+
+
+@asynccontextmanager
+async def _consumer_and_caller(open_storage: OpenStorage) -> AsyncIterator[tuple[QueueStorage, QueueStorage]]:
+    async with open_storage() as consumer:
+        # First, because a store without a mailbox may not open twice.
+        _mailbox(consumer)
+        async with open_storage() as caller:
+            await consumer.acquire_consumer()
+            yield consumer, caller
+
+
+async def _apply(storage: QueueStorage, request: Request, *changes: Change) -> None:
+    token = answers.set([request])
+    try:
+        await storage.apply(changes)
+    finally:
+        answers.reset(token)
+
+
+def _take_news(storage: QueueStorage) -> News:
+    """Remove the news, and return their sum."""
+    news = _mailbox(storage).news
+    taken = [news.popleft() for _ in range(len(news))]
+    return News(
+        [(task_id, kind) for one in taken for task_id, kind in one.arrivals],
+        sum(one.more for one in taken),
+        any(one.has_requests for one in taken),
+    )
+
+
+class MailboxArea(ContractBase):
+    """See the module."""
+
+    @pytest.mark.asyncio
+    async def test_a_request_waits_for_the_next_consumer(self, open_storage: OpenStorage) -> None:
+        """C14.1, C14.2, C14.7: a request is stored without the claim, and reported to each new consumer."""
+        async with open_storage() as storage:
+            await _mailbox(storage).post(POSTED)
+            assert storage.atomic
+            assert await _mailbox(storage).get("unknown") is None
+
+        for expected in POSTED, TAKEN:
+            async with open_storage() as storage:
+                assert await _mailbox(storage).get(POSTED.id) == expected
+                await storage.acquire_consumer()
+                await storage.changes_elsewhere()
+                assert _take_news(storage).has_requests
+                assert await _mailbox(storage).take() == [TAKEN]
+
+    @pytest.mark.asyncio
+    async def test_requests_are_taken_in_order(self, open_storage: OpenStorage) -> None:
+        """C14.3: `take` returns each request until it is answered, in the order of posting."""
+        async with _consumer_and_caller(open_storage) as (consumer, caller):
+            assert await _mailbox(consumer).take() == []
+            for name in "cab":
+                await _mailbox(caller).post(POSTED._replace(id=name))
+            assert await _mailbox(consumer).take() == [TAKEN._replace(id=name) for name in "cab"]
+
+            await _apply(consumer, ANSWERED._replace(id="a"))
+            await _mailbox(caller).post(POSTED._replace(id="0"))
+            assert await _mailbox(consumer).take() == [TAKEN._replace(id=name) for name in "cb0"]
+            assert await _mailbox(caller).get("a") == ANSWERED._replace(id="a")
+
+    @pytest.mark.asyncio
+    async def test_a_request_is_withdrawn_or_taken(self, open_storage: OpenStorage) -> None:
+        """C14.4, S19.4: of `delete` and `take` exactly one succeeds, also at the same time."""
+        async with _consumer_and_caller(open_storage) as (consumer, caller):
+            inbox, outbox = _mailbox(consumer), _mailbox(caller)
+            await outbox.post(POSTED, timeout=5)
+            assert await outbox.delete(POSTED.id, timeout=5)
+            assert await inbox.take() == []
+
+            await outbox.post(POSTED)
+            await inbox.take()
+            assert not await outbox.delete(POSTED.id)
+            assert await outbox.delete(POSTED.id, force=True)
+            assert not await outbox.delete(POSTED.id, force=True)
+
+            for _ in range(10):
+                await outbox.post(POSTED)
+                taken, is_withdrawn = await asyncio.gather(inbox.take(), outbox.delete(POSTED.id))
+                assert taken == ([] if is_withdrawn else [TAKEN])
+                await outbox.delete(POSTED.id, force=True)
+
+    @pytest.mark.asyncio
+    async def test_an_answer_is_stored_with_its_effect(self, open_storage: OpenStorage) -> None:
+        """C14.5, S19.5: a request changes together with the list or not at all, and is never inserted by it."""
+        async with _consumer_and_caller(open_storage) as (consumer, caller):
+            outbox = _mailbox(caller)
+            await outbox.post(POSTED)
+            await _mailbox(consumer).take()
+            with pytest.raises(TaskNotFoundError):
+                await _apply(consumer, ANSWERED, Update(make_task("unknown")))
+            assert await outbox.get(POSTED.id) == TAKEN
+
+            for task_id, request in ("a", TAKEN._replace(body='{"so_far": 1}')), ("b", ANSWERED):
+                await _apply(consumer, request, Save(make_task(task_id)))
+                assert await outbox.get(POSTED.id) == request
+
+            await outbox.delete(POSTED.id, force=True)
+            await _apply(consumer, ANSWERED, Save(make_task("c")))
+            assert await outbox.get(POSTED.id) is None
+            assert ids(await caller.get_all()) == ["a", "b", "c"]
+
+    @pytest.mark.asyncio
+    async def test_others_see_how_the_claim_is_held(self, open_storage: OpenStorage) -> None:
+        """C14.6: a borrowed claim excludes others as any claim does, and they can tell the two apart."""
+        async with _consumer_and_caller(open_storage) as (consumer, caller):
+            for is_borrowed in True, False:
+                await consumer.release_consumer()
+                assert await _mailbox(caller).consumer() is None
+
+                token = is_borrowing.set(is_borrowed)
+                try:
+                    await consumer.acquire_consumer()
+                finally:
+                    is_borrowing.reset(token)
+                with pytest.raises(QueueInUseError):
+                    await caller.acquire_consumer()
+                holder = await _mailbox(caller).consumer()
+                assert holder is not None
+                assert holder.is_borrowed == is_borrowed
+
+    @pytest.mark.asyncio
+    async def test_the_consumer_gets_news_of_others(self, open_storage: OpenStorage) -> None:
+        """C14.7, S19.9: each task of another object is reported once, at the latest by the next write."""
+        async with _consumer_and_caller(open_storage) as (consumer, caller):
+            await caller.save(make_task("before the start"))
+            await consumer.changes_elsewhere()
+            await caller.save(make_task("foreign"))
+            await fill(consumer, make_task("own"))
+            assert _take_news(consumer) == News([("foreign", "mail")])
+
+            await _mailbox(caller).post(POSTED)
+            await consumer.changes_elsewhere()
+            assert _take_news(consumer) == News([], has_requests=True)
+
+            await _mailbox(consumer).take()
+            await _apply(consumer, ANSWERED)
+            _take_news(consumer)
+            await fill(caller, *(make_task(str(n), sequence=n) for n in range(MOST_ARRIVALS + 2)))
+            await consumer.changes_elsewhere()
+            assert _take_news(consumer) == News([(str(n), "mail") for n in range(MOST_ARRIVALS)], more=2)

@@ -1,0 +1,146 @@
+"""Area: names, and lists by a filter in either direction (C2.9, C4.15, C4.16)."""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+
+from contract_tests._base import (
+    EVERY_STATUS,
+    LOOKALIKES,
+    NASTY,
+    T0,
+    TERMINAL,
+    TICK,
+    ContractBase,
+    OpenStorage,
+    fill,
+    full_task,
+    ids,
+    in_status,
+    make_task,
+)
+from durable_queue import StoredTask, TaskStatus
+from durable_queue.storage import TaskFilter
+
+
+async def _keeps_names(open_storage: OpenStorage) -> bool:
+    async with open_storage() as storage:
+        await storage.save(make_task(name="name"))
+        [task] = await storage.get_all()
+        await storage.delete(task.id)
+    return task.name is not None
+
+
+class MatchingArea(ContractBase):
+    """See the module."""
+
+    @pytest.mark.asyncio
+    async def test_a_name_comes_back(self, open_storage: OpenStorage) -> None:
+        """C2.9: `name` is stored by every write and returned by queries, or else is dropped altogether."""
+        names = ["first", None, *(text[:200] for text in NASTY)]
+        found: list[StoredTask | None] = []
+        async with open_storage() as storage:
+            for name in names:
+                await (storage.update if found else storage.save)(make_task(name=name))
+                found += [await storage.get("task"), await storage.get_next_ready(T0)]
+                found += await storage.get_all()
+
+        kept = [task and task.name for task in found]
+        if not any(kept):
+            pytest.skip(
+                "this adapter drops name: its queue works, but tasks cannot be shown or found by name"
+            )
+        assert kept == [name for name in names for _ in range(3)]
+        if self.durable:
+            async with open_storage() as storage:
+                assert [task.name for task in await storage.get_all()] == names[-1:]
+
+    @pytest.mark.asyncio
+    async def test_every_part_of_a_filter_counts(self, open_storage: OpenStorage) -> None:
+        """C4.15, C4.11: statuses, type, group and name select in every combination, before the limit applies."""
+        names = (None, "a", "b") if await _keeps_names(open_storage) else (None,)
+        statuses = (TaskStatus.FAILED, TaskStatus.PENDING, TaskStatus.COMPLETED)
+        tasks = [
+            in_status(status, str(number), sequence=number, type=kind, group=group, name=name)
+            for number, (kind, group, name, status) in enumerate(
+                product("ab", (None, "a", "b"), names, statuses)
+            )
+        ]
+        sets = [frozenset(some) for some in (EVERY_STATUS, TERMINAL, statuses[:1], ())]
+        async with open_storage() as storage:
+            await fill(storage, *reversed(tasks))
+
+            for some, kind, group, name in product(sets, (None, "b", "absent"), (None, "a"), (None, "b")):
+                wanted = TaskFilter(some, kind, group, name)
+                expected = [
+                    task.id
+                    for task in tasks
+                    if task.status in some
+                    and (kind or task.type, group or task.group, name or task.name)
+                    == (task.type, task.group, task.name)
+                ]
+                assert ids(await storage.get_matching(wanted)) == expected, wanted
+                newest = await storage.get_matching(wanted, newest_first=True, limit=2)
+                assert ids(newest) == expected[::-1][:2], wanted
+
+    @pytest.mark.asyncio
+    async def test_a_filter_compares_exactly(self, open_storage: OpenStorage) -> None:
+        """C4.15, C1.5: the texts of a filter are not folded, trimmed or taken as patterns."""
+        keeps_names = await _keeps_names(open_storage)
+        texts = (*LOOKALIKES, "it's")
+        async with open_storage() as storage:
+            await fill(storage, *(make_task(text, type=text, group=text, name=text) for text in texts))
+
+            for text in texts:
+                assert ids(await storage.get_matching(TaskFilter(type=text))) == [text]
+                assert ids(await storage.get_matching(TaskFilter(group=text))) == [text]
+                assert ids(await storage.get_matching(TaskFilter(name=text))) == (
+                    [text] if keeps_names else []
+                )
+
+    @pytest.mark.asyncio
+    async def test_a_filter_sees_the_current_record(self, open_storage: OpenStorage) -> None:
+        """C4.15, C2.1, C3.4, C3.6: a match is the whole record, as it is stored now."""
+        async with open_storage() as storage:
+            await storage.save(make_task("full", type="old", group="old", name="old"))
+            await storage.update(full_task())
+
+            for wanted in TaskFilter(type="old"), TaskFilter(group="old"), TaskFilter(name="old"):
+                assert await storage.get_matching(wanted) == []
+            assert await storage.get_matching(TaskFilter()) == [full_task()]
+            await storage.delete("full")
+            assert await storage.get_matching(TaskFilter()) == []
+
+    @pytest.mark.asyncio
+    @pytest.mark.parametrize("newest_first", [False, True])
+    async def test_matches_come_in_pages(self, open_storage: OpenStorage, newest_first: bool) -> None:
+        """C4.16, C4.12, C1.6: a page may begin at any place, among ties or at a record that is not stored."""
+        filters = [TaskFilter(), TaskFilter(type="mail"), TaskFilter(group="g")]
+        if await _keeps_names(open_storage):
+            filters.append(TaskFilter(name="n"))
+        ties = [(task_id, 1, 2) for task_id in ("B", "a", "absent", "c", "\uff4b", "👾")]
+        tasks = [
+            in_status(
+                TERMINAL[number // 3 % 2],
+                task_id,
+                created_at=T0 + ticks * TICK,
+                sequence=sequence,
+                group="g",
+                name="n",
+            )
+            for number, (task_id, ticks, sequence) in enumerate(
+                [("z", 0, 9), ("y", 1, 1), *ties, ("A", 2, 0)]
+            )
+        ]
+        if newest_first:
+            tasks.reverse()
+        async with open_storage() as storage:
+            await fill(storage, *(task for task in tasks[1::2] + tasks[::2] if task.id != "absent"))
+
+            for wanted, limit, (start, after) in product(filters, (1, 3, None), enumerate([None, *tasks])):
+                page = await storage.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
+                assert ids(page) == [task.id for task in tasks[start:] if task.id != "absent"][:limit], wanted
+            with pytest.raises(ValueError):  # noqa: PT011 - the text is the adapter's
+                await storage.get_matching(TaskFilter(), newest_first=newest_first, limit=0)
