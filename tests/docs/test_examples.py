@@ -56,8 +56,8 @@ def test_the_python_of_a_page_runs(page, run_page):
             asyncio.run(value())
 
 
-def test_the_services_and_the_gui_example_work(run_page, capsys):
-    """Their page only defines them, because they run until a signal or need a toolkit."""
+def test_the_services_work(run_page):
+    """Their page only defines them, because they run until a signal."""
     page = run_page(ROOT / "docs" / "how-to" / "run-it.md")
 
     async def serve_one_mail(service):
@@ -67,7 +67,10 @@ def test_the_services_and_the_gui_example_work(run_page, capsys):
             sent.set()
 
         page.send = send
-        await page.submit("ada")
+        async with page.SqliteQueueStorage("mail.db") as storage:
+            producer = page.DurableQueue(storage)
+            producer.register(page.Mail)
+            await producer.enqueue(page.Mail("ada"))
         before = signal.getsignal(signal.SIGTERM)
         serving = asyncio.create_task(service())
         await sent.wait()
@@ -81,12 +84,6 @@ def test_the_services_and_the_gui_example_work(run_page, capsys):
             queue.register(page.Mail, page.send)
             await page.serve_or_exit(queue)
 
-    timers = []
-    with page.make_queue() as queue:
-        page.show_results(queue, lambda _, callback: timers.append(callback))
-        queue.wait(queue.enqueue(page.Mail("kim")))
-        timers.pop()()
-    assert "TaskCompleted" in capsys.readouterr().out
     asyncio.run(serve_one_mail(page.serve))
     asyncio.run(serve_one_mail(supervised))
 
