@@ -134,12 +134,15 @@ def test_a_second_start_takes_over_from_a_first_that_is_finishing(start, server,
     second = start("new")
     with opened(tmp_path) as queue:
         until(lambda: "show" in [task.type for task in queue.get_tasks()])
+    # Once the first lists a later task, it has had the chance to answer the message.
+    store(tmp_path, 2, url=server.url("later"))
+    first.shows(later="pending")
     assert not second.do("look")["visible"]
     server.release.set()
     first.ends_cleanly()
 
     second.shows(slow="completed", new="completed")
-    assert server.requests == ["slow", "new"]
+    assert server.requests.count("slow") == 1
 
 
 def test_a_start_on_a_full_disk_after_a_kill(start, server, tmp_path):
