@@ -1,6 +1,7 @@
 """A download manager in Qt, with the queue in Qt's event loop: ``python downloads_qt.py [URL ...]``."""
 
 import asyncio
+import gc
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -106,6 +107,7 @@ def main() -> None:
     storage = SqliteQueueStorage(DATABASE)
     downloads = Downloads(DurableQueue(storage, max_concurrent_tasks=2, standby=True))
     window = Window(downloads)
+    gc.freeze()  # full collections skip what exists by now; each would pause the window for about 25 ms
     app.setQuitOnLastWindowClosed(False)  # the queue needs the loop in order to close
     app.lastWindowClosed.connect(window.finish)
     with QEventLoop(app) as loop:
