@@ -77,6 +77,7 @@ from durable_queue.limits import (
     SystemLoad,
 )
 from durable_queue.memory import MemoryQueueStorage
+from durable_queue.preview import Preview
 from durable_queue.queue import DurableQueue
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
@@ -116,6 +117,7 @@ __all__ = [
     "MemoryQueueStorage",
     "PayloadError",
     "PollingGate",
+    "Preview",
     "ProgressReport",
     "QueueClock",
     "QueueClosedError",

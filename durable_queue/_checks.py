@@ -10,10 +10,10 @@ import functools
 import inspect
 import sys
 from collections.abc import Callable
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
-from durable_queue.clock import LONGEST_WAIT
+from durable_queue.clock import LONGEST_WAIT, check_instant
 
 ERROR_TEXT_LIMIT = 4_000
 """Characters kept of an error's text."""
@@ -163,3 +163,17 @@ def check_delay(value: object, what: str) -> timedelta:
 def check_optional_delay(value: timedelta | None, what: str) -> timedelta | None:
     """Check a duration unless it is None; see `check_delay`."""
     return None if value is None else check_delay(value, what)
+
+
+def check_id_or_group(task_id: str | None, group: str | None) -> None:
+    """Check that exactly one of an id and a group is given, and that it is valid."""
+    check_choice(task_id, group, "group")
+    if group is not None:
+        check_name(group, "group")
+
+
+def instant_before(now: datetime, when: timedelta | datetime | None, what: str) -> datetime | None:
+    """Return the instant that an argument gives, directly or as an age."""
+    if when is None or isinstance(when, datetime):
+        return when and check_instant(when, what)
+    return now - check_delay(when, what)

@@ -17,14 +17,17 @@ from durable_queue._checks import (
     check_count,
     check_delay,
     check_function,
+    check_id_or_group,
     check_kind,
     check_name,
     check_optional_delay,
     check_plain,
+    instant_before,
 )
 from durable_queue._core import explaining, scheduling, sentences
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import failure_of
+from durable_queue._core.requests import purgeable
 from durable_queue._core.step import Step
 from durable_queue._engine import verbs
 from durable_queue._engine.context import TaskContext, calling_task
@@ -50,7 +53,7 @@ from durable_queue._engine.registry import ErrorGates, Migrate, RegisterOptions,
 from durable_queue._engine.subscriptions import Listeners, Subscription
 from durable_queue._engine.waits import Waits
 from durable_queue._engine.worker import Worker
-from durable_queue.clock import QueueClock, SystemQueueClock, TimerHandle, check_instant
+from durable_queue.clock import QueueClock, SystemQueueClock, TimerHandle
 from durable_queue.errors import (
     HandOffError,
     QueueClosedError,
@@ -60,6 +63,7 @@ from durable_queue.errors import (
 )
 from durable_queue.events import QueueEvent
 from durable_queue.health import (
+    Consumer,
     DeadLetter,
     DeadReason,
     Explanation,
@@ -71,6 +75,7 @@ from durable_queue.health import (
 from durable_queue.health import DrainResult as DrainResult
 from durable_queue.health import RunState as RunState
 from durable_queue.limits import AdaptiveConcurrency, ConcurrencyDecision, ManualGate, RateLimit
+from durable_queue.preview import Preview
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
 from durable_queue.serialization import Task, encode_result
@@ -334,11 +339,24 @@ class DurableQueue:
         if not isinstance(limit, RateLimit):
             raise TypeError(f"limit must be a RateLimit, not {type(limit).__name__}")
         check_plain(key_of, "key_of")
-        check_kind(types, Collection, "types", "a list of classes or type names")
-        if isinstance(types, str):
-            raise TypeError("types must be a list of classes or type names, not one string")
-        names = None if types is None else [self._registry.name_of(kind) for kind in types]
+        names = None if types is None else self._type_names(types)
         self._worker.flow.add_rate(name, limit, names, key_of)
+
+    def add_concurrency_limit(self, name: str, limit: int, *, types: Collection[str | type]) -> None:
+        """Limit how many tasks of several types run at once, for a resource that they share, such as a GPU.
+
+        Args:
+            name: its name in explanations.
+            limit: how many run at once.
+            types: the classes or type names that it is for; a type may be under several limits.
+
+        Raises:
+            ValueError: the name is taken or invalid, or `limit` is below 1.
+            TypeError: an argument has the wrong type.
+        """
+        self._check_open()
+        check_count(limit, "limit", at_least=1)
+        self._worker.flow.add_limit(check_name(name, "name"), limit, self._type_names(types))
 
     def add_gate(self, name: str, gate: ManualGate) -> None:
         """Add a gate: an external condition that types can require. Call this before registering those types.
@@ -811,7 +829,7 @@ class DurableQueue:
         self._check_can_wait("retry_group")
         check_name(group, "group")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
-        since = self._instant(newer_than, "newer_than")
+        since = instant_before(self._clock.now(), newer_than, "newer_than")
         return await self._call(verbs.RetryGroup(group, since, retry_policy))
 
     async def replay(
@@ -862,7 +880,7 @@ class DurableQueue:
             TypeError: neither or both are given.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        _check_id_or_group(task_id, group)
+        check_id_or_group(task_id, group)
         return await self._call(verbs.Hold(task_id, group))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
@@ -880,7 +898,7 @@ class DurableQueue:
             TypeError: neither or both are given.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        _check_id_or_group(task_id, group)
+        check_id_or_group(task_id, group)
         return await self._call(verbs.Release(task_id, group))
 
     async def delete(self, task_id: str) -> None:
@@ -913,12 +931,13 @@ class DurableQueue:
             ValueError: a status is not terminal.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        not_after = self._instant(older_than, "older_than")
-        check_kind(statuses, Collection, "statuses", "a set of TaskStatus")
-        for status in statuses:
-            if not isinstance(status, TaskStatus) or not status.is_terminal:
-                raise ValueError("statuses must be terminal ones: completed, failed, cancelled")
-        return await self._call(verbs.Purge(list(statuses), not_after)) if statuses else 0
+        not_after = instant_before(self._clock.now(), older_than, "older_than")
+        statuses = purgeable(statuses)
+        return await self._call(verbs.Purge(statuses, not_after)) if statuses else 0
+
+    def preview(self) -> Preview:
+        """Return a dry run: its `cancel`, `retry`, `purge` and the like tell what they would change."""
+        return Preview(self._storage, self._clock.now())
 
     # Hand-offs
 
@@ -1054,10 +1073,32 @@ class DurableQueue:
         self._lifecycle.bind()
         return await self._queries.get_tasks(wanted, newest_first=newest_first, limit=limit, after=after)
 
-    async def counts(self) -> dict[TaskStatus, int]:
-        """Return how many tasks there are of each status; every status is a key."""
+    async def find_tasks(self, text: str, *, limit: int = 10) -> list[StoredTask]:
+        """Return the tasks that a person may mean by a text, newest first.
+
+        That is the task with this id; else those with this name; else those whose id ends with it. The end, because
+        ids begin with the time.
+        """
+        check_count(limit, "limit", at_least=1)
+        if task := await self.get_task(check_name(text, "text")):
+            return [task]
+        if named := await self.get_tasks(name=text, newest_first=True, limit=limit):
+            return named
+        return (await self._queries.records_of(self._storage.get_ids_ending(text, limit), limit))[::-1]
+
+    async def dependents(self, task_id: str, *, limit: int | None = None) -> list[StoredTask]:
+        """Return the tasks that depend directly on a task, oldest first; with `limit`, any so many of them."""
+        check_name(task_id, "task_id")
+        check_limit(limit)
         self._lifecycle.bind()
-        return await self._ledger.read(self._storage.count_by_status())
+        return await self._queries.records_of(self._storage.get_dependent_ids([task_id]), limit)
+
+    async def counts(self, *, group: str | None = None) -> dict[TaskStatus, int]:
+        """Return how many tasks there are of each status, in all or in a group; every status is a key."""
+        self._lifecycle.bind()
+        if group is None:
+            return await self._ledger.read(self._storage.count_by_status())
+        return await self._ledger.read(self._storage.count_group(check_name(group, "group")))
 
     async def dead_letters(
         self, *, limit: int = 100, after: DeadLetter | None = None, reason: DeadReason | None = None
@@ -1097,6 +1138,12 @@ class DurableQueue:
         if self._worker.is_started or self._storage.mailbox is None or self.is_closed:
             return self._worker.progress.find(task_id)
         return self._dispatcher.progress_of(task_id)
+
+    async def consumer(self) -> Consumer | None:
+        """Return the process that consumes the storage, this one included; None without one, or without a mailbox."""
+        self._lifecycle.bind()
+        mailbox = self._storage.mailbox
+        return None if mailbox is None else await self._ledger.read(mailbox.consumer())
 
     async def health(self) -> QueueHealth:
         """Return a snapshot of the queue's state and load.
@@ -1192,6 +1239,12 @@ class DurableQueue:
                 "enqueue a task that depends on the other one, or call it from outside"
             )
 
+    def _type_names(self, types: Collection[str | type]) -> list[str]:
+        check_kind(types, Collection, "types", "a list of classes or type names")
+        if isinstance(types, str):
+            raise TypeError("types must be a list of classes or type names, not one string")
+        return [self._registry.name_of(kind) for kind in types]
+
     def _end_waits(self) -> None:
         self._listeners.close()
 
@@ -1216,17 +1269,6 @@ class DurableQueue:
         if consumer is None:
             return found
         return attrs.evolve(found, sentence=sentences.unanswered(found.sentence, consumer))
-
-    def _instant(self, when: timedelta | datetime | None, what: str) -> datetime | None:
-        if when is None or isinstance(when, datetime):
-            return when and check_instant(when, what)
-        return self._clock.now() - check_delay(when, what)
-
-
-def _check_id_or_group(task_id: str | None, group: str | None) -> None:
-    check_choice(task_id, group, "group")
-    if group is not None:
-        check_name(group, "group")
 
 
 def _schedule_of(run: StoredTask, rule: ScheduleRule) -> Schedule:

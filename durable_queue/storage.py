@@ -388,6 +388,18 @@ class QueueStorage(ABC):
                 counts[status] += len(page)
         return counts
 
+    async def count_group(self, group: str) -> dict[TaskStatus, int]:
+        """Return how many records of a group there are of each status; every status is a key."""
+        return {status: len(await self.get_by_group(group, status=status)) for status in TaskStatus}
+
+    async def get_ids_ending(self, suffix: str, limit: int) -> Collection[str]:
+        """Return up to `limit` of the ids that end with a text, in any order. Default: a walk over all records."""
+        found: set[str] = set()
+        for status in TaskStatus:
+            async for page in pages(self, status):
+                found.update(task.id for task in page if task.id.endswith(suffix))
+        return sorted(found)[:limit]
+
     async def survey(self, now: datetime) -> Survey:
         """Return how many unfinished records there are of each kind, and since when one has been ready.
 

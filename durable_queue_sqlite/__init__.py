@@ -5,6 +5,7 @@ It uses only public names of `durable_queue`, so it also serves as a complete ex
 
 from durable_queue_sqlite.effects import SqliteEffects
 from durable_queue_sqlite.enqueuer import SqliteEnqueuer
+from durable_queue_sqlite.read_only import ReadOnlySqliteStorage
 from durable_queue_sqlite.storage import SqliteQueueStorage
 
-__all__ = ["SqliteEffects", "SqliteEnqueuer", "SqliteQueueStorage"]
+__all__ = ["ReadOnlySqliteStorage", "SqliteEffects", "SqliteEnqueuer", "SqliteQueueStorage"]

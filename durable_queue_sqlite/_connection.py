@@ -20,6 +20,7 @@ import aiosqlite
 
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
 from durable_queue_sqlite import _opening
+from durable_queue_sqlite._errors import error_for
 from durable_queue_sqlite._session import Session
 
 _Result = TypeVar("_Result")
@@ -71,7 +72,7 @@ class _Call(Generic[_Result]):
         try:
             self._value = session.perform(self._operation, self._arguments)
         except BaseException as error:  # noqa: BLE001 - `outcome` raises it in the caller
-            self._error = session.error_for(self._name, error)
+            self._error = error_for(session.path, self._name, error)
         session.is_cancelled = None
 
     def outcome(self) -> _Result:
@@ -86,20 +87,18 @@ class Connection:
     """One aiosqlite connection, bound to the process and the event loop that opened it.
 
     Args:
-        path: the resolved path.
-        synchronous: ``FULL`` or ``NORMAL``.
-        shared: whether the database is an application's; None to detect that.
+        session: what its thread works on.
 
     Attributes:
-        path: as given.
+        path: that of the session.
         is_inherited: whether this process is a fork of the one that opened it.
         on_closing: called when it is about to be closed.
     """
 
-    def __init__(self, path: str, synchronous: str, shared: bool | None) -> None:
-        self.path = path
+    def __init__(self, session: Session) -> None:
+        self.path = session.path
         self.on_closing: Callable[[], object] = lambda: None
-        self._session = Session(path, synchronous, shared)
+        self._session = session
         self.is_inherited = False
         _made.add(self)
         self._loop = asyncio.get_running_loop()

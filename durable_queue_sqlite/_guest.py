@@ -16,7 +16,8 @@ import aiosqlite
 from durable_queue.errors import StorageError
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._connection import run_in_thread
-from durable_queue_sqlite._opening import MEMORY, identity, kind_of
+from durable_queue_sqlite._errors import error_for, kind_of
+from durable_queue_sqlite._opening import MEMORY, identity
 from durable_queue_sqlite._schema import find_tables
 from durable_queue_sqlite._session import Session
 
@@ -78,7 +79,7 @@ class Guest(Generic[ConnectionT_co]):
             session.join(self._path)
             return session.run_atomically(work)
         except Exception as error:
-            wrapped = session.error_for(name, error)
+            wrapped = error_for(session.path, name, error)
             if wrapped is error:
                 raise
             raise wrapped from error

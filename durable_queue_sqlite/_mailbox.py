@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -32,7 +31,7 @@ class SqliteMailbox(Mailbox):
 
     async def post(self, request: Request, *, timeout: float | None = None) -> None:
         await self._connection().run(
-            request.verb, lambda session: _change(session, sql.POST_REQUEST, request[:3], timeout)
+            request.verb, lambda session: session.write_request(sql.POST_REQUEST, request[:3], timeout)
         )
 
     async def get(self, request_id: str) -> Request | None:
@@ -45,7 +44,8 @@ class SqliteMailbox(Mailbox):
     async def delete(self, request_id: str, *, force: bool = False, timeout: float | None = None) -> bool:
         return bool(
             await self._connection().run(
-                "request", lambda session: _change(session, sql.DELETE_REQUEST, (request_id, force), timeout)
+                "request",
+                lambda session: session.write_request(sql.DELETE_REQUEST, (request_id, force), timeout),
             )
         )
 
@@ -74,20 +74,6 @@ async def ask_to_compact(mailbox: Mailbox) -> int | None:
 
 def _holder(session: Session) -> Consumer | None:
     return session.claim.holder()
-
-
-def _change(session: Session, statement: str, parameters: tuple[Any, ...], timeout: float | None) -> int:
-    def work() -> int:
-        return session.database.execute(statement, parameters).rowcount
-
-    if timeout is None:
-        return session.write(work)
-    try:
-        with session.busy_timeout(timeout):
-            return session.write(work)
-    except sqlite3.OperationalError as error:
-        # Wrapped here, or the session would take it for a full wait and shorten those of the next calls.
-        raise session.error_for("request", error) from error
 
 
 def _read(session: Session, statement: str, parameters: tuple[Any, ...] = ()) -> list[Request]:

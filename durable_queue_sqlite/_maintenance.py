@@ -13,12 +13,11 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from threading import Event
 from typing import Final
-from urllib.parse import quote
 
 from durable_queue.errors import StorageError
 from durable_queue_sqlite import _opening
 from durable_queue_sqlite import _statements as sql
-from durable_queue_sqlite._opening import kind_of
+from durable_queue_sqlite._errors import kind_of
 from durable_queue_sqlite._schema import has_prefix
 from durable_queue_sqlite._session import Session, set_busy_timeout
 
@@ -72,12 +71,9 @@ class Backup:
             self._check_place()
         if self._target in {path + suffix for suffix in ("", "-wal", "-shm", "-journal", ".lock")}:
             raise StorageError(f"{self._target}: this name belongs to the queue itself; choose another")
-        uri = f"file:{quote(os.fsencode(path))}?mode=rw"
         with (
             self._wrapping_errors(path),
-            closing(
-                sqlite3.connect(uri, uri=True, timeout=_opening.BUSY_SECONDS, isolation_level=None)
-            ) as source,
+            closing(_opening.connect(path, _opening.reading_mode(path))) as source,
         ):
             if source.execute(sql.JOURNAL_MODE).fetchone() == ("wal",):
                 # Otherwise each write of another connection would restart the copy.

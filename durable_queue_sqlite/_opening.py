@@ -1,4 +1,4 @@
-"""The database file: checks before it is opened, connection settings, and the kinds of its errors.
+"""The database file: checks before it is opened, and connection settings.
 
 A foreign file is refused unchanged, so it is first inspected through a connection that takes no locks and creates no
 -wal or -shm file. Only SQLite opens it: closing any descriptor of a file drops all of this process's locks on it.
@@ -6,20 +6,19 @@ A foreign file is refused unchanged, so it is first inspected through a connecti
 
 from __future__ import annotations
 
-import errno
 import os
 import re
 import sqlite3
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from threading import Lock
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import quote
 
-from durable_queue.errors import StorageError, StorageErrorKind
+from durable_queue.errors import StorageError
+from durable_queue_sqlite._errors import kind_of
 from durable_queue_sqlite._schema import (
     HAS_ALL_TABLES,
     MIGRATIONS,
@@ -39,6 +38,7 @@ LONGEST_NAME: Final = 240
 LONGEST_PATH: Final = 504
 """The longest path, in bytes, that SQLite opens."""
 
+_IMMUTABLE: Final = "ro&immutable=1"
 _JOURNAL: Final = "PRAGMA journal_mode = WAL"
 _OLDEST_SQLITE: Final = (3, 37, 0)
 _FIXED_SQLITE: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))
@@ -66,30 +66,6 @@ descriptors_lock = [Lock()]
 
 Identity: TypeAlias = tuple[int, int] | None
 """A file's device and inode; None if it does not exist or is in memory."""
-
-_INDEX_BYTES: Final = 32 * 1024
-_FILES_BESIDE: Final = 2
-"""What an open database needs at least: a log, and the index of that."""
-
-_OF_SQLITE: Final[dict[int, StorageErrorKind]] = {
-    sqlite3.SQLITE_FULL: "full",
-    sqlite3.SQLITE_BUSY: "locked",
-    sqlite3.SQLITE_LOCKED: "locked",
-    sqlite3.SQLITE_PROTOCOL: "locked",
-    sqlite3.SQLITE_PERM: "denied",
-    sqlite3.SQLITE_READONLY: "denied",
-    sqlite3.SQLITE_CORRUPT: "damaged",
-    sqlite3.SQLITE_NOTADB: "damaged",
-}
-_OF_SYSTEM: Final[dict[int | None, StorageErrorKind]] = {
-    errno.ENOSPC: "full",
-    errno.EDQUOT: "full",
-    errno.EACCES: "denied",
-    errno.EPERM: "denied",
-    errno.EROFS: "denied",
-    errno.ENOENT: "missing",
-    errno.ENOTDIR: "missing",
-}
 
 
 def resolve(path: str | os.PathLike[str]) -> str:
@@ -274,9 +250,9 @@ def _inspect(path: str, shared: bool | None) -> None:
         if before is None or before.size == 0:
             return
         _roll_back(path, shared)
-        is_in_use = _is_in_use(path)
+        was_in_use = is_in_use(path)
         try:
-            with read_only(path, immutable=not is_in_use) as database:
+            with read_only(path, immutable=not was_in_use) as database:
                 version = check_identity(database, path, len(MIGRATIONS), shared=shared)
                 is_small = before.size <= _CHECKED_WHOLE
                 # A shared one is checked table by table, and a kill may have left it with only some of them.
@@ -285,7 +261,7 @@ def _inspect(path: str, shared: bool | None) -> None:
                     _check_pages(database, path)
         except (sqlite3.Error, StorageError) as error:
             # Without locks, a file that another process is just writing looks damaged: then look again.
-            if not is_in_use and (_is_in_use(path) or fingerprint(path) != before):
+            if not was_in_use and (is_in_use(path) or fingerprint(path) != before):
                 time.sleep(0.005)
                 continue
             if isinstance(error, StorageError):
@@ -347,7 +323,7 @@ def fingerprint(path: str) -> Fingerprint | None:
     return Fingerprint(found.st_ino, found.st_size, found.st_mtime_ns)
 
 
-def _is_in_use(path: str) -> bool:
+def is_in_use(path: str) -> bool:
     """Whether SQLite left or keeps files beside it: then only a connection with locks sees the right thing."""
     return any(_has_content(path + suffix) for suffix in ("-wal", "-journal"))
 
@@ -357,15 +333,29 @@ def _has_content(path: str) -> bool:
     return found is not None and found.size > 0
 
 
-@contextmanager
-def read_only(path: str, *, immutable: bool) -> Iterator[sqlite3.Connection]:
+def read_only(path: str, *, immutable: bool) -> closing[sqlite3.Connection]:
     """Open a database to read it; if it is `immutable`, without locks and without files beside it."""
-    uri = f"file:{quote(os.fsencode(path))}?mode=ro" + ("&immutable=1" if immutable else "")
-    database = sqlite3.connect(uri, uri=True, timeout=BUSY_SECONDS, isolation_level=None)
-    try:
-        yield database
-    finally:
-        database.close()
+    return closing(connect(path, _IMMUTABLE if immutable else "ro"))
+
+
+def connect(path: str, mode: str) -> sqlite3.Connection:
+    """Open an existing database in a mode of SQLite's URIs."""
+    uri = f"file:{quote(os.fsencode(path))}?mode={mode}"
+    return sqlite3.connect(uri, uri=True, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
+
+
+def is_writable(path: str) -> bool:
+    """Whether this user may write to a file and beside it."""
+    return os.access(path, os.W_OK) and os.access(Path(path).parent, os.W_OK)
+
+
+def reading_mode(path: str) -> str:
+    """Return the mode in which reading leaves a database and its folder as they are."""
+    if is_in_use(path):
+        # Closed as the last one, a connection that may write would move the log into the file.
+        return "ro"
+    # One that may not write would leave an empty log behind.
+    return "rw" if is_writable(path) else _IMMUTABLE
 
 
 def _set_up(database: sqlite3.Connection, synchronous: str) -> None:
@@ -396,49 +386,3 @@ def _ask_for_wal(database: sqlite3.Connection) -> None:
             time.sleep(0.01)
         else:
             return
-
-
-def kind_of(error: BaseException, path: str) -> StorageErrorKind:
-    """Return the `StorageError.kind` of an error.
-
-    Args:
-        error: what SQLite or the operating system has raised.
-        path: the file that it is about.
-    """
-    if isinstance(error, OSError):
-        return _OF_SYSTEM.get(error.errno, "other")
-    code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_OK)
-    if code == sqlite3.SQLITE_READONLY_DBMOVED:
-        return "missing"
-    # SQLite gives no cause for CANTOPEN and IOERR.
-    if code & 0xFF == sqlite3.SQLITE_CANTOPEN:
-        if not os.access(path, os.F_OK):
-            return "missing"
-        if _is_denied(path):
-            return "denied"
-    if code & 0xFF in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR) and _is_full(path):
-        return "full"
-    return _OF_SQLITE.get(code & 0xFF, "other")
-
-
-def _is_denied(path: str) -> bool:
-    if sys.platform == "win32":
-        # There `os.access` knows nothing of access control lists.
-        return True
-    files = [Path(path).parent, *(Path(path + suffix) for suffix in ("", "-wal", "-shm", "-journal"))]
-    return any(os.access(file, os.F_OK) and not os.access(file, os.R_OK | os.W_OK) for file in files)
-
-
-def _is_full(path: str) -> bool:
-    """Whether the disk lacks space or inodes for the files that SQLite creates beside a database."""
-    if sys.platform == "win32":
-        return False
-    try:
-        disk = os.statvfs(path)
-    except OSError:
-        return False
-    # A file system without such a limit gives zero for the total too.
-    return (
-        disk.f_bavail * disk.f_frsize < _INDEX_BYTES <= disk.f_blocks * disk.f_frsize
-        or disk.f_favail < _FILES_BESIDE <= disk.f_files
-    )

@@ -186,6 +186,12 @@ MAX_SEQUENCE: Final = "SELECT max(sequence) FROM tasks INDEXED BY by_sequence"
 
 COUNT_BY_STATUS: Final = "SELECT status, count(*) FROM tasks INDEXED BY by_status GROUP BY status"
 
+COUNT_GROUP: Final = (
+    "SELECT status, count(*) FROM tasks INDEXED BY by_group WHERE group_name = ? GROUP BY status"
+)
+
+IDS_LIKE: Final = "SELECT id FROM tasks WHERE id GLOB ? ORDER BY id DESC LIMIT ?"
+
 HELD_IDS: Final = """
 SELECT id FROM tasks INDEXED BY by_hold WHERE held = 1 AND status < 4 AND instr(details, ?) > 0
 """

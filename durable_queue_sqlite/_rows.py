@@ -231,6 +231,12 @@ def read(row: Row) -> StoredTask:
         raise CorruptRecordError(str(error), task_id=safe_text(task_id)) from None
 
 
+def counts(rows: list[Row]) -> dict[TaskStatus, int]:
+    """Return the count of every status, from rows of a status and a number."""
+    counted: dict[int, int] = dict(rows)
+    return {status: counted.get(code, 0) for status, code in STATUS_CODES.items()}
+
+
 def safe_text(text: str) -> str:
     """Return a text that was read leniently, with what is no UTF-8 in it made visible."""
     return text.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")

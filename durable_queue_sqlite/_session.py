@@ -13,12 +13,13 @@ from contextlib import closing, contextmanager, suppress
 from threading import Event, Thread, current_thread
 from typing import Any, TypeAlias, TypeVar
 
-from durable_queue.errors import CorruptRecordError, DurableQueueError, StorageClosedError, StorageError
+from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
 from durable_queue.mailbox import MOST_ARRIVALS, News
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite import _rows
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._claim import ConsumerClaim
+from durable_queue_sqlite._errors import error_for, kind_of
 from durable_queue_sqlite._locks import LogLock, check_log
 from durable_queue_sqlite._opening import (
     BUSY_SECONDS,
@@ -27,7 +28,6 @@ from durable_queue_sqlite._opening import (
     abandon_database,
     close_database,
     identity,
-    kind_of,
     open_database,
 )
 from durable_queue_sqlite._row_cache import RowCache
@@ -163,11 +163,13 @@ class Session:
     def snapshot(self) -> Iterator[None]:
         """Make all queries of a block see the same state."""
         database = self.database
-        database.execute(sql.BEGIN_READ)
+        if is_outermost := not database.in_transaction:
+            database.execute(sql.BEGIN_READ)
         try:
             yield
         finally:
-            database.rollback()
+            if is_outermost:
+                database.rollback()
 
     def write(self, work: Callable[[], _Result], *, needs_claim: bool = False) -> _Result:
         """Run work in one transaction that has the write lock from the start.
@@ -186,6 +188,21 @@ class Session:
             finally:
                 self.is_repeating = False
         return result
+
+    def write_request(self, statement: str, parameters: Sequence[Any], timeout: float | None) -> int:
+        """Commit a statement about a request, waiting at most `timeout` for a lock; return its row count."""
+
+        def work() -> int:
+            return self.database.execute(statement, parameters).rowcount
+
+        if timeout is None:
+            return self.write(work)
+        try:
+            with self.busy_timeout(timeout):
+                return self.write(work)
+        except sqlite3.OperationalError as error:
+            # Wrapped here, or `perform` would take it for a full wait and shorten those of the next calls.
+            raise error_for(self.path, "request", error) from error
 
     def _connect(self) -> sqlite3.Connection:
         if self.path != MEMORY:
@@ -399,22 +416,6 @@ class Session:
         while self.unreadable:
             taken.append(self.unreadable.popitem()[1])
         return taken[::-1]
-
-    def error_for(self, name: str, error: BaseException) -> BaseException:
-        """Return the error to raise in the caller, without task data in its message."""
-        if isinstance(error, DurableQueueError):
-            return error
-        if isinstance(error, UnicodeEncodeError):
-            wrapped = StorageError(
-                f"{self.path}: {name} failed: a text with a lone surrogate cannot be stored"
-            )
-            wrapped.__suppress_context__ = True
-            return wrapped
-        if isinstance(error, (sqlite3.Error, sqlite3.Warning, OSError, OverflowError)):
-            wrapped = StorageError(f"{self.path}: {name} failed: {error}", kind=kind_of(error, self.path))
-            wrapped.__cause__ = error
-            return wrapped
-        return error
 
 
 def set_busy_timeout(database: sqlite3.Connection, seconds: float) -> None:

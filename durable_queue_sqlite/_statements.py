@@ -240,6 +240,7 @@ DELETE FROM consumer_requests WHERE state = 2 AND written_at < strftime('%s') - 
 PAGE_COUNT: Final = "PRAGMA page_count"
 PAGE_SIZE: Final = "PRAGMA page_size"
 JOURNAL_MODE: Final = "PRAGMA journal_mode"
+QUERY_ONLY: Final = "PRAGMA query_only = ON"
 VACUUM: Final = "VACUUM"
 TEMPORARY_IN_FILE: Final = "PRAGMA temp_store = FILE"
 TEMPORARY_IN_MEMORY: Final = "PRAGMA temp_store = MEMORY"

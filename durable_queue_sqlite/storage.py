@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -76,7 +77,7 @@ class SqliteQueueStorage(QueueStorage):
         self.mailbox = None if self._path == MEMORY else SqliteMailbox(self._open_connection)
 
     def __repr__(self) -> str:
-        return f"SqliteQueueStorage({self._path!r})"
+        return f"{type(self).__name__}({self._path!r})"
 
     @property
     def path(self) -> str:
@@ -120,7 +121,7 @@ class SqliteQueueStorage(QueueStorage):
             # Entering an open storage is what ``async with await SqliteQueueStorage.open(...)`` does.
             self._connection.check_usable()
             return
-        connection = Connection(self._path, self._synchronous, self._shared)
+        connection = Connection(self._make_session())
         await connection.open()
         if self._connection is None:
             self._connection = connection
@@ -129,6 +130,9 @@ class SqliteQueueStorage(QueueStorage):
         else:
             # A concurrent call has opened it.
             await connection.close()
+
+    def _make_session(self) -> Session:
+        return Session(self._path, self._synchronous, self._shared)
 
     async def close(self) -> None:
         """Checkpoint, release the consumer claim, close the file and end the thread; closing twice is a no-op.
@@ -186,7 +190,7 @@ class SqliteQueueStorage(QueueStorage):
             await self._run("backup", lambda session: copy.copy(session.database))
         else:
             await self._run("backup", Session.check_file)
-            await self._run("backup", Session.ensure_log)
+            await self._run("backup", lambda session: session.ensure_log())
             await copy.run(self._path)
 
     async def save(self, task: StoredTask) -> None:
@@ -338,8 +342,19 @@ class SqliteQueueStorage(QueueStorage):
     async def count_by_status(self) -> dict[TaskStatus, int]:
         """Return how many records there are of each status."""
         rows = await self._run("count_by_status", Session.fetch, _queries.COUNT_BY_STATUS)
-        counted: dict[int, int] = dict(rows)
-        return {status: counted.get(code, 0) for status, code in _rows.STATUS_CODES.items()}
+        return _rows.counts(rows)
+
+    async def count_group(self, group: str) -> dict[TaskStatus, int]:
+        """Return how many records of a group there are of each status."""
+        return _rows.counts(await self._run("count_group", Session.fetch, _queries.COUNT_GROUP, (group,)))
+
+    async def get_ids_ending(self, suffix: str, limit: int) -> Collection[str]:
+        """Return up to `limit` of the ids that end with a text; it scans the index of the ids."""
+        pattern = "*" + re.sub(r"[*?[]", r"[\g<0>]", suffix)
+        return [
+            row[0]
+            for row in await self._run("get_ids_ending", Session.fetch, _queries.IDS_LIKE, (pattern, limit))
+        ]
 
     async def survey(self, now: datetime) -> Survey:
         """Return how many unfinished records there are of each kind, and how large the file and its log are."""

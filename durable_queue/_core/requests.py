@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 
+from durable_queue._checks import check_kind
 from durable_queue._core import transitions
 from durable_queue._core.admission import find_holder
 from durable_queue._core.dependencies import (
@@ -324,6 +325,15 @@ async def delete(step: Step, task_id: str) -> None:
     if waiting:
         raise TaskStateError(f"task {task_id!r} cannot be deleted: task {waiting[0].id!r} waits for it")
     step.remove(task_id)
+
+
+def purgeable(statuses: Collection[TaskStatus]) -> list[TaskStatus]:
+    """Return the statuses of a purge; ValueError unless they are terminal."""
+    check_kind(statuses, Collection, "statuses", "a set of TaskStatus")
+    for status in statuses:
+        if not isinstance(status, TaskStatus) or not status.is_terminal:
+            raise ValueError("statuses must be terminal ones: completed, failed, cancelled")
+    return list(statuses)
 
 
 async def purge_batch(

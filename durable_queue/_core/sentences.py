@@ -118,6 +118,8 @@ def _reason_phrase(task: StoredTask, reason: ExplanationReason, cause: Cause | N
             return f"has not started by {until} and is about to be cancelled"
         case ReasonKind.NO_HANDLER:
             return "cannot run here, because no handler is registered for its type"
+        case ReasonKind.LIMIT if reason.name:
+            return f"is ready and waits for the limit {reason.name!r}, under which {reason.count} may run at once"
         case ReasonKind.LIMIT:
             return f"is ready and waits for others of its type, of which {reason.count} may run at once"
         case ReasonKind.RATE:

@@ -146,7 +146,7 @@ class Obstacle(NamedTuple):
 
     Attributes:
         kind: which of them.
-        name: the name of the gate or rate.
+        name: the name of the gate, the rate or a shared limit.
         most: how many tasks of the type may run at once, for a limit.
         until: when it ends, in `microseconds`; infinity if that does not depend on time.
     """
@@ -172,7 +172,10 @@ class StepLimits:
         gates: Mapping[str, ManualGate],
         running: Iterable[str],
         now: int,
+        *,
+        shared: Mapping[str, tuple[int, Collection[str]]],
     ) -> None:
+        self._shared = shared
         self.holds_back = False
         self.free_at: float | None = None
         self._registry = registry
@@ -231,6 +234,9 @@ class StepLimits:
             most = task_type.max_concurrent
             if most is not None and self._running[name] >= most:
                 yield Obstacle(ReasonKind.LIMIT, None, most, math.inf)
+        for limit, (most, types) in self._shared.items():
+            if name in types and sum(self._running[one] for one in types) >= most:
+                yield Obstacle(ReasonKind.LIMIT, limit, most, math.inf)
         for rate, key in keys:
             until = rate.free_at(key, self._taken[rate.name, key], self._now)
             if until > self._now:
@@ -297,6 +303,7 @@ class Flow:
         self._registry = registry
         self._claim_again = claim_again
         self.rates: list[Rate] = []
+        self._shared: dict[str, tuple[int, Collection[str]]] = {}
         self._own_rates: dict[str, Rate] = {}
         self._gates: dict[str, ManualGate] = {}
         self._watches: list[Callable[[], None]] = []
@@ -319,6 +326,13 @@ class Flow:
         if any(rate.name == name for rate in self.rates):
             raise ValueError(f"there is a rate limit {name!r} already")
         self.rates.append(Rate(name, limit, types, key_of))
+        self.is_limited = True
+
+    def add_limit(self, name: str, most: int, types: Collection[str]) -> None:
+        """Add a concurrency limit that several types share; ValueError if the name is taken."""
+        if name in self._shared:
+            raise ValueError(f"there is a concurrency limit {name!r} already")
+        self._shared[name] = most, frozenset(types)
         self.is_limited = True
 
     def add_type(self, task_type: TaskType) -> None:
@@ -373,7 +387,9 @@ class Flow:
 
     def limits(self, running: Iterable[str]) -> StepLimits:
         """Return the limits for the claims of one step, given the type name of each attempt that keeps its slot."""
-        return StepLimits(self._registry, self.rates, self._gates, running, microseconds(self._clock))
+        return StepLimits(
+            self._registry, self.rates, self._gates, running, microseconds(self._clock), shared=self._shared
+        )
 
     def remember(self, limits: StepLimits) -> None:
         """Remember whether tasks were held back, and wake the worker when the next rate allows a start."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
@@ -84,6 +84,11 @@ class Queries:
 
         # Between two steps, so that unreadable records met by the worker are not attributed to this list.
         return await self._ledger.exclusive(read)
+
+    async def records_of(self, ids: Awaitable[Collection[str]], limit: int | None) -> list[StoredTask]:
+        """Return, in order, the readable records of the first ids that a query finds."""
+        first = sorted(await self._ledger.read(ids))[:limit]
+        return sorted((await self._ledger.read(self._storage.get_many(first))).values(), key=order_key)
 
     async def dead_letters(
         self, limit: int, after: DeadLetter | None, reason: DeadReason | None

@@ -17,7 +17,7 @@ LAYERS = (
     {"_core"},
     {"_collection_hooks", "_converter", "_flaky_storage", "effects", "memory", "serialization"},
     {"_engine"},
-    {"queue", "submission"},
+    {"preview", "queue", "submission"},
     {"blocking", "signals"},
     {"testing"},
 )
@@ -141,6 +141,7 @@ LIMIT = 450
 LONG_FILES = {
     "durable_queue/queue.py": "a list of verbs with their docstrings",
     "durable_queue/storage.py": "one interface, with the docstring and the default of each method",
+    "durable_queue_sqlite/storage.py": "the same methods, each a call of the module that does the work",
 }
 """Files that may be longer, each with the reason."""
 

@@ -33,7 +33,7 @@ DURABLE_QUEUE = {
     *("Explanation", "GroupExplanation", "ExplanationReason", "ReasonKind"),
     *("DeadLetter", "DeadReason", "ReplayResult", "TaskParkedError", "TaskStoppedError"),
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
-    *("Consumer", "Task", "TaskEvent", "TaskFailedError"),
+    *("Consumer", "Preview", "Task", "TaskEvent", "TaskFailedError"),
 }
 TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),
@@ -48,7 +48,10 @@ CONTRACT_TESTS = {"Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", 
     [
         (durable_queue, DURABLE_QUEUE),
         (durable_queue.testing, TESTING),
-        (durable_queue_sqlite, {"SqliteEffects", "SqliteEnqueuer", "SqliteQueueStorage"}),
+        (
+            durable_queue_sqlite,
+            {"ReadOnlySqliteStorage", "SqliteEffects", "SqliteEnqueuer", "SqliteQueueStorage"},
+        ),
         (contract_tests, CONTRACT_TESTS),
     ],
     ids=lambda value: getattr(value, "__name__", None),
@@ -126,7 +129,7 @@ SIGNATURES = {
     DurableQueue.purge: "*, statuses, older_than",
     DurableQueue.get_task: "task_id",
     DurableQueue.get_tasks: "*, status, type, group, name, newest_first, limit, after",
-    DurableQueue.counts: "",
+    DurableQueue.counts: "*, group",
     DurableQueue.complete_hand_off: "task_id, *, reference, result",
     DurableQueue.fail_hand_off: "task_id, error, *, reference",
     DurableQueue.hand_offs: "",

@@ -17,7 +17,7 @@ from tests.queue.common import (
     tries,
 )
 from tests.queue.handlers import Handler, fail, hand_off, succeed
-from tests.support import Other, Work
+from tests.support import Anything, Other, Work
 
 
 async def rested(queue, handler, starts):
@@ -263,3 +263,19 @@ async def test_a_task_that_becomes_due_as_the_one_before_ends_is_not_forgotten(m
     handler.released.set()
     await queue.drain()
     assert handler.starts == 2
+
+
+async def test_several_types_share_a_limit(make_queue, script):
+    """S14.1: the task that waits for it holds no slot."""
+    queue = make_queue(work=script, other=script, max_concurrent_tasks=2)
+    queue.register(Anything, lambda task, context: "free")
+    queue.add_concurrency_limit("gpu", 1, types=[Work, "other"])
+    with pytest.raises(ValueError, match="already"):
+        queue.add_concurrency_limit("gpu", 2, types=[Work])
+    script.hold(1)
+    _, second, third = await queue.enqueue_all([Work(1), Other(2), Anything()])
+    await queue.start()
+    assert (await queue.result(third), script.started) == ("free", [1])
+    assert "the limit 'gpu', under which 1 may run at once" in str(await queue.explain(second))
+    script.let_go(1)
+    assert await queue.result(second) == 2

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import Save, StoredTask, TaskStatus
+from durable_queue_sqlite import _schema
 
 T0 = datetime(2026, 3, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
@@ -148,3 +149,14 @@ def run_python(code, *arguments, within=()):
             raise
     assert (child.returncode, complaints) == (0, "")
     return output
+
+
+def undo_migrations(path, version, prefix=""):
+    for statement in reversed([one for step in _schema.MIGRATIONS[version:] for one in step]):
+        verb, kind, name, *rest = statement.split()
+        undo = (
+            f"DROP {kind} {prefix}{name}"
+            if verb == "CREATE"
+            else f"ALTER TABLE {prefix}{name} DROP {rest[2]}"
+        )
+        execute(path, undo)

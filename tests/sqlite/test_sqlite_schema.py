@@ -19,6 +19,7 @@ from tests.sqlite.support import (
     save_all,
     start_python,
     task,
+    undo_migrations,
 )
 
 NEWEST = len(_schema.MIGRATIONS)
@@ -104,17 +105,6 @@ def test_an_old_file_is_brought_up_step_by_step(old):
     assert execute(old, "SELECT id FROM tasks WHERE extra IS NOT sequence") == []
     assert content(old) == rows
     assert records(old) == before
-
-
-def undo_migrations(path, version, prefix=""):
-    for statement in reversed([one for step in _schema.MIGRATIONS[version:] for one in step]):
-        verb, kind, name, *rest = statement.split()
-        undo = (
-            f"DROP {kind} {prefix}{name}"
-            if verb == "CREATE"
-            else f"ALTER TABLE {prefix}{name} DROP {rest[2]}"
-        )
-        execute(path, undo)
 
 
 @pytest.mark.parametrize("version", range(1, NEWEST))

@@ -1,0 +1,81 @@
+"""`Preview`: what calls would change, worked out by the real rules and never stored."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Collection, Mapping
+from datetime import datetime, timedelta
+from typing import TypeVar
+
+from durable_queue._checks import check_id_or_group, check_name, instant_before
+from durable_queue._core import requests
+from durable_queue._core.step import Step
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask, TaskStatus
+
+_T = TypeVar("_T")
+
+
+class Preview:
+    """A dry run from `DurableQueue.preview`. Its verbs return and raise what those of the queue would (S6.10).
+
+    Each call sees the changes of the calls before it; await them one at a time. It needs neither the consumer claim nor
+    write permission. With a `BlockingQueue`, pass the calls to its `call`.
+    """
+
+    def __init__(self, storage: QueueStorage, now: datetime) -> None:
+        self._step = Step(storage, now)
+
+    @property
+    def changes(self) -> Mapping[str, StoredTask | None]:
+        """The records as they would be, by id, dependents included; None for one that would be deleted."""
+        return self._step.records
+
+    async def cancel(self, task_id: str) -> bool:
+        """See `DurableQueue.cancel`."""
+        return await self._try(requests.cancel(self._step, check_name(task_id, "task_id")))
+
+    async def cancel_group(self, group: str) -> int:
+        """See `DurableQueue.cancel_group`."""
+        return await self._try(requests.cancel_group(self._step, check_name(group, "group")))
+
+    async def retry(self, task_id: str, *, dependents: bool = False) -> str:
+        """See `DurableQueue.retry`."""
+        check_name(task_id, "task_id")
+        return await self._try(requests.reopen(self._step, task_id, retry_policy=None, dependents=dependents))
+
+    async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:
+        """See `DurableQueue.hold`."""
+        check_id_or_group(task_id, group)
+        return await self._try(requests.hold(self._step, task_id, group))
+
+    async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
+        """See `DurableQueue.release`."""
+        check_id_or_group(task_id, group)
+        return await self._try(requests.release(self._step, task_id, group))
+
+    async def purge(
+        self,
+        *,
+        statuses: Collection[TaskStatus] = frozenset({TaskStatus.COMPLETED}),
+        older_than: timedelta | datetime | None = None,
+    ) -> int:
+        """See `DurableQueue.purge`."""
+        not_after, total = instant_before(self._step.now, older_than, "older_than"), 0
+        for status in requests.purgeable(statuses):
+            after = None
+            while True:
+                count, after = await requests.purge_batch(
+                    self._step, status, not_after=not_after, after=after
+                )
+                total += count
+                if after is None:
+                    break
+        return total
+
+    async def _try(self, rule: Awaitable[_T]) -> _T:
+        mark = len(self._step.journal)
+        try:
+            return await rule
+        except BaseException:
+            self._step.undo(mark)
+            raise

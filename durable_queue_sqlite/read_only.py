@@ -1,0 +1,144 @@
+"""`ReadOnlySqliteStorage`: a look at any queue file that leaves it as it is."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import ExitStack, asynccontextmanager, closing
+from datetime import datetime
+from pathlib import Path
+from typing import Any, NoReturn, TypeVar
+
+import attrs
+
+from durable_queue.errors import StorageError
+from durable_queue.storage import Survey
+from durable_queue_sqlite import _opening
+from durable_queue_sqlite import _statements as sql
+from durable_queue_sqlite._schema import MIGRATIONS, check_identity, is_shared, migrate, with_prefix
+from durable_queue_sqlite._session import Session, set_busy_timeout
+from durable_queue_sqlite.storage import SqliteQueueStorage
+
+_Result = TypeVar("_Result")
+
+
+class ReadOnlySqliteStorage(SqliteQueueStorage):
+    """Reads the file of any queue, shared or not, in use or not; it never creates, migrates or consumes one (S19.11).
+
+    Writes raise a StorageError of the kind ``"denied"``. Only a question to a live consumer, as of `explain`, is a row
+    in the file until it is answered. A file of an older format is read from a temporary copy, and one without write
+    permission only while no program has it open; see `is_live`.
+
+    Args:
+        path: the file.
+    """
+
+    _session: _ReadOnlySession
+
+    def __init__(self, path: str | os.PathLike[str], **_: object) -> None:
+        super().__init__(path, shared=None)
+
+    def _make_session(self) -> Session:
+        self._session = _ReadOnlySession(self.path, "NORMAL", None)
+        return self._session
+
+    @property
+    def is_live(self) -> bool:
+        """Whether reads show later changes; otherwise close and open the storage to see them."""
+        self._open_connection()
+        return self._session.is_live
+
+    @asynccontextmanager
+    async def snapshot(self) -> AsyncIterator[None]:
+        """Make all reads of a block see one state. The log grows meanwhile; without a log, writers wait."""
+        stack = ExitStack()
+        try:
+            await self._run(
+                "snapshot", lambda session: (stack.enter_context(session.snapshot()), session.last_row())
+            )
+            yield
+        finally:
+            await self._run("snapshot", lambda _: stack.close())
+
+    async def is_intact(self) -> bool:
+        """Read every page of the queue's tables, and return whether SQLite finds them in order."""
+        return await self._run("is_intact", lambda session: _opening.is_intact(session.database))
+
+    async def survey(self, now: datetime) -> Survey:
+        """Count the unfinished records; the warning is about the SQLite of this process, whoever writes."""
+        return attrs.evolve(await super().survey(now), warning=_opening.warning())
+
+    async def acquire_consumer(self) -> None:
+        """Raise StorageError."""
+        _refuse(self.path)
+
+    async def compact(self) -> int:
+        """Raise StorageError."""
+        _refuse(self.path)
+
+
+class _ReadOnlySession(Session):
+    is_live = False
+
+    def _connect(self) -> sqlite3.Connection:
+        path = self.path
+        if not Path(path).is_file():
+            raise StorageError(f"{path}: there is no such file", kind="missing")
+        if not os.access(path, os.R_OK):
+            raise StorageError(f"{path}: the file cannot be read; run this as its owner", kind="denied")
+        self.is_live = _opening.is_writable(path)
+        if not self.is_live and (_opening.is_in_use(path) or self.claim.holder()):
+            raise StorageError(
+                f"{path}: a program has the file open, or was killed with it open; to read it then, SQLite needs write "
+                "permission for the file and its folder; run this as its owner",
+                kind="denied",
+            )
+        self._identity = _opening.identity(path)
+        database = self._database = _opening.connect(path, _opening.reading_mode(path))
+        try:
+            version = check_identity(database, path, len(MIGRATIONS), shared=None)
+        except StorageError as error:
+            if type(error) is not StorageError:
+                raise
+            version = 0
+        if version == 0:
+            raise StorageError(f"{path}: this is not the file of a queue")
+        if version < len(MIGRATIONS):
+            with closing(database) as source:
+                # SQLite keeps a database without a name in a private file, which is gone however the process ends.
+                database = self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
+                source.backup(database)
+            self.is_live = False
+        if is_shared(database):
+            database = self._database = with_prefix(database)
+        if version < len(MIGRATIONS):
+            migrate(database, path)
+        database.execute(sql.QUERY_ONLY)
+        return database
+
+    def _disconnect(self) -> None:
+        database, self._database = self._database, None
+        if database is not None:
+            database.close()
+
+    def ensure_log(self) -> bool:
+        return False
+
+    def write(self, work: Callable[[], _Result], *, needs_claim: bool = False) -> _Result:  # noqa: ARG002
+        _refuse(self.path)
+
+    def write_request(self, statement: str, parameters: Sequence[Any], timeout: float | None) -> int:
+        # Inside a snapshot the answer would never be seen.
+        if not self.is_live or self.database.in_transaction:
+            _refuse(self.path)
+        with closing(_opening.connect(self.path, "rw")) as database:
+            set_busy_timeout(database, timeout or _opening.BUSY_SECONDS)
+            tables = with_prefix(database) if is_shared(database) else database
+            return tables.execute(statement, parameters).rowcount
+
+
+def _refuse(path: str) -> NoReturn:
+    raise StorageError(
+        f"{path}: the storage is read-only; change tasks through a SqliteQueueStorage", kind="denied"
+    )

@@ -1,0 +1,59 @@
+"""What tools need of a queue: finding tasks, their neighbours, and dry runs."""
+
+import pytest
+
+from durable_queue import TaskStateError, TaskStatus
+from tests.queue.common import run_all
+from tests.queue.handlers import fail, succeed
+from tests.support import Other, Work
+
+
+@pytest.fixture
+async def queue(make_queue):
+    """Idle, with "a1" completed, "b1" failed, and its dependents "ab1" and "c_%" cancelled."""
+    queue = make_queue(work=succeed, other=fail, id_generator=iter(["a1", "b1", "ab1", "c_%"]).__next__)
+    await queue.enqueue_all([Work(), Other()], group="g")
+    await queue.enqueue_all([Work(), Work()], depends_on=["b1"], name="mail")
+    await run_all(queue)
+    await queue.stop()
+    return queue
+
+
+@pytest.mark.parametrize(
+    ("text", "ids"),
+    [("b1", ["b1"]), ("mail", ["c_%", "ab1"]), ("1", ["ab1", "b1", "a1"]), ("%", ["c_%"]), ("B1", [])],
+)
+async def test_a_task_is_found_by_id_then_name_then_the_end_of_its_id(queue, text, ids):
+    assert [task.id for task in await queue.find_tasks(text)] == ids
+    assert len(await queue.find_tasks(text, limit=1)) == len(ids[:1])
+
+
+async def test_dependents_and_the_counts_of_a_group(queue):
+    assert [task.id for task in await queue.dependents("b1")] == ["ab1", "c_%"]
+    assert len(await queue.dependents("b1", limit=1)) == 1
+    assert await queue.counts(group="g") == dict.fromkeys(TaskStatus, 0) | {
+        TaskStatus.COMPLETED: 1,
+        TaskStatus.FAILED: 1,
+    }
+
+
+async def test_a_preview_tells_what_the_calls_then_do(queue):
+    """S6.10."""
+
+    async def calls(target):
+        with pytest.raises(TaskStateError):
+            await target.retry("ab1")
+        return [
+            await target.retry("b1", dependents=True),
+            await target.hold(group="g"),
+            await target.release("b1"),
+            await target.cancel("ab1"),
+            await target.cancel_group("g"),
+            await target.purge(),
+        ]
+
+    before, preview = await queue.get_tasks(), queue.preview()
+    answers = await calls(preview)
+    assert await queue.get_tasks() == before
+    assert await calls(queue) == answers == ["b1", 1, 1, True, 1, 1]
+    assert preview.changes == {task.id: await queue.get_task(task.id) for task in before}
