@@ -53,13 +53,10 @@ check: lint types test ## Everything that must pass before a commit
 build: $(TEST_READY) ## Build the wheel and the source archive
 	$(BIN)/python -m build --outdir $(DIST)
 
-# Some of it: `make torture ONLY="writes lives"`; there are writes, recoveries, random, command and lives.
+# Some of it: `make torture ONLY="writes lives"`; there are writes, recoveries, random, command, lives and crowd.
 # The same draws again: `make torture SEED=1234`.
 torture: $(TEST_READY) ## Kill processes at every write and look for what was lost (minutes)
 	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))
-ifndef ONLY
-	$(BIN)/python -m tests.torture.crowd --seconds 300
-endif
 
 # For ten minutes, and into docs/explanation/performance.md: `make soak SECONDS=600 WRITE=1`.
 soak: $(TEST_READY) ## Run everything at once for a minute and look for growth

@@ -19,9 +19,9 @@ ANSWERED = TAKEN._replace(body='{"value": true}', is_answered=True)
 
 
 def _mailbox(storage: QueueStorage) -> Mailbox:
-    if storage.mailbox is None:
+    if storage.consumer_mailbox is None:
         pytest.skip("this adapter has no mailbox: beside a consumer, other processes only read and enqueue")
-    return storage.mailbox
+    return storage.consumer_mailbox
 
 
 @asynccontextmanager

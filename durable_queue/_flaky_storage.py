@@ -47,7 +47,7 @@ class FlakyStorage(QueueStorage):
     def __init__(self, inner: QueueStorage) -> None:
         self.inner = inner
         self.atomic = inner.atomic  # type: ignore[misc]  # a class attribute elsewhere, here the inner one's
-        self.mailbox = inner.mailbox
+        self.consumer_mailbox = inner.consumer_mailbox
         self.calls: Counter[str] = Counter()
         self._plans: list[_Plan] = []
 

@@ -220,7 +220,11 @@ class BlockingQueue:
     def progress_of(self, task_id: str) -> ProgressReport | None:
         """Return the latest progress report of a task's current attempt, or None; see `DurableQueue.progress`."""
         queue, is_in_loop = self.asynchronous, self._thread is not None and self._thread.is_current
-        if self.run_state in (RunState.IDLE, RunState.STANDBY) and self._storage.mailbox and not is_in_loop:
+        if (
+            self.run_state in (RunState.IDLE, RunState.STANDBY)
+            and self._storage.consumer_mailbox
+            and not is_in_loop
+        ):
             return self.progress().get(check_name(task_id, "task_id"))
         return self._call_sync(lambda: queue.progress_of(task_id))
 

@@ -1135,14 +1135,14 @@ class DurableQueue:
         `progress` waits for a fresh one.
         """
         check_name(task_id, "task_id")
-        if self._worker.is_started or self._storage.mailbox is None or self.is_closed:
+        if self._worker.is_started or self._storage.consumer_mailbox is None or self.is_closed:
             return self._worker.progress.find(task_id)
         return self._dispatcher.progress_of(task_id)
 
     async def consumer(self) -> Consumer | None:
         """Return the process that consumes the storage, this one included; None without one, or without a mailbox."""
         self._lifecycle.bind()
-        mailbox = self._storage.mailbox
+        mailbox = self._storage.consumer_mailbox
         return None if mailbox is None else await self._ledger.read(mailbox.consumer())
 
     async def health(self) -> QueueHealth:
@@ -1262,7 +1262,7 @@ class DurableQueue:
         if told is not None:
             return told
         # A program that knows no type at all only looks at the file.
-        is_onlooker = self._storage.mailbox is not None and not (
+        is_onlooker = self._storage.consumer_mailbox is not None and not (
             self._registry.types or self._worker.is_started
         )
         found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or is_onlooker)

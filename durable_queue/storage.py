@@ -105,12 +105,12 @@ class QueueStorage(ABC):
         atomic: whether `apply` is all-or-nothing; the queue then puts a whole step into one call.
         consumed_by: the queue that has claimed this object, held weakly. Queues set it, so that another one of the same
             program can wake it; an adapter leaves it alone.
-        mailbox: carries calls from other processes to the consumer; without one they raise QueueInUseError.
+        consumer_mailbox: carries calls from other processes; without one they raise QueueInUseError.
     """
 
     atomic: ClassVar[bool] = False
     consumed_by: weakref.ref[Any] | None = None
-    mailbox: Mailbox | None = None
+    consumer_mailbox: Mailbox | None = None
 
     @abstractmethod
     async def save(self, task: StoredTask) -> None:

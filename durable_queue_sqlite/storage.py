@@ -74,7 +74,7 @@ class SqliteQueueStorage(QueueStorage):
         self._shared = shared
         self._connection: Connection | None = None
         self._log = Checkpointer(self._path)
-        self.mailbox = None if self._path == MEMORY else SqliteMailbox(self._open_connection)
+        self.consumer_mailbox = None if self._path == MEMORY else SqliteMailbox(self._open_connection)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._path!r})"
@@ -164,7 +164,10 @@ class SqliteQueueStorage(QueueStorage):
         while True:
             with suppress(QueueInUseError):
                 return await self._consume("compact", _maintenance.compact)
-            if self.mailbox is not None and (saved := await ask_to_compact(self.mailbox)) is not None:
+            if (
+                self.consumer_mailbox is not None
+                and (saved := await ask_to_compact(self.consumer_mailbox)) is not None
+            ):
                 return saved
 
     async def backup(self, path: str | os.PathLike[str], *, replace: bool = False) -> None:
@@ -403,7 +406,7 @@ class SqliteQueueStorage(QueueStorage):
 
     async def acquire_consumer(self) -> None:
         """Claim the right to consume this file, for this object alone among all processes."""
-        news = self.mailbox.news if self.mailbox else None
+        news = self.consumer_mailbox.news if self.consumer_mailbox else None
         await self._run("acquire_consumer", Session.begin_consuming, news, is_borrowing.get())
 
     async def release_consumer(self) -> None:

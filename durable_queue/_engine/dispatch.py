@@ -62,7 +62,7 @@ class Dispatcher:
         """Return the answer of a verb that changes stored tasks."""
         check_open()
         ended = asyncio.get_running_loop().create_future()
-        if self._storage.mailbox is not None and not self._worker.is_started:
+        if self._storage.consumer_mailbox is not None and not self._worker.is_started:
             self._calls.add(ended)
         try:
             return await self._call(verb, check_open)
@@ -76,7 +76,7 @@ class Dispatcher:
                 verb = answer
                 check_open()
         except QueueInUseError:
-            if self._storage.mailbox is None:
+            if self._storage.consumer_mailbox is None:
                 raise
         else:
             return answer
@@ -93,7 +93,7 @@ class Dispatcher:
 
     async def ask(self, question: Question[T]) -> tuple[T | None, Consumer | None]:
         """Return the answer of another queue that consumes the store, None if there is none in time, and who it is."""
-        mailbox, consumer = self._storage.mailbox, None
+        mailbox, consumer = self._storage.consumer_mailbox, None
         if mailbox is None or self._ledger.has_consumer:
             return None, None
         waited, is_late = Stopwatch(self._engine.clock), False
@@ -237,8 +237,8 @@ class Dispatcher:
 
     @property
     def _mailbox(self) -> Mailbox:
-        assert self._storage.mailbox is not None
-        return self._storage.mailbox
+        assert self._storage.consumer_mailbox is not None
+        return self._storage.consumer_mailbox
 
 
 class _OutdatedError(Exception):

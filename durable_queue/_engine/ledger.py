@@ -67,7 +67,7 @@ class Ledger:
         self.batch: Batch | None = None
         self.steps = 0
         self._storage = storage
-        self._news = deque() if storage.mailbox is None else storage.mailbox.news
+        self._news = deque() if storage.consumer_mailbox is None else storage.consumer_mailbox.news
         self._clock = clock
         self._worker = worker
         self._faults = faults

@@ -144,7 +144,7 @@ class Lifecycle:
     async def _consume(self, *, paused: bool) -> None:
         """Take the consumer claim, recover, then start the worker (S7.1)."""
         self._is_starting, self._is_stop_asked = True, False
-        mailbox = self._storage.mailbox
+        mailbox = self._storage.consumer_mailbox
         try:
             acquire = partial(self._ledger.exclusive, self._acquire_claim)
             await (

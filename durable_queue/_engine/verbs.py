@@ -256,8 +256,8 @@ class FailHandOff(Verb[bool], name="fail_hand_off"):
 
 class Compact(Verb[int], name="compact"):
     async def decide(self, step: Step) -> int:
-        assert step.storage.mailbox is not None
-        return await step.storage.mailbox.compact()
+        assert step.storage.consumer_mailbox is not None
+        return await step.storage.consumer_mailbox.compact()
 
 
 class Explain(Question[Explanation], name="explain"):

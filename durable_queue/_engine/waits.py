@@ -135,7 +135,9 @@ class Waits:
     @property
     def _relies_on_others(self) -> bool:
         state = self._status.state
-        return state is RunState.STANDBY or (state is RunState.IDLE and self._storage.mailbox is not None)
+        return state is RunState.STANDBY or (
+            state is RunState.IDLE and self._storage.consumer_mailbox is not None
+        )
 
     def _check_can_end(self) -> None:
         if self._listeners.is_closed:
@@ -160,7 +162,11 @@ class Waits:
                         self._listeners.end_waits(task_id, task or TaskNotFoundError(task_id))
 
     async def _poll(self) -> None:
-        waits, mailbox, unconsumed = self._listeners.waits, self._storage.mailbox, Stopwatch(self._clock)
+        waits, mailbox, unconsumed = (
+            self._listeners.waits,
+            self._storage.consumer_mailbox,
+            Stopwatch(self._clock),
+        )
         is_last = False
         while not is_last or self._relies_on_others:
             await asyncio.sleep(min(0.5, 0.1 + len(waits) / 10_000))

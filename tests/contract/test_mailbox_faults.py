@@ -10,15 +10,15 @@ from durable_queue_sqlite import SqliteQueueStorage
 
 
 def takes_the_newest_first(storage):
-    async def take(take=storage.mailbox.take):
+    async def take(take=storage.consumer_mailbox.take):
         return (await take())[::-1]
 
-    storage.mailbox.take = take
+    storage.consumer_mailbox.take = take
 
 
 def withdraws_what_is_taken(storage):
-    delete = storage.mailbox.delete
-    storage.mailbox.delete = lambda request_id, **_: delete(request_id, force=True)
+    delete = storage.consumer_mailbox.delete
+    storage.consumer_mailbox.delete = lambda request_id, **_: delete(request_id, force=True)
 
 
 def commits_the_answer_first(storage):
@@ -38,7 +38,7 @@ def hides_that_it_borrows(storage):
 
 
 def drops_the_news(storage):
-    storage.mailbox.news = deque(maxlen=0)
+    storage.consumer_mailbox.news = deque(maxlen=0)
 
 
 @pytest.mark.parametrize(

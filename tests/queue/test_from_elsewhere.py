@@ -125,7 +125,7 @@ async def test_requests_cost_no_statement_where_there_are_none(programs, clock):
     for has_mailbox in (True, False):
         consumer, statements = registered(await programs.open()), []
         if not has_mailbox:
-            consumer.flaky.mailbox = consumer.flaky.inner.mailbox = None
+            consumer.flaky.consumer_mailbox = consumer.flaky.inner.consumer_mailbox = None
         await run_all(consumer)
         await on_connection(
             consumer.flaky.inner, lambda db, log=statements: db.set_trace_callback(log.append)

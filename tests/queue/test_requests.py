@@ -135,18 +135,22 @@ async def test_batches_go_on_after_a_crash(programs, consumer, other, clock, ver
 
 async def test_a_waiting_caller_serves_others_and_gives_the_claim_back(programs, consumer, other, later):
     """S19.6."""
-    await other.flaky.mailbox.post(Request("left", "hold", f'{{"task_id": "{later}", "group": null}}'))
+    await other.flaky.consumer_mailbox.post(
+        Request("left", "hold", f'{{"task_id": "{later}", "group": null}}')
+    )
     calling = await programs.post(other.release(later))
     await crash(consumer)
     assert await calling == 1
     assert programs.requests() == [("hold", 2)]
-    assert await other.flaky.mailbox.consumer() is None
+    assert await other.flaky.consumer_mailbox.consumer() is None
 
 
 async def test_a_request_of_a_killed_caller_comes_before_the_first_claim(consumer, other):
     consumer.register(Work, succeed)
     task_id = await consumer.enqueue(Work())
-    await other.flaky.mailbox.post(Request("left", "cancel", f'{{"task_id": "{task_id}", "force": false}}'))
+    await other.flaky.consumer_mailbox.post(
+        Request("left", "cancel", f'{{"task_id": "{task_id}", "force": false}}')
+    )
     await consumer.start()
     assert_task(await consumer.wait(task_id), "cancelled", attempts=0)
 
@@ -180,7 +184,9 @@ async def test_a_stop_keeps_the_claim_until_a_call_is_written(consumer, other, l
     ("verb", "arguments"), [("drop", {}), ("delete", {"task_id": "a", "new": 1}), ("hold", [])]
 )
 async def test_a_request_of_another_version_is_refused(programs, other, later, clock, verb, arguments):
-    asking = other.flaky.mailbox.ask(verb, arguments, clock=clock, meanwhile=lambda: asyncio.sleep(0))
+    asking = other.flaky.consumer_mailbox.ask(
+        verb, arguments, clock=clock, meanwhile=lambda: asyncio.sleep(0)
+    )
     with pytest.raises(QueueStateError, match="same version"):
         await programs.answer(asking)
 
@@ -253,7 +259,9 @@ async def test_compact_is_a_request_too(programs, consumer, other, clock, is_ali
 async def test_an_abandoned_request_is_void(programs, consumer, other, later):
     """S19.4: it must not undo what was decided since."""
     await consumer.stop()
-    await other.flaky.mailbox.post(Request("left", "cancel", f'{{"task_id": "{later}", "force": false}}'))
+    await other.flaky.consumer_mailbox.post(
+        Request("left", "cancel", f'{{"task_id": "{later}", "force": false}}')
+    )
     execute(programs.path, "UPDATE consumer_requests SET written_at = written_at - 31")
     await run_all(consumer)
     assert (programs.requests(), await statuses(other, [later])) == ([("cancel", 2)], ["pending"])
