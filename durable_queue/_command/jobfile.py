@@ -9,6 +9,7 @@ import json
 import math
 import os
 import re
+import sys
 import tomllib
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
@@ -59,6 +60,10 @@ class Job:
         timeout: how long one attempt may take, or None.
         cwd: its working directory.
         env: variables on top of the inherited ones.
+        shell: the program and the arguments that precede a shell command: the job's, else the file's. None for the
+            system's shell, and where `run` is a list.
+        uses: the names of the limits that the job counts against, each once.
+        description: a note for people, without effect on the run.
     """
 
     name: str
@@ -71,6 +76,9 @@ class Job:
     timeout: timedelta | None = None
     cwd: Path
     env: Mapping[str, str] = attrs.field(factory=dict, converter=MappingProxyType, repr=False)
+    shell: tuple[str, ...] | None = None
+    uses: tuple[str, ...] = ()
+    description: str | None = None
 
 
 @attrs.frozen
@@ -82,22 +90,26 @@ class JobFile:
         jobs: its jobs by name, in their order.
         path_key: a digest of its resolved path.
         content_key: a digest of its bytes.
+        limits: by name, how many jobs that use a limit may run at a time.
+        warnings: messages, with file and line, about values that are valid but probably not intended.
     """
 
     path: Path
     jobs: Mapping[str, Job]
     path_key: str
     content_key: str
+    limits: Mapping[str, int] = attrs.field(factory=dict, converter=MappingProxyType)
+    warnings: tuple[str, ...] = ()
 
 
 def read_job_file(path: Path) -> JobFile:
-    """Read and check a jobs file.
+    """Read and check a jobs file; the path ``-`` stands for standard input.
 
     Raises:
         JobFileError: it cannot be read or is invalid; all errors are listed.
     """
     try:
-        content = path.read_bytes()
+        content = sys.stdin.buffer.read() if path == Path("-") else path.read_bytes()
     except OSError as error:
         raise JobFileError([f"{path}: cannot be read: {error.strerror or error}"]) from None
     text = _decoded(path, content)
