@@ -58,7 +58,16 @@ class RefusedError(Exception):
     """The command cannot use this database; the message says what to do."""
 
 
-def run_file(path: Path, database: Path | None, slots: int | None) -> int:
+def run_file(
+    path: Path,
+    database: Path | None,
+    slots: int | None,
+    *,
+    jobs: Iterable[str] = (),  # noqa: ARG001
+    plan: bool = False,  # noqa: ARG001
+    retry: bool = False,  # noqa: ARG001
+    again: bool = False,  # noqa: ARG001
+) -> int:
     """Run the jobs of a file to their end.
 
     Args:
