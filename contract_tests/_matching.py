@@ -144,3 +144,17 @@ class MatchingArea(ContractBase):
                 assert ids(page) == [task.id for task in tasks[start:] if task.id != "absent"][:limit], wanted
             with pytest.raises(ValueError):  # noqa: PT011 - the text is the adapter's
                 await storage.get_matching(TaskFilter(), newest_first=newest_first, limit=0)
+
+    @pytest.mark.asyncio
+    async def test_a_group_is_counted_and_ids_are_found_by_their_end(self, open_storage: OpenStorage) -> None:
+        """C4.17: every status is a key, and a suffix is no pattern."""
+        ends = "aA%_*?[é"
+        async with open_storage() as storage:
+            await fill(storage, *(make_task(f"x{end}", group="g") for end in ends))
+            await fill(storage, in_status(TaskStatus.FAILED, "1z", group="g"), make_task("2z", group="h"))
+
+            counts = dict.fromkeys(TaskStatus, 0) | {TaskStatus.PENDING: len(ends), TaskStatus.FAILED: 1}
+            assert await storage.count_group("g") == counts
+            for end in ends:
+                assert list(await storage.get_ids_ending(end, 9)) == [f"x{end}"]
+            assert [len(await storage.get_ids_ending("z", limit)) for limit in (1, 9)] == [1, 2]

@@ -98,8 +98,8 @@ class Mailbox(ABC):
     `apply` reads `answers`: context variables pass through subclasses and wrappers that know nothing of them.
 
     Attributes:
-        news: appended to by the storage while it holds the claim, in `changes_elsewhere` and `apply`; the queue
-            empties it.
+        news: appended to by the storage in `changes_elsewhere` and `apply`, from the first `changes_elsewhere` of a
+            claim on; the queue empties it.
     """
 
     def __init__(self) -> None:

@@ -351,15 +351,17 @@ async def purge_batch(
         How many are deleted, and where this batch ended; None at the end.
     """
     page = await step.page(status, PURGE_BATCH, after)
-    count = 0
-    for task in page.tasks:
-        if task.status is not status or (not_after is not None and task.updated_at > not_after):
-            continue
-        dependents = await step.dependents(task.id)
-        if all(dependent.status.is_terminal for dependent in dependents):
-            step.remove(task.id)
-            count += 1
-    return count, page.last
+    old = [
+        task.id
+        for task in page.tasks
+        if task.status is status and (not_after is None or task.updated_at <= not_after)
+    ]
+    dependents = await step.dependents_of(old, without=set(old)) if old else []
+    needed = {task_id for task in dependents if not task.status.is_terminal for task_id in task.depends_on}
+    deleted = [task_id for task_id in old if task_id not in needed]
+    for task_id in deleted:
+        step.remove(task_id)
+    return len(deleted), page.last
 
 
 async def find_reported(step: Step, task_id: str, reference: str | None) -> StoredTask | None:

@@ -203,10 +203,6 @@ class Step:
             found |= await self.storage.get_many(unchanged[start : start + READ_BATCH])
         return found
 
-    async def dependents(self, task_id: str) -> list[StoredTask]:
-        """Return the dependents of a task, whatever their status."""
-        return self._overlay(await self.storage.get_dependents(task_id), self._changed_dependents([task_id]))
-
     async def dependents_of(self, ids: Collection[str], without: Collection[str]) -> list[StoredTask]:
         """Return the dependents of any of these tasks in order, except some that the caller has already."""
         # Ids first: a wide join depends on many, and reading it costs by its width each time.
