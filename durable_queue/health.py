@@ -331,6 +331,7 @@ class Explanation:
         cause: the explanation of the root cause, the dependency that blocks or ended this task. None if there is
             none or it is no longer stored.
         sentence: the explanation as text, without payload, keys and groups.
+        retries: the ids to `retry` in order, with their dependents, to reopen a task that has ended; else empty.
     """
 
     task_id: str
@@ -341,6 +342,7 @@ class Explanation:
     failure: TaskFailure | None
     cause: Explanation | None
     sentence: str
+    retries: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         return self.sentence

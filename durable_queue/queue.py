@@ -1041,6 +1041,7 @@ class DurableQueue:
         type: str | type | None = None,
         group: str | None = None,
         name: str | None = None,
+        only_held: bool = False,
         newest_first: bool = False,
         limit: int | None = None,
         after: StoredTask | None = None,
@@ -1052,6 +1053,7 @@ class DurableQueue:
             type: only this type name or task class.
             group: only this group.
             name: only tasks with this name.
+            only_held: only active tasks that are held or parked.
             newest_first: whether to reverse the order.
             limit: the maximum number of tasks.
             after: only tasks that follow this record in the chosen order: the last of the previous page.
@@ -1069,6 +1071,7 @@ class DurableQueue:
             type,
             None if group is None else check_name(group, "group"),
             label(name) or name,
+            only_held,
         )
         self._lifecycle.bind()
         return await self._queries.get_tasks(wanted, newest_first=newest_first, limit=limit, after=after)

@@ -77,12 +77,13 @@ class ReadyHead:
 
 
 class TaskFilter(NamedTuple):
-    """Which records `QueueStorage.get_matching` returns; None matches any value."""
+    """Which records `QueueStorage.get_matching` returns; None matches any value, and `only_held` means active too."""
 
     statuses: frozenset[TaskStatus] = frozenset(TaskStatus)
     type: str | None = None
     group: str | None = None
     name: str | None = None
+    only_held: bool = False
 
     def matches(self, task: StoredTask) -> bool:
         """Whether a record is among them."""
@@ -91,6 +92,7 @@ class TaskFilter(NamedTuple):
             and self.type in (None, task.type)
             and self.group in (None, task.group)
             and self.name in (None, task.name)
+            and (not self.only_held or (task.held and not task.status.is_terminal))
         )
 
 
@@ -320,17 +322,22 @@ class QueueStorage(ABC):
         """
         check_limit(limit)
         follows = operator.lt if newest_first else operator.gt
+
+        def best(tasks: list[StoredTask]) -> list[StoredTask]:
+            following = (
+                task for task in tasks if after is None or follows(order_key(task), order_key(after))
+            )
+            return sorted(filter(wanted.matches, following), key=order_key, reverse=newest_first)[:limit]
+
+        if wanted.group is not None:
+            return best(await self.get_by_group(wanted.group))
         found: list[StoredTask] = []
         for status in wanted.statuses:
             async for page in pages(self, status):
-                found += (
-                    task
-                    for task in filter(wanted.matches, page)
-                    if after is None or follows(order_key(task), order_key(after))
-                )
+                found += page
                 if limit is not None:
-                    found = sorted(found, key=order_key, reverse=newest_first)[:limit]
-        return sorted(found, key=order_key, reverse=newest_first)
+                    found = best(found)
+        return best(found)
 
     async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
         """Return the waiting records whose `depends_on` holds any of these ids, each once, in order."""

@@ -58,7 +58,10 @@ def get_matching(
     """Return the records that match a filter, through the index that is likely to hold the fewest others."""
     codes = [STATUS_CODES[status] for status in wanted.statuses]
     keys: list[tuple[Any, ...]]
-    if wanted.name is not None:
+    if wanted.only_held:
+        statements = _queries.MATCHING_BY_HOLD
+        keys = [(wanted.name,)]
+    elif wanted.name is not None:
         statements = _queries.MATCHING_BY_NAME
         keys = [(wanted.name,)]
     elif wanted.group is not None:

@@ -82,8 +82,9 @@ async def explain(step: Step, task_id: str, situation: Situation) -> Explanation
     explained = await _explain(step, task, situation)
     if task.status not in REOPENABLE:
         return explained
-    advice = sentences.retry_advice(explained, await retries_for(step, task, MAX_RETRIES))
-    return attrs.evolve(explained, sentence=f"{explained.sentence} {advice}")
+    retries = await retries_for(step, task, MAX_RETRIES)
+    advice = sentences.retry_advice(explained, retries)
+    return attrs.evolve(explained, sentence=f"{explained.sentence} {advice}", retries=tuple(retries))
 
 
 async def explain_group(step: Step, group: str, situation: Situation) -> GroupExplanation:

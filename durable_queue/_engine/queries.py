@@ -215,8 +215,7 @@ async def _list(
         return await storage.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
     status = next(iter(wanted.statuses)) if len(wanted.statuses) == 1 else None
     if wanted.group is not None:
-        members = await storage.get_by_group(wanted.group, status=status)
-        return [task for task in members if after is None or order_key(task) > order_key(after)][:limit]
+        return await storage.get_by_group(wanted.group, status=status)
     if status is not None:
         return await storage.get_by_status(status, limit=limit, after=after)
     if limit is None and after is None:

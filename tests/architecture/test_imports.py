@@ -13,7 +13,7 @@ from tests.architecture.sources import MODULES, PACKAGES, ROOT, files, imports
 LAYERS = (
     {"_checks", "_error_json", "_json", "clock", "errors"},
     {"_ordering", "events", "health", "limits", "retry", "schedules", "tasks"},
-    {"mailbox", "storage"},
+    {"_display", "mailbox", "storage"},
     {"_core"},
     {"_collection_hooks", "_converter", "_flaky_storage", "effects", "memory", "serialization"},
     {"_engine"},
@@ -23,8 +23,8 @@ LAYERS = (
 )
 EXTRAS = {"schedules": {"cronsim"}, "limits": {"psutil"}}
 """Optional dependencies, imported on first use."""
-ENTRY_POINTS = {"", "__main__", "_command"}
-"""The modules above all layers: the package's `__init__` and the command."""
+ENTRY_POINTS = {"", "__main__", "_command", "web"}
+"""The modules above all layers: the package's `__init__`, the command and the dashboard."""
 
 QUEUE_MODULES = [name for name in MODULES if name.split(".")[0] == "durable_queue"]
 ADAPTER_MODULES = [name for name in MODULES if name.split(".")[0] != "durable_queue"]

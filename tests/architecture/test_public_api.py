@@ -128,7 +128,7 @@ SIGNATURES = {
     DurableQueue.delete: "task_id",
     DurableQueue.purge: "*, statuses, older_than",
     DurableQueue.get_task: "task_id",
-    DurableQueue.get_tasks: "*, status, type, group, name, newest_first, limit, after",
+    DurableQueue.get_tasks: "*, status, type, group, name, only_held, newest_first, limit, after",
     DurableQueue.counts: "*, group",
     DurableQueue.complete_hand_off: "task_id, *, reference, result",
     DurableQueue.fail_hand_off: "task_id, error, *, reference",

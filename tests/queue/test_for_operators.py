@@ -57,3 +57,13 @@ async def test_a_preview_tells_what_the_calls_then_do(queue):
     assert await queue.get_tasks() == before
     assert await calls(queue) == answers == ["b1", 1, 1, True, 1, 1]
     assert preview.changes == {task.id: await queue.get_task(task.id) for task in before}
+
+
+async def test_held_tasks_and_the_way_to_reopen_one_are_data(queue):
+    assert (await queue.explain("ab1")).retries == ("b1",)
+    await queue.retry("b1", dependents=True)
+    for task_id in ("ab1", "c_%"):
+        await queue.hold(task_id)
+    await queue.cancel("c_%")
+    assert [task.id for task in await queue.get_tasks(only_held=True)] == ["ab1"]
+    assert await queue.get_tasks(only_held=True, name="other") == []
