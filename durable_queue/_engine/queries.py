@@ -206,12 +206,11 @@ async def _list(
     after: StoredTask | None,
 ) -> list[StoredTask]:
     """Return tasks in order; by the abstract methods where they suffice, because every adapter has those indexed."""
-    if (
-        newest_first
-        or wanted.type
-        or wanted.name is not None
-        or len(wanted.statuses) not in (1, len(TaskStatus))
-    ):
+    is_plain = wanted == TaskFilter(wanted.statuses, group=wanted.group) and len(wanted.statuses) in (
+        1,
+        len(TaskStatus),
+    )
+    if newest_first or not is_plain or (wanted.group and (limit or after)):
         return await storage.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
     status = next(iter(wanted.statuses)) if len(wanted.statuses) == 1 else None
     if wanted.group is not None:
