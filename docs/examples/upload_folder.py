@@ -1,4 +1,4 @@
-"""Upload a folder: ``python upload_folder.py FOLDER URL...``. Run it again to resume, and to retry what failed."""
+"""Gzip each file of a folder and PUT it to URL/NAME.gz. Each run resumes all uploads that ./.upload holds."""
 
 # ruff: noqa: ASYNC240, D101, D103
 import asyncio
@@ -88,8 +88,9 @@ async def main(folder: Path, urls: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 3 or not Path(sys.argv[1]).is_dir():
-        sys.exit(__doc__)
+    has_urls = len(sys.argv) > 2 and all(urlsplit(url).scheme in ("http", "https") for url in sys.argv[2:])
+    if not has_urls or not Path(sys.argv[1]).is_dir():
+        sys.exit(f"usage: python upload_folder.py EXISTING_FOLDER http://URL...\n{__doc__}")
     STATE.mkdir(exist_ok=True)
     logging.basicConfig(filename=STATE / "log.txt")
     try:
