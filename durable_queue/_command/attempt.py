@@ -6,19 +6,21 @@ import contextlib
 import os
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import ClassVar
+from typing import IO, ClassVar
 
 import attrs
 
 from durable_queue import TaskContext
-from durable_queue._command.jobfile import ENVIRONMENT_PREFIX, Job
+from durable_queue._command.job_values import ENVIRONMENT_PREFIX, quoted
+from durable_queue._command.jobfile import Job
 from durable_queue._command.leftovers import TASK_VARIABLE
 from durable_queue._command.logs import describe_begin, open_log, write_mark
 from durable_queue._command.process import NotStartedError, Processes, describe_status
-from durable_queue._command.report import describe_duration
+from durable_queue._command.start_errors import describe_script_error
+from durable_queue._display import describe_duration
 
 PYTHON_PLACEHOLDER = "{python}"
 """An argument that stands for the interpreter that runs the command."""
@@ -26,7 +28,7 @@ PYTHON_PLACEHOLDER = "{python}"
 
 @attrs.frozen
 class ShellJob:
-    """The stored task of a job. Its settings stay in the file, whose content is part of the run's identity.
+    """The stored task of a job. Its settings stay in the file, because they may hold secrets.
 
     Attributes:
         name: the job's name in its file.
@@ -50,12 +52,22 @@ class JobRunner:
         jobs: the jobs by name.
         logs: the path of each job's log, by name.
         processes: runs the child processes.
+        say: prints a line of the output, given its first word and its text.
     """
 
-    def __init__(self, jobs: Mapping[str, Job], logs: Mapping[str, Path], processes: Processes) -> None:
+    def __init__(
+        self,
+        jobs: Mapping[str, Job],
+        logs: Mapping[str, Path],
+        processes: Processes,
+        say: Callable[[str, str], None] = lambda *_: None,
+    ) -> None:
         self._jobs = jobs
         self._logs = logs
         self._processes = processes
+        self._say = say
+        # Python buffers output to a file, so a log would lag behind, and lose its end when the job is killed.
+        self._inherited = {"PYTHONUNBUFFERED": "1", **os.environ}
 
     async def __call__(self, task: ShellJob, context: TaskContext) -> None:
         """Run a job's program once.
@@ -65,6 +77,7 @@ class JobRunner:
             OSError: its log cannot be written.
         """
         job = self._jobs[task.name]
+        env = _environment(self._inherited, job, context)
         with open_log(self._logs[job.name]) as log:
             attempt = f"attempt {context.attempt} of {job.retries + 1}"
             write_mark(log, describe_begin(datetime.now(UTC), attempt, job.run))
@@ -72,13 +85,16 @@ class JobRunner:
             outcome = "stopped"
             try:
                 status = await self._processes.run(
-                    _command(job.run),
+                    _command(job),
                     cwd=job.cwd,
-                    env=_environment(job, context),
+                    env=env,
                     output=log,
                     timeout=job.timeout,
+                    on_leftovers=lambda count: self._tell_leftovers(job, log, count),
                 )
                 outcome = describe_status(status)
+                if status > 0 and (cause := describe_script_error(status, job.run, job.cwd, env)):
+                    outcome += f": {cause}"
             except NotStartedError as error:
                 status = None
                 outcome = str(error)
@@ -94,16 +110,27 @@ class JobRunner:
         if status != 0:
             raise JobFailedError(outcome)
 
+    def _tell_leftovers(self, job: Job, log: IO[bytes], count: int | None) -> None:
+        processes = "1 process" if count == 1 else f"{count or 'the'} processes"
+        text = f"ended {processes} that {quoted(job.name)} left running"
+        self._say("cleaned", text)
+        with contextlib.suppress(OSError):
+            write_mark(log, text)
 
-def _command(run: tuple[str, ...] | str) -> tuple[str, ...] | str:
-    if isinstance(run, str):
-        return run
-    return tuple(sys.executable if argument == PYTHON_PLACEHOLDER else argument for argument in run)
+
+def _command(job: Job) -> tuple[str, ...] | str:
+    if not isinstance(job.run, str):
+        return _with_python(job.run)
+    return job.run if job.shell is None else (*_with_python(job.shell), job.run)
 
 
-def _environment(job: Job, context: TaskContext) -> dict[str, str]:
+def _with_python(arguments: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(sys.executable if argument == PYTHON_PLACEHOLDER else argument for argument in arguments)
+
+
+def _environment(inherited: Mapping[str, str], job: Job, context: TaskContext) -> dict[str, str]:
     return {
-        **os.environ,
+        **inherited,
         # Windows ignores the case of names, and `os.environ` has them in capitals there: Path has to replace PATH.
         **{name.upper() if sys.platform == "win32" else name: value for name, value in job.env.items()},
         f"{ENVIRONMENT_PREFIX}JOB": job.name,

@@ -1,17 +1,17 @@
-"""Parse a jobs file into validated `Job` values, or report every error with its line."""
+"""Parse a jobs file into validated `Job` values, or report its errors with their lines."""
 
 from __future__ import annotations
 
-import difflib
+import codecs
+import functools
 import graphlib
 import hashlib
-import json
-import math
 import os
 import re
 import sys
 import tomllib
-from collections.abc import Callable, Iterable, Mapping
+import unicodedata
+from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
 from pathlib import Path
 from types import MappingProxyType
@@ -19,25 +19,30 @@ from typing import Any
 
 import attrs
 
-from durable_queue._command.toml_lines import TableLines
-from durable_queue.clock import LONGEST_WAIT
+from durable_queue._command.job_values import (
+    JOB_KEYS,
+    BadValueError,
+    accidental_escape,
+    key_suggestion,
+    quoted,
+    read_limit,
+    suggestion,
+)
+from durable_queue._command.toml_lines import KeyLines, KeyPath, explain_error
 from durable_queue.tasks import DependencyFailurePolicy
 
-ENVIRONMENT_PREFIX = "DURABLE_QUEUE_"
-"""The prefix of the environment variables that the command sets for every job."""
-
-MOST_RETRIES = 1_000_000
-NAME_LENGTH = 200
-
-_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)")
+_MOST_MESSAGES = 20
+_MOST_COMPARISONS = 5000
+_FILE_KEYS = ("job", "shell", "limits")
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_VARIABLE = re.compile(r"\$\w+|\$\{\w+\}" + (r"|%\w+%" if sys.platform == "win32" else ""))
 
 
 class JobFileError(Exception):
     """The file cannot be used.
 
     Attributes:
-        problems: one message for each error, with the file's name and, where it is known, the line.
+        problems: a message with file and line for each of the first 20 errors, then the number of the others.
     """
 
     def __init__(self, problems: list[str]) -> None:
@@ -58,7 +63,8 @@ class Job:
         retries: attempts after the first.
         retry_delay: the wait before each of them.
         timeout: how long one attempt may take, or None.
-        cwd: its working directory.
+        cwd: its working directory, absolute and expanded.
+        cwd_text: the same as the file has it.
         env: variables on top of the inherited ones.
         shell: the program and the arguments that precede a shell command: the job's, else the file's. None for the
             system's shell, and where `run` is a list.
@@ -75,6 +81,7 @@ class Job:
     retry_delay: timedelta = timedelta(seconds=1)
     timeout: timedelta | None = None
     cwd: Path
+    cwd_text: str = ""
     env: Mapping[str, str] = attrs.field(factory=dict, converter=MappingProxyType, repr=False)
     shell: tuple[str, ...] | None = None
     uses: tuple[str, ...] = ()
@@ -90,7 +97,7 @@ class JobFile:
         jobs: its jobs by name, in their order.
         path_key: a digest of its resolved path.
         content_key: a digest of its bytes.
-        limits: by name, how many jobs that use a limit may run at a time.
+        limits: by name, how many jobs that use a limit may run at a time; without unused limits.
         warnings: messages, with file and line, about values that are valid but probably not intended.
     """
 
@@ -98,33 +105,44 @@ class JobFile:
     jobs: Mapping[str, Job]
     path_key: str
     content_key: str
-    limits: Mapping[str, int] = attrs.field(factory=dict, converter=MappingProxyType)
+    limits: Mapping[str, int] = attrs.field(factory=dict)
     warnings: tuple[str, ...] = ()
 
+    def find(self, name: str) -> str | None:
+        """Return a job's name as the file spells it, given in any Unicode normal form; None if there is none."""
+        return name if name in self.jobs else _Names(self.jobs).find(name)
 
-def read_job_file(path: Path) -> JobFile:
-    """Read and check a jobs file; the path ``-`` stands for standard input.
+
+def is_stream(path: Path) -> bool:
+    """Return whether a path stands for standard input or another file descriptor, and so has no folder."""
+    return re.fullmatch(r"-|/dev/stdin|/(?:dev|proc/\w+)/fd/\d+", path.as_posix()) is not None
+
+
+def read_job_file(path: Path, *, first_run: bool = False) -> JobFile:
+    """Read and check a jobs file.
+
+    Args:
+        path: the file, or ``-`` for standard input.
+        first_run: none of its jobs has run yet. Only then can a missing `cwd` be an error, because a job may delete
+            the folder of an earlier one.
 
     Raises:
-        JobFileError: it cannot be read or is invalid; all errors are listed.
+        JobFileError: it cannot be read or is invalid.
     """
-    try:
-        content = sys.stdin.buffer.read() if path == Path("-") else path.read_bytes()
-    except OSError as error:
-        raise JobFileError([f"{path}: cannot be read: {error.strerror or error}"]) from None
+    content = _content(path)
     text = _decoded(path, content)
-    tables = _tables(path, text)
-    folder = path.absolute().parent
-    reader = _JobsReader(TableLines(text, "job", len(tables)), folder)
-    jobs = reader.read(tables)
-    if reader.problems:
-        faults = sorted(reader.problems, key=lambda fault: fault[0] or 0)
-        raise JobFileError([_located(path, line, problem) for line, problem in faults])
+    lines = KeyLines(text)
+    reader = _Reader(lines, Path.cwd() if is_stream(path) else path.absolute().parent)
+    reader.read(_parsed(path, text), first_run=first_run)
+    if reader.errors:
+        raise JobFileError(_messages(path, lines, reader.errors, "error"))
     return JobFile(
         path=path,
-        jobs=MappingProxyType(jobs),
+        jobs=MappingProxyType(reader.jobs),
         path_key=_digest(os.path.normcase(os.path.realpath(path)).encode("utf-8", "surrogateescape")),
         content_key=_digest(content),
+        limits=MappingProxyType(reader.limits),
+        warnings=tuple(_messages(path, lines, reader.warnings, "warning")),
     )
 
 
@@ -136,257 +154,232 @@ def _located(path: Path, line: int | None, problem: str) -> str:
     return f"{path}: {problem}" if line is None else f"{path}:{line}: {problem}"
 
 
+def _messages(path: Path, lines: KeyLines, found: list[tuple[KeyPath, str]], kind: str) -> list[str]:
+    ordered = sorted(((lines.line(at), text) for at, text in found), key=lambda each: each[0] or 0)
+    prefix = "" if kind == "error" else f"{kind}: "
+    messages = [_located(path, line, prefix + text) for line, text in ordered[:_MOST_MESSAGES]]
+    if more := len(ordered) - len(messages):
+        messages.append(f"{path}: and {more} more {kind}{'s' if more > 1 else ''}")
+    return messages
+
+
+def _content(path: Path) -> bytes:
+    try:
+        if path != Path("-"):
+            return path.read_bytes()
+        return sys.stdin.buffer.read() if sys.stdin else b""
+    except OSError as error:
+        raise JobFileError([f"{path}: cannot be read: {error.strerror or error}"]) from None
+
+
 def _decoded(path: Path, content: bytes) -> str:
+    if content.startswith(b"SQLite format 3\0"):
+        raise JobFileError([f"{path}: is a database; name the TOML file that lists the jobs"])
+    # Windows PowerShell writes UTF-16 when output is redirected.
+    encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
     try:
-        return content.decode("utf-8-sig")
+        text = content.decode(encoding)
     except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise JobFileError([_located(path, line, "is not UTF-8 text")]) from None
+        line = error.object.count(b"\n", 0, error.start) + 1
+    else:
+        if "\0" not in text[:2]:
+            return text
+        line = 1
+    raise JobFileError([_located(path, line, "is not UTF-8 text; save the file as UTF-8")])
 
 
-def _tables(path: Path, text: str) -> list[dict[str, Any]]:
+def _parsed(path: Path, text: str) -> dict[str, Any]:
     try:
-        data = tomllib.loads(text)
+        return tomllib.loads(text)
     except ValueError as error:
         # Not only TOMLDecodeError: a number of thousands of digits is refused by `int`.
-        message = str(error)
-        found = re.search(r" \(at line (\d+), column (\d+)\)$", message)
-        if found:
-            message = f"{message[: found.start()]} (column {found[2]})"
-        line = int(found[1]) if found else None
+        line, message = explain_error(text, error)
         raise JobFileError([_located(path, line, f"not valid TOML: {message}")]) from None
     except RecursionError:
         raise JobFileError([f"{path}: nested too deeply"]) from None
-    tables = data.pop("job", [])
-    problems = [
-        f"{path}: unknown key {_quoted(key)} outside of a [[job]] table{_suggestion(key, ['job'])}"
-        for key in data
-    ]
-    if not problems:
-        if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
-            problems.append(f"{path}: a job begins with [[job]], in two pairs of brackets")
-        elif not tables:
-            problems.append(f"{path}: holds no job; a job begins with [[job]]")
-    if problems:
-        raise JobFileError(problems)
-    return list(tables)
 
 
-class _BadValueError(Exception):
-    """A value is invalid; the message completes a sentence that begins with its key."""
+class _Names:
+    """Looks up names as they are spelled, and else in NFC: file names on macOS have decomposed accents."""
+
+    def __init__(self, names: Collection[str]) -> None:
+        self._names = names
+        self._composed = {unicodedata.normalize("NFC", name): name for name in names}
+        self._suggestions: dict[str, str] = {}
+
+    def find(self, name: str) -> str | None:
+        return name if name in self._names else self._composed.get(unicodedata.normalize("NFC", name))
+
+    def suggestion(self, name: str) -> str:
+        # Each suggestion compares all names, which is quadratic when every job has an error.
+        if name not in self._suggestions and len(self._suggestions) * len(self._names) < _MOST_COMPARISONS:
+            self._suggestions[name] = suggestion(name, self._names)
+        return self._suggestions.get(name, "")
 
 
-class _JobsReader:
-    """Validates each table, then the dependencies between them, and collects all errors."""
+class _Reader:
+    """Validates each table, then the references between them, and collects errors and warnings."""
 
-    def __init__(self, lines: TableLines, folder: Path) -> None:
-        self.problems: list[tuple[int | None, str]] = []
+    def __init__(self, lines: KeyLines, folder: Path) -> None:
+        self.jobs: dict[str, Job] = {}
+        self.limits: dict[str, int] = {}
+        self.errors: list[tuple[KeyPath, str]] = []
+        self.warnings: list[tuple[KeyPath, str]] = []
         self._lines = lines
         self._folder = folder
+        self._positions: dict[str, int] = {}
+        self._key_suggestion = functools.cache(key_suggestion)
+        self._is_folder = functools.cache(os.path.isdir)
 
-    def read(self, tables: list[dict[str, Any]]) -> dict[str, Job]:
-        jobs: dict[str, Job] = {}
-        positions: dict[str, int] = {}
+    def read(self, data: dict[str, Any], *, first_run: bool) -> None:
+        for key in data:
+            if key not in _FILE_KEYS:
+                hint = suggestion("job" if key in ("task", "tasks", "step", "steps") else key, _FILE_KEYS)
+                hint = "; set it in each job" if key in JOB_KEYS else hint
+                self.errors.append(((key,), f"unknown key {quoted(key)} outside of a [[job]] table{hint}"))
+        shell = self._value(("shell",), "shell", JOB_KEYS["shell"], data.get("shell"))
+        self._read_limits(data.get("limits", {}))
+        tables = data.get("job", [])
+        if not isinstance(tables, list) or not all(isinstance(table, dict) for table in tables):
+            problem = 'a job begins with [[job]], in two pairs of brackets, and then name = "..."'
+            self.errors.append((("job",), problem))
+            return
+        if not tables and not self.errors:
+            self.errors.append((("job",), "holds no job; a job begins with [[job]]"))
         for position, table in enumerate(tables):
-            job = self._job(position, table)
-            if job is None:
-                continue
-            if job.name in jobs:
-                first = self._lines.table(positions[job.name])
-                where = "above" if first is None else f"on line {first}"
-                self._report(position, "name", f"{_label(job)}: a job of this name stands {where} already")
-            else:
-                jobs[job.name] = job
-                positions[job.name] = position
+            self._read_job(position, table, shell)
         # An invalid table yields no job, so a reference to it would be reported as a second error.
-        if not self.problems:
-            self._check_needs(jobs, positions)
-        if not self.problems:
-            self._check_rings(jobs, positions)
-        return jobs
+        if not self.errors:
+            self._resolve_references()
+        if not self.errors:
+            self._check_rings()
+            self._check_folders(first_run=first_run)
 
-    def _report(self, position: int, key: str | None, problem: str) -> None:
-        line = self._lines.table(position) if key is None else self._lines.key(position, key)
-        self.problems.append((line, problem))
-
-    def _job(self, position: int, table: dict[str, Any]) -> Job | None:
-        before = len(self.problems)
-        label = f"job {position + 1}"
-        fields: dict[str, Any] = {}
-        # The name goes first: the other messages use it.
-        for key in sorted(table, key=lambda key: key != "name"):
-            read = _KEYS.get(key)
-            if read is None:
-                self._report(position, key, f"{label}: unknown key {_quoted(key)}{_suggestion(key, _KEYS)}")
-                continue
-            try:
-                fields[key] = read(table[key])
-            except _BadValueError as error:
-                self._report(position, key, f"{label}: {key} {error}")
-            else:
-                label = f"job {_quoted(fields['name'])}" if key == "name" else label
-        for key in ("name", "run"):
-            if key not in table:
-                self._report(position, None, f"{label}: {key} is missing")
-        if len(self.problems) > before:
-            return None
-        fields["cwd"] = self._folder / fields.get("cwd", "")
-        return Job(**fields)
-
-    def _check_needs(self, jobs: dict[str, Job], positions: dict[str, int]) -> None:
-        for job in jobs.values():
-            for need in job.needs:
-                if need == job.name:
-                    self._report(positions[job.name], "needs", f"{_label(job)}: needs itself")
-                elif need not in jobs:
-                    hint = _suggestion(need, jobs)
-                    problem = f"{_label(job)}: needs {_quoted(need)}, which is no job of this file{hint}"
-                    self._report(positions[job.name], "needs", problem)
-
-    def _check_rings(self, jobs: dict[str, Job], positions: dict[str, int]) -> None:
+    def _value(self, at: KeyPath, subject: str, read: Callable[[object], Any], value: object) -> Any:
+        """Return the validated value, or None if it is missing or invalid."""
         try:
-            graphlib.TopologicalSorter({job.name: job.needs for job in jobs.values()}).prepare()
+            return None if value is None else read(value)
+        except BadValueError as error:
+            self.errors.append((at, f"{subject} {error}"))
+            return None
+
+    def _about(self, job: Job, key: str, text: str) -> tuple[KeyPath, str]:
+        return ("job", self._positions[job.name], key), f"job {quoted(job.name)}: {text}"
+
+    def _read_limits(self, table: object) -> None:
+        if not isinstance(table, dict):
+            self.errors.append((("limits",), "limits must be a table: [limits], then lines such as gpu = 1"))
+            return
+        for name, value in table.items():
+            at = ("limits", name)
+            if name in JOB_KEYS and not isinstance(value, (int, float)):
+                self.errors.append((at, f"{name} is part of [limits] here; move it above that line"))
+            elif self._value(at, "the name of a limit", JOB_KEYS["name"], name):
+                self.limits[name] = self._value(at, f"limit {quoted(name)}", read_limit, value)
+
+    def _read_job(self, position: int, table: dict[str, Any], shell: tuple[str, ...] | None) -> None:
+        before, at, label = len(self.errors), ("job", position), f"job {position + 1}"
+        name = self._value((*at, "name"), f"{label}: name", JOB_KEYS["name"], table.get("name"))
+        label = f"job {quoted(name)}" if name else label
+        fields, hints = {"name": name}, ""
+        for key, value in table.items():
+            if key not in JOB_KEYS:
+                hint = self._key_suggestion(key)
+                hints += hint
+                self.errors.append(((*at, key), f"{label}: unknown key {quoted(key)}{hint}"))
+            elif key != "name":
+                fields[key] = self._value((*at, key), f"{label}: {key}", JOB_KEYS[key], value)
+        for key in ("name", "run"):
+            if key not in table and quoted(key) not in hints:
+                self.errors.append((at, f"{label}: {key} is missing"))
+        if len(self.errors) > before:
+            return
+        if name in self.jobs:
+            first = self._lines.line(("job", self._positions[name]))
+            self.errors.append(((*at, "name"), f"{label}: a job of this name stands on line {first} already"))
+            return
+        if isinstance(fields["run"], str):
+            fields.setdefault("shell", shell)
+        cwd = fields["cwd_text"] = fields.pop("cwd", "")
+        self.jobs[name] = Job(
+            **fields, cwd=self._expanded(cwd, fields.get("env", {})) if cwd else self._folder
+        )
+        self._positions[name] = position
+        self._check_job(self.jobs[name])
+
+    def _expanded(self, cwd: str, env: Mapping[str, str]) -> Path:
+        if self._is_folder(self._folder / cwd):
+            return self._folder / cwd
+
+        def value(found: re.Match[str]) -> str:
+            name = found[0].strip("${}%")
+            # An empty value would turn $BUILD/tmp into /tmp.
+            return env.get(name, os.environ.get(name)) or found[0]
+
+        # Path.expanduser raises for an unknown user, and ~old may be a folder that a job makes.
+        return self._folder / os.path.expanduser(_VARIABLE.sub(value, cwd))  # noqa: PTH111
+
+    def _check_job(self, job: Job) -> None:
+        if (control := _CONTROL.search(job.cwd_text)) and not self._is_folder(job.cwd):
+            self.errors.append(self._about(job, "cwd", _describe_escape("cwd", control[0])))
+        if job.shell and not isinstance(job.run, str):
+            self.errors.append(
+                self._about(job, "shell", "shell has no effect on a list; write run as a string")
+            )
+        texts = {"run": [job.run] if isinstance(job.run, str) else job.run, "shell": job.shell or ()}
+        for key, values in {**texts, "env": job.env.values()}.items():
+            for text in values:
+                if escape := accidental_escape(text, is_script=text is job.run):
+                    self.warnings.append(self._about(job, key, _describe_escape(key, escape)))
+                    break
+
+    def _resolve_references(self) -> None:
+        jobs, limits = _Names(self.jobs), _Names(self.limits)
+        for name, job in self.jobs.items():
+            needs = self._resolved(job, "needs", jobs, "is no job of this file")
+            uses = self._resolved(job, "uses", limits, "is not set under [limits]")
+            if name in needs:
+                self.errors.append(self._about(job, "needs", "needs itself"))
+            if (needs, uses) != (job.needs, job.uses):
+                self.jobs[name] = attrs.evolve(job, needs=needs, uses=uses)
+        for name in sorted(set(self.limits).difference(*(job.uses for job in self.jobs.values()))):
+            del self.limits[name]
+            self.warnings.append(
+                (("limits", name), f"this limit has no effect; no job has uses = [{quoted(name)}]")
+            )
+
+    def _resolved(self, job: Job, key: str, known: _Names, unknown: str) -> tuple[str, ...]:
+        found = {name: known.find(name) for name in getattr(job, key)}
+        for name, match in found.items():
+            if match is None:
+                problem = f"{key} {quoted(name)}, which {unknown}{known.suggestion(name)}"
+                self.errors.append(self._about(job, key, problem))
+        return tuple(dict.fromkeys(filter(None, found.values())))
+
+    def _check_rings(self) -> None:
+        try:
+            graphlib.TopologicalSorter({job.name: job.needs for job in self.jobs.values()}).prepare()
         except graphlib.CycleError as error:
             # graphlib lists a cycle from dependency to dependent.
-            ring = [_quoted(name) for name in reversed(error.args[1])]
-            first = error.args[1][-1]
-            self._report(positions[first], "needs", f"job {' needs '.join(ring)}: a ring can never start")
+            ring = " needs ".join(quoted(name) for name in reversed(error.args[1]))
+            at = ("job", self._positions[error.args[1][-1]], "needs")
+            self.errors.append((at, f"job {ring}: a ring can never start"))
+
+    def _check_folders(self, *, first_run: bool) -> None:
+        # Any job that starts may make the folder of another, and a retry may wait for a drive to be mounted.
+        refuse = first_run and not any(
+            job.retries or self._is_folder(job.cwd)
+            for job in self.jobs.values()
+            if not job.needs or job.if_needed_fails is DependencyFailurePolicy.RUN
+        )
+        for job in self.jobs.values():
+            if not job.needs and not self._is_folder(job.cwd):
+                unset = _VARIABLE.search(str(job.cwd))
+                cure = f"{unset[0]} has no value" if unset else "make it, or name the job that does in needs"
+                problem = f"cwd: there is no folder {str(job.cwd)!r}; {cure}"
+                (self.errors if refuse else self.warnings).append(self._about(job, "cwd", problem))
 
 
-def _label(job: Job) -> str:
-    return f"job {_quoted(job.name)}"
-
-
-def _quoted(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)
-
-
-def _suggestion(word: str, known: Iterable[str]) -> str:
-    near = difflib.get_close_matches(word, list(known), n=1)
-    return f"; did you mean {_quoted(near[0])}?" if near else ""
-
-
-def _text(value: object) -> str:
-    if not isinstance(value, str):
-        raise _BadValueError(f"must be a string, not {_kind(value)}")
-    if not value.strip():
-        raise _BadValueError("must not be blank")
-    if "\0" in value:
-        raise _BadValueError("must not contain a NUL character")
-    return value
-
-
-def _name(value: object) -> str:
-    name = _text(value)
-    if not name.isprintable() or name != name.strip():
-        raise _BadValueError("must be printable, on one line and without blanks at its ends")
-    if len(name) > NAME_LENGTH:
-        raise _BadValueError(f"must have at most {NAME_LENGTH} characters")
-    return name
-
-
-def _texts(value: object) -> tuple[str, ...]:
-    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-        raise _BadValueError("must be a list of strings")
-    if any("\0" in item for item in value):
-        raise _BadValueError("must not contain a NUL character")
-    return tuple(value)
-
-
-def _run(value: object) -> tuple[str, ...] | str:
-    if isinstance(value, str):
-        return _text(value)
-    if not isinstance(value, list):
-        raise _BadValueError(f"must be a list of arguments or a string for the shell, not {_kind(value)}")
-    arguments = _texts(value)
-    if not arguments or not arguments[0].strip():
-        raise _BadValueError("must begin with the program to run")
-    return arguments
-
-
-def _needs(value: object) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(_texts(value)))
-
-
-def _policy(value: object) -> DependencyFailurePolicy:
-    for policy in DependencyFailurePolicy:
-        if value == policy.value:
-            return policy
-    raise _BadValueError('must be "cancel", "fail" or "run"')
-
-
-def _integer(lowest: int, highest: int) -> Callable[[object], int]:
-    def read(value: object) -> int:
-        if type(value) is not int:
-            raise _BadValueError(f"must be a whole number, not {_kind(value)}")
-        if not lowest <= value <= highest:
-            raise _BadValueError(f"must be from {lowest} to {highest}")
-        return value
-
-    return read
-
-
-def _duration(value: object) -> timedelta:
-    if isinstance(value, str):
-        found = _DURATION.fullmatch(value)
-        if found is None:
-            raise _BadValueError(
-                f"must be a number with one unit of {', '.join(_UNITS)}, such as '1.5s' or '2m'"
-            )
-        seconds = float(found[1]) * _UNITS[found[2]]
-    elif isinstance(value, (int, float)) and not isinstance(value, bool):
-        if isinstance(value, float) and not math.isfinite(value):
-            raise _BadValueError("must be finite")
-        seconds = value
-    else:
-        raise _BadValueError(f"must be a number of seconds or a string such as '1.5s', not {_kind(value)}")
-    if seconds < 0:
-        raise _BadValueError("must not be negative")
-    if seconds > LONGEST_WAIT.total_seconds():
-        raise _BadValueError("must be at most 365 days")
-    return timedelta(seconds=seconds)
-
-
-def _timeout(value: object) -> timedelta:
-    timeout = _duration(value)
-    if not timeout:
-        raise _BadValueError("must be above zero")
-    return timeout
-
-
-def _environment(value: object) -> dict[str, str]:
-    if not isinstance(value, dict) or not all(isinstance(text, str) for text in value.values()):
-        raise _BadValueError("must be a table of strings")
-    for name, text in value.items():
-        if not name or "=" in name or "\0" in name + text:
-            raise _BadValueError("holds a name that is empty or has '=', or a NUL character")
-        if name.upper().startswith(ENVIRONMENT_PREFIX):
-            raise _BadValueError(f"must not set {name}: such names are set by the command itself")
-    return dict(value)
-
-
-_KEYS: Mapping[str, Callable[[object], Any]] = {
-    "name": _name,
-    "run": _run,
-    "needs": _needs,
-    "if_needed_fails": _policy,
-    "priority": _integer(-(2**31), 2**31 - 1),
-    "retries": _integer(0, MOST_RETRIES),
-    "retry_delay": _duration,
-    "timeout": _timeout,
-    "cwd": _text,
-    "env": _environment,
-}
-
-_KINDS = {
-    bool: "true or false",
-    int: "a number",
-    float: "a number",
-    str: "a string",
-    list: "a list",
-    dict: "a table",
-}
-
-
-def _kind(value: object) -> str:
-    return _KINDS.get(type(value), "a date or time")
+def _describe_escape(key: str, character: str) -> str:
+    cure = r"to keep a backslash, write the text in single quotes, as in 'D:\new'"
+    return f"{key} contains the control character {quoted(character)}; {cure}"

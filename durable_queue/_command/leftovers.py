@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Collection
 from pathlib import Path
 
-from durable_queue._command.jobfile import ENVIRONMENT_PREFIX
+from durable_queue._command.job_values import ENVIRONMENT_PREFIX
 
 TASK_VARIABLE = f"{ENVIRONMENT_PREFIX}TASK"
 """The variable that every process of a job inherits; its value is the id of the job's task."""

@@ -10,7 +10,11 @@ from durable_queue._command.jobfile import Job, JobFileError, read_job_file
 from durable_queue.tasks import DependencyFailurePolicy
 from tests.command.conftest import job
 
-ONE_UNIT = "retry_delay must be a number with one unit of ms, s, m, h, d, such as '1.5s' or '2m'"
+BRACKETS = 'jobs.toml:1: a job begins with [[job]], in two pairs of brackets, and then name = "..."'
+STRICT = '["bash", "-euo", "pipefail", "-c"]'
+UNITS = (
+    "retry_delay must be numbers with units (w, d, h, m, s, ms), the largest first, such as '1.5s' or '1h30m'"
+)
 
 
 @pytest.fixture
@@ -50,6 +54,7 @@ def test_reads_every_key(write, tmp_path):
             retry_delay = "250ms"
             timeout = 1.5
             cwd = "sub"
+            description = "the last one"
             [job.env]
             COLOUR = "blue"
             """
@@ -79,6 +84,8 @@ def test_reads_every_key(write, tmp_path):
             retry_delay=timedelta(milliseconds=250),
             timeout=timedelta(seconds=1.5),
             cwd=tmp_path / "sub",
+            cwd_text="sub",
+            description="the last one",
             env={"COLOUR": "blue"},
         ),
     ]
@@ -94,10 +101,16 @@ def test_reads_every_key(write, tmp_path):
         ('"2m"', timedelta(minutes=2)),
         ('"3h"', timedelta(hours=3)),
         ('"365d"', timedelta(days=365)),
+        *(
+            (f'"{text}"', timedelta(minutes=90))
+            for text in ("90 min", "1h30m", "1.5 Hours", "1 hour and 30 minutes")
+        ),
+        ('"1w"', timedelta(days=7)),
+        ('"30sec"', timedelta(seconds=30)),
     ],
 )
 def test_durations(write, text, expected):
-    """A number is seconds; a string is a number with one unit."""
+    """A number is seconds; a string is numbers with units."""
     assert read_job_file(write(job(more=f"timeout = {text}"))).jobs["a"].timeout == expected
 
 
@@ -106,10 +119,10 @@ def test_durations(write, text, expected):
     [
         ('need = ["b"]', 'unknown key "need"; did you mean "needs"?'),
         ("colour = 1", 'unknown key "colour"'),
-        ('needs = "b"', "needs must be a list of strings"),
+        ('needs = "b"', 'needs must be a list of strings, such as ["b"]'),
         ("needs = [1]", "needs must be a list of strings"),
         ('needs = ["b"]', 'needs "b", which is no job of this file'),
-        ('needs = ["A"]', 'needs "A", which is no job of this file'),
+        ('needs = ["A"]', 'needs "A", which is no job of this file; did you mean "a"?'),
         ('needs = ["a"]', "needs itself"),
         ('if_needed_fails = "skip"', 'if_needed_fails must be "cancel", "fail" or "run"'),
         ("if_needed_fails = true", 'if_needed_fails must be "cancel", "fail" or "run"'),
@@ -126,8 +139,18 @@ def test_durations(write, text, expected):
         (f"retry_delay = 1{'0' * 400}", "retry_delay must be at most 365 days"),
         (f'retry_delay = "1{"0" * 400}d"', "retry_delay must be at most 365 days"),
         ('retry_delay = "366d"', "retry_delay must be at most 365 days"),
-        ('retry_delay = "1h30m"', ONE_UNIT),
-        ('retry_delay = "5"', ONE_UNIT),
+        *(
+            (f'retry_delay = "{text}"', UNITS)
+            for text in ("", "1h30", "1M", "1 month", "1m 2d", "1,5h", "-1s")
+        ),
+        ('shell = "bash"', f"shell must be a list such as {STRICT}, not a string"),
+        ('shell = ["/bin/bash", "--norc"]', f'shell needs the argument "-c", as in {STRICT}'),
+        ("shell = []", "shell must begin with the program to run"),
+        ('uses = ["gpu"]', 'uses "gpu", which is not set under [limits]'),
+        ("dependsOn = []", 'unknown key "dependsOn"; did you mean "needs"?'),
+        ('working-directory = "."', 'unknown key "working-directory"; did you mean "cwd"?'),
+        ("ENV = {}", 'unknown key "ENV"; did you mean "env"?'),
+        ('retry_delay = "5"', UNITS),
         ("timeout = 0", "timeout must be above zero"),
         (
             "timeout = true",
@@ -191,17 +214,37 @@ def test_faulty_programs(write, text, expected):
     ("content", "expected"),
     [
         ("", ["jobs.toml: holds no job; a job begins with [[job]]"]),
-        ("job = []", ["jobs.toml: holds no job; a job begins with [[job]]"]),
-        ("job = 3", ["jobs.toml: a job begins with [[job]], in two pairs of brackets"]),
-        ('[job]\nname = "a"', ["jobs.toml: a job begins with [[job]], in two pairs of brackets"]),
+        ("job = []", ["jobs.toml:1: holds no job; a job begins with [[job]]"]),
+        ("job = 3", [BRACKETS]),
+        ('[job]\nname = "a"', [BRACKETS]),
         (
             '[[jobs]]\nname = "a"',
-            ['jobs.toml: unknown key "jobs" outside of a [[job]] table; did you mean "job"?'],
+            ['jobs.toml:1: unknown key "jobs" outside of a [[job]] table; did you mean "job"?'],
         ),
         ("\n\n[[job]]\n", ["jobs.toml:3: job 1: name is missing", "jobs.toml:3: job 1: run is missing"]),
         ("[[job]]\nname = = 1", ["jobs.toml:2: not valid TOML: Invalid value (column 8)"]),
-        ('[[job]]\nname = "a', ["jobs.toml: not valid TOML: Unterminated string (at end of document)"]),
-        (b'[[job]]\nname = "\xff"', ["jobs.toml:2: is not UTF-8 text"]),
+        ('[job.dump]\nrun = "x"', [BRACKETS]),
+        ('\ntitle = "x"\n' + job(), ['jobs.toml:2: unknown key "title" outside of a [[job]] table']),
+        (
+            "retries = 1\n" + job(),
+            ['jobs.toml:1: unknown key "retries" outside of a [[job]] table; set it in each job'],
+        ),
+        ('[[job]]\nname = "a"\ncmd = "x"', ['jobs.toml:3: job "a": unknown key "cmd"; did you mean "run"?']),
+        (
+            job(run=["x"], shell=["sh", "-c"]),
+            ['jobs.toml:4: job "a": shell has no effect on a list; write run as a string'],
+        ),
+        (
+            "limits = 1\n" + job(),
+            ["jobs.toml:1: limits must be a table: [limits], then lines such as gpu = 1"],
+        ),
+        ("[limits]\ngpu = 0\n" + job(), ['jobs.toml:2: limit "gpu" must be from 1 to 1000000']),
+        (
+            "[limits]\nshell = []\n" + job(),
+            ["jobs.toml:2: shell is part of [limits] here; move it above that line"],
+        ),
+        (b"SQLite format 3\0", ["jobs.toml: is a database; name the TOML file that lists the jobs"]),
+        (b'[[job]]\nname = "\xff"', ["jobs.toml:2: is not UTF-8 text; save the file as UTF-8"]),
         ("x = " + "[" * 100_000, ["jobs.toml: nested too deeply"]),
     ],
 )
@@ -233,10 +276,10 @@ X = 1
     ]
 
 
-def test_faults_of_inline_tables_have_no_line(write):
+def test_faults_of_inline_tables_have_their_line(write):
     """Jobs that are written inline are read, and their faults told by name."""
-    assert problems(write('job = [{name = "a", run = ["x"], priority = "b"}]')) == [
-        'jobs.toml: job "a": priority must be a whole number, not a string'
+    assert problems(write('job = [\n{name = "a", run = ["x"], priority = "b"}]')) == [
+        'jobs.toml:2: job "a": priority must be a whole number, not a string'
     ]
 
 
@@ -265,9 +308,10 @@ def test_a_long_chain_is_no_ring(write):
     assert list(read_job_file(write(content)).jobs) == names
 
 
-def test_a_byte_order_mark_is_passed_over(write):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_byte_order_mark_is_passed_over(write, encoding):
     """A file that an editor has begun with a byte order mark is read like any other."""
-    assert list(read_job_file(write(job().encode("utf-8-sig"))).jobs) == ["a"]
+    assert list(read_job_file(write(f"\ufeff{job()}".encode(encoding))).jobs) == ["a"]
 
 
 def test_a_file_that_cannot_be_read(tmp_path):

@@ -206,9 +206,29 @@ def test_the_first_process_of_a_container_collects_what_jobs_leave_behind(bench)
 def test_case_counts_in_names_where_it_does_for_the_system(monkeypatch, platform, expected):
     """Windows shows the variable as ``Path``, so that is what its users write."""
     monkeypatch.setattr(attempt, "sys", SimpleNamespace(platform=platform, executable="python"))
-    monkeypatch.setenv("PATH", "inherited")
     build = Job(name="build", run="make", cwd=Path(), env={"Path": "own"})
 
-    given = attempt._environment(build, SimpleNamespace(attempt=1, task_id="id"))
+    given = attempt._environment({"PATH": "inherited"}, build, SimpleNamespace(attempt=1, task_id="id"))
 
     assert {name: value for name, value in given.items() if name.upper() == "PATH"} == expected
+
+
+@needs_posix
+@pytest.mark.parametrize("refused", [False, True], ids=["missing", "refused"])
+async def test_children_are_awaited_without_pidfd(run, tmp_path, monkeypatch, refused):
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    if refused:
+        monkeypatch.setattr(os, "pidfd_open", lambda _: os.dup(-1), raising=False)
+
+    assert await run("exit 3") == 3
+    with pytest.raises(TimeoutError):
+        await run("sleep 60", timeout=timedelta(milliseconds=10))
+    assert alive(tmp_path) == []
+
+
+@needs_posix
+async def test_many_children_at_once_leave_no_descriptor_open(run):
+    before = psutil.Process().num_fds()
+
+    assert await asyncio.gather(*(run(f"exit {status}") for status in range(80))) == list(range(80))
+    assert psutil.Process().num_fds() <= before

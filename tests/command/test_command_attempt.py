@@ -1,0 +1,107 @@
+"""One attempt of a job: its shell, its output, and the reasons that it gives."""
+
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from durable_queue._command.attempt import JobFailedError, JobRunner, ShellJob
+from durable_queue._command.jobfile import read_job_file
+from durable_queue._command.process import Processes
+from tests.command.conftest import job
+from tests.platforms import needs_linux, needs_posix
+
+STRICT = 'shell = ["bash", "-euo", "pipefail", "-c"]\n'
+
+
+@pytest.fixture
+def attempt(bench):
+    """Runs the job ``a`` of a text; returns its error, its log without the outer marks, and what was printed."""
+
+    async def attempt(*parts):
+        bench.write(*parts)
+        said, error = [], None
+        jobs = read_job_file(bench.folder / "jobs.toml").jobs
+        runner = JobRunner(jobs, {"a": bench.folder / "log"}, Processes(), lambda *line: said.append(line))
+        try:
+            await runner(ShellJob("a", "jobs.toml"), SimpleNamespace(attempt=1, task_id="id"))
+        except JobFailedError as failure:
+            error = str(failure)
+        return SimpleNamespace(error=error, log=bench.read("log")[1:-1], said=said)
+
+    return attempt
+
+
+@needs_posix
+@pytest.mark.parametrize("run", ["false | cat", "false\ntrue"])
+async def test_the_shell_is_the_jobs_or_the_files_or_the_systems(attempt, run):
+    assert (await attempt(job(run=run))).error is None
+    assert (await attempt(STRICT, job(run=run))).error == "exit status 1"
+    assert (await attempt(job(run=run), STRICT)).error == "exit status 1"
+    assert (await attempt(STRICT, job(run=run, shell=["sh", "-c"]))).error is None
+
+
+async def test_the_files_shell_does_not_apply_to_a_list(attempt):
+    assert (await attempt(STRICT, job(run=["{python}", "-c", "print('$A')"]))).log == ["$A"]
+
+
+@pytest.mark.parametrize(("inherited", "expected"), [(None, ["epoch"]), ("", [])])
+async def test_python_output_is_unbuffered_by_default(attempt, monkeypatch, inherited, expected):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    if inherited is not None:
+        monkeypatch.setenv("PYTHONUNBUFFERED", inherited)
+
+    ended = await attempt(job(run="import os; print('epoch'); os._exit(3)", shell=["{python}", "-c"]))
+
+    assert (ended.error, ended.log) == ("exit status 3", expected)
+
+
+@needs_linux
+@pytest.mark.parametrize(("count", "told"), [(1, "1 process"), (2, "2 processes")])
+async def test_ended_background_processes_are_reported(attempt, count, told):
+    ended = await attempt(job(run="sleep 60 & " * count))
+
+    text = f'ended {told} that "a" left running'
+    assert (ended.error, ended.said, ended.log) == (None, [("cleaned", text)], [f"--- {text}"])
+
+
+@needs_posix
+@pytest.mark.parametrize("text", [job(run="true & wait"), job(run="sleep 60 & wait", timeout=0.05)])
+async def test_awaited_processes_are_not_reported(attempt, text):
+    assert (await attempt(text)).said == []
+
+
+@needs_posix
+@pytest.mark.parametrize(
+    ("content", "run", "reason"),
+    [
+        ("#!/bin/sh\r\n", ["./s.sh"], "cannot start './s.sh': it has Windows line ends"),
+        ("#!/bin/sh\r\n", "./s.sh>out", "'./s.sh' has Windows line ends"),
+        ("#!/usr/bin/env sh\r\n", ["./s.sh"], "'./s.sh' has Windows line ends"),
+        ("true\r\n", "sh s.sh", "'s.sh' has Windows line ends"),
+        ("\ufeff#!/bin/sh\n", ["./s.sh"], "byte order mark"),
+        ("#!/moved/bin/python -u\n", ["./s.sh"], "the interpreter '/moved/bin/python'"),
+        ("true\n", ["./s.sh"], "a first line such as #!/bin/sh"),
+        ("", ["s.sh"], "write './s.sh'"),
+        ("", ["./s.sh --all"], "neither split nor expanded"),
+        ("", ["./jobs.toml"], "chmod +x"),
+    ],
+)
+async def test_why_a_script_does_not_start(attempt, tmp_path, content, run, reason):
+    (tmp_path / "s.sh").write_bytes(content.encode())
+    (tmp_path / "s.sh").chmod(0o755)
+
+    assert reason in (await attempt(job(run=run))).error
+
+
+@needs_posix
+@pytest.mark.parametrize(
+    ("content", "status"),
+    [("#!/bin/sh\nexit 127\n", 127), (f"#!{sys.executable} -Xa\r\nexit(1)\r\n", 1)],
+    ids=["sh", "python"],
+)
+async def test_a_script_that_started_gets_no_diagnosis(attempt, tmp_path, content, status):
+    (tmp_path / "s").write_bytes(content.encode())
+    (tmp_path / "s").chmod(0o755)
+
+    assert (await attempt(job(run="./s"))).error == f"exit status {status}"

@@ -1,0 +1,193 @@
+"""Jobs files as people type, paste and generate them."""
+
+import difflib
+import io
+import sys
+import tomllib
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from durable_queue._command.jobfile import JobFileError, read_job_file
+from durable_queue._command.toml_lines import KeyLines
+from tests.command.conftest import job
+from tests.platforms import needs_posix
+
+COMPOSED, DECOMPOSED = "r\u00e9duire", "re\u0301duire"
+
+
+@pytest.fixture
+def read(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def read(*parts, **options):
+        Path("jobs.toml").write_bytes("".join(parts).encode())
+        return read_job_file(Path("jobs.toml"), **options)
+
+    return read
+
+
+@pytest.mark.parametrize("rest", ["", "\nretries = 1\n", "\r\ncwd = 'b'\r\n"], ids=["last", "LF", "CRLF"])
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        (r'run = "copy C:\Users\anna"', "a backslash begins an escape"),
+        (r'run = "grep \d x"', "a backslash begins an escape"),
+        (r'run = "dir D:\"', "a backslash begins an escape"),
+        ("run = \u201cdump\u201d", '\u201c is not a quotation mark of TOML; use "'),
+        ('run = "dump\u201d', "\u201d is not a quotation mark"),
+        ('run\u00a0= "x"', "U.00A0 NO-BREAK SPACE"),
+        ('run = "x"\u200b', "U.200B ZERO WIDTH SPACE"),
+        ("priority = \u22121", "MINUS SIGN"),
+        ('run = "dump', "no closing quotation mark"),
+        ("run = 'dump", "no closing quotation mark"),
+        ('run = """dump', "no closing quotation mark"),
+        ('run = "echo "a b""', "the string ends before"),
+        ('run: "x"', "in place of the colon"),
+        ("run = make all", "need quotation marks"),
+        ("timeout = 10m", "need quotation marks"),
+        ('run = ["a" "b"]', "a comma"),
+        ("// note", "a comment begins with #"),
+        ('name = "b"', "set twice"),
+    ],
+)
+def test_a_syntax_error_names_its_cause(read, line, cause, rest):
+    with pytest.raises(JobFileError, match=f"^jobs.toml:3: not valid TOML: .*; .*{cause}"):
+        read('[[job]]\nname = "a"\n', line, rest)
+
+
+def test_lines_are_found_past_text_that_looks_like_keys():
+    text = r'''# it's [[job]]
+[[job]]
+run = """\"""
+[[job]]
+"""" # "
+list = [ # ]
+  [["job"]], { 'a.b' = '\', c = 1979-05-27 07:32:00 },
+]
+[[ 'job' ]]
+"\u0072un" . x = "="
+[job . env]
+A = 1'''
+    assert len(tomllib.loads(text)["job"]) == 2
+    expected = {(0, "list"): 6, (0, "list", 1, "a.b"): 7, (1, "none"): 9, (1, "run"): 10, (1, "env", "A"): 12}
+
+    assert {path: KeyLines(text).line(("job", *path)) for path in expected} == expected
+
+
+@pytest.mark.parametrize("line", ["retry = 3", 'needs = ["missing-{}"]'])
+def test_an_error_in_every_job_is_not_quadratic_work(read, monkeypatch, line):
+    monkeypatch.setattr(tomllib, "loads", Mock(wraps=tomllib.loads))
+    monkeypatch.setattr(difflib, "get_close_matches", Mock(wraps=difflib.get_close_matches))
+
+    with pytest.raises(JobFileError) as caught:
+        read(*(job(f"t{number}", more=line.format(number)) for number in range(1000)))
+
+    *first, last = caught.value.problems
+    assert [int(problem.split(":")[1]) for problem in first] == list(range(4, 84, 4))
+    assert last == "jobs.toml: and 980 more errors"
+    assert tomllib.loads.call_count == 1
+    assert difflib.get_close_matches.call_count <= 20
+
+
+@pytest.mark.parametrize(("written", "typed"), [(COMPOSED, DECOMPOSED), (DECOMPOSED, COMPOSED)])
+def test_names_match_in_any_normal_form_and_keep_their_own(read, written, typed):
+    file = read(f'limits."{written}" = 1\n', job(written), job(needs=[typed, written], uses=[typed]))
+
+    assert file.jobs["a"].needs == file.jobs["a"].uses == (written,)
+    assert (file.find(typed), file.find("reduire")) == (written, None)
+
+
+def test_jobs_that_differ_in_normal_form_only_stay_distinct(read):
+    assert read(job(COMPOSED), job(DECOMPOSED, needs=[COMPOSED])).jobs[DECOMPOSED].needs == (COMPOSED,)
+
+
+def test_limits(read):
+    file = read("[limits]\ngpu = 2\ndisk = 1\n", job(uses=["gpu", "gpu"]))
+
+    assert (file.limits, file.jobs["a"].uses) == ({"gpu": 2}, ("gpu",))
+    assert file.warnings == ('jobs.toml:3: warning: this limit has no effect; no job has uses = ["disk"]',)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        job(run=["sync", "D:\new\backup"]),
+        job(run=["sync", "--to=C:\temp files"]),
+        job(run=["sync", "data\raw.csv"]),
+        job(run="copy a D:\new"),
+        job(more=r'env.OUT = "c:\temp"'),
+    ],
+)
+def test_a_windows_path_that_became_escapes_gets_a_warning(read, text):
+    (warning,) = read(text).warnings
+
+    assert "control character" in warning
+    assert "single quotes" in warning
+
+
+@pytest.mark.parametrize(
+    "run",
+    [
+        "cd ..\nmake",
+        "false\ntrue",
+        ["cut", "-d\t"],
+        ["printf", "%s\n"],
+        ["x", r"D:\new"],
+        ["python", "-c", "import os\nwith a as F:\n\tpass"],
+    ],
+)
+def test_intended_control_characters_get_no_warning(read, run):
+    assert read(job(run=run)).warnings == ()
+
+
+def test_control_characters_in_cwd_are_refused(read):
+    with pytest.raises(JobFileError, match=r':4: job "a": cwd .* control character "\\n"; .*single quotes'):
+        read(job(cwd="D:\new"))
+
+
+@pytest.mark.parametrize("cwd", ["~/photos", "$HOME/photos", "${HOME}/$OWN"])
+def test_cwd_is_expanded(read, tmp_path, monkeypatch, cwd):
+    for name in ("HOME", "USERPROFILE"):
+        monkeypatch.setenv(name, str(tmp_path / "home"))
+
+    assert read(job(cwd=cwd, more='env.OWN = "photos"')).jobs["a"].cwd == tmp_path / "home" / "photos"
+
+
+@needs_posix
+@pytest.mark.parametrize("cwd", ["~", "$PATH", "a\tb"])
+def test_a_folder_that_exists_is_taken_literally(read, tmp_path, cwd):
+    (tmp_path / cwd).mkdir()
+
+    assert read(job(cwd=cwd)).jobs["a"].cwd == tmp_path / cwd
+
+
+def test_an_empty_variable_does_not_lead_to_the_root(read):
+    with pytest.raises(JobFileError, match=r"\$BUILD has no value"):
+        read(job(cwd="$BUILD/", more='env.BUILD = ""'), first_run=True)
+
+
+def test_a_missing_folder_is_refused_only_if_nothing_can_make_it(read):
+    with pytest.raises(JobFileError, match=r':4: job "a": cwd: there is no folder .*out'):
+        read(job(cwd="out"), job("b", needs=["a"]), first_run=True)
+
+    assert read(job(cwd="out")).warnings
+    assert read(job(cwd="out", retries=1), first_run=True).warnings
+    assert read(job("b"), job(cwd="out"), first_run=True).warnings
+    assert read(job(cwd="out"), job("b", needs=["a"], if_needed_fails="run"), first_run=True).warnings
+    assert not read(job("b"), job(cwd="out", needs=["b"]), first_run=True).warnings
+
+
+def test_jobs_from_standard_input_run_in_the_current_folder(monkeypatch):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(job().encode())))
+
+    assert read_job_file(Path("-")).jobs["a"].cwd == Path.cwd()
+
+
+@needs_posix
+def test_jobs_from_a_file_descriptor_run_in_the_current_folder(tmp_path):
+    (tmp_path / "jobs.toml").write_text(job())
+
+    with (tmp_path / "jobs.toml").open() as file:
+        assert read_job_file(Path(f"/dev/fd/{file.fileno()}")).jobs["a"].cwd == Path.cwd()
