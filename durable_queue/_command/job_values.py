@@ -119,8 +119,11 @@ def _text(value: object) -> str:
 
 def _name(value: object) -> str:
     name = _text(value)
-    if not name.isprintable() or name != name.strip():
-        raise BadValueError("must be printable, on one line and without blanks at its ends")
+    if not name.isprintable():
+        hidden = next(character for character in name if not character.isprintable())
+        raise BadValueError(f"must be printable and on one line, but contains {quoted(hidden)}")
+    if name != name.strip():
+        raise BadValueError("must not begin or end with a space")
     if len(name) > NAME_LENGTH:
         raise BadValueError(f"must have at most {NAME_LENGTH} characters")
     return name

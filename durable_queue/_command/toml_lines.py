@@ -140,6 +140,8 @@ def _cause(message: str, line: str, index: int) -> str | None:
         return _misplaced(marks[-1]) if marks else "a string of this line has no closing quotation mark"
     if message.startswith(("Cannot overwrite", "Cannot declare", "Duplicate")):
         return "this key is set twice; is a table header missing above it?"
+    if line.lstrip().startswith("```"):
+        return "this line is a code fence of Markdown; delete it"
     return _misplaced(line[index : index + 1]) or _foreign_syntax(message, line, index)
 
 

@@ -181,9 +181,9 @@ def test_faulty_values(write, line, expected):
     [
         ("", "name must be a string, not a number"),
         ('""', "name must not be blank"),
-        ('"a\\nb"', "name must be printable, on one line and without blanks at its ends"),
-        ('" a"', "name must be printable, on one line and without blanks at its ends"),
-        ('"\\u001b[31m"', "name must be printable, on one line and without blanks at its ends"),
+        ('"a\\nb"', r'name must be printable and on one line, but contains "\n"'),
+        ('" a"', "name must not begin or end with a space"),
+        ('"\\u001b[31m"', r'name must be printable and on one line, but contains "\u001b"'),
         (f'"{"n" * 201}"', "name must have at most 200 characters"),
     ],
 )

@@ -48,6 +48,7 @@ def read(tmp_path, monkeypatch):
         ("run = make all", "need quotation marks"),
         ("timeout = 10m", "need quotation marks"),
         ('run = ["a" "b"]', "a comma"),
+        ("```toml", "a code fence"),
         ("// note", "a comment begins with #"),
         ('name = "b"', "set twice"),
     ],
