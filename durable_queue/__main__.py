@@ -14,8 +14,9 @@ from typing import Any
 MOST_JOBS = 1_000_000
 """The upper limit of ``--jobs``."""
 
+_LONGEST = timedelta(days=36525)
 _ENDED = ("completed", "failed", "cancelled")
-_STATUSES = ("pending", "waiting", "running", "retrying", *_ENDED)
+_STATUSES = ("pending", "waiting", "running", "retrying", "held", *_ENDED)
 
 _DESCRIPTION = """\
 See and steer a task queue in a SQLite file, or run shell jobs that survive any interruption.
@@ -180,6 +181,7 @@ class _Commands:
         add("-f", "--follow", action="store_true", help="go on printing until the job has ended")
         add("-n", "--lines", metavar="N", type=_number(0), help="only the last N lines")
         add("--attempt", metavar="N", type=_number(1), help="only the latest attempt with this number")
+        add("--raw", action="store_true", help="print the bytes as they are, escape sequences included")
 
         add = self._on_file(
             "watch", "follow progress until all tasks have ended", "Exit status 1 if a task has failed."
@@ -247,6 +249,7 @@ class _Commands:
         on_tasks("hold", "keep tasks from starting until they are released")
         add = on_tasks("release", "let held tasks start")
         add("--all", action="store_true", help="all held tasks")
+        add("--type", metavar="T", type=_name, help="with --all: only this task type")
 
         add = self._on_file(
             "purge", "delete old tasks that have ended", "Those that an unfinished task needs stay."
@@ -357,7 +360,16 @@ def _status(text: str) -> str:
 
 
 def _duration(text: str) -> timedelta:
-    return timedelta(seconds=float(text))
+    from durable_queue._command.job_values import parse_duration
+
+    seconds = 0 if text == "0" else parse_duration(text)
+    if seconds is None:
+        raise argparse.ArgumentTypeError(
+            f"must be a number with a unit, such as 30s, 10m, 1h30m or 7d, not {text!r}"
+        )
+    if seconds > _LONGEST.total_seconds():
+        raise argparse.ArgumentTypeError("must be at most 100 years")
+    return timedelta(seconds=seconds)
 
 
 if __name__ == "__main__":

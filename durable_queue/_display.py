@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
+from durable_queue.clock import SystemQueueClock
 from durable_queue.health import Explanation
 from durable_queue.tasks import StoredTask
 
@@ -62,7 +63,7 @@ def describe_time(instant: datetime, *, with_date: bool = False) -> str:
     except (OverflowError, OSError, ValueError):
         # Outside the range of the platform's local time.
         return f"{instant:%Y-%m-%d %H:%M:%S} UTC"
-    if not with_date and local.date() == datetime.now(UTC).astimezone().date():
+    if not with_date and local.date() == SystemQueueClock().now().astimezone().date():
         return f"{local:%H:%M:%S}"
     return f"{local:%Y-%m-%d %H:%M:%S}"
 

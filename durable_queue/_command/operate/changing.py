@@ -1,0 +1,244 @@
+"""The commands that change chosen tasks: `retry`, `cancel`, `hold` and `release`.
+
+Each is tried out in a `Preview` first. So a refusal changes nothing, and the dependents can be listed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from argparse import Namespace
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import TypeVar
+
+from durable_queue import DurableQueue, Preview, StoredTask, TaskNotFoundError, TaskStateError, TaskStatus
+from durable_queue._command.operate.output import Output, cause_id, name_of, related_ids, state_of, warn
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.stored_run import job_name
+from durable_queue._display import describe_count
+
+_T = TypeVar("_T")
+
+_BATCH = 500
+"""How many calls are made at once; they share the consumer's polls and writes."""
+
+_MOST_ROWS = 20
+
+
+async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Reopen tasks and, unless ``--alone`` is given, their dependents; return 1 if some of many were refused."""
+    tasks = await _named(file, options, "failed")
+    if not tasks:
+        statuses = [TaskStatus.FAILED] if options.failed else [TaskStatus.FAILED, TaskStatus.CANCELLED]
+        tasks = [task async for task in file.walk(statuses, type=options.type)]
+    preview, planned = file.queue.preview(), []
+
+    async def plan(task_id: str) -> None:
+        if task_id not in preview.changes:
+            planned.append(await preview.retry(task_id, dependents=not options.alone))
+
+    _, refused = await _call_each(plan, [task.id for task in tasks], at_once=1)
+    if refused and options.tasks:
+        task_id, error = next(iter(refused.items()))
+        message = await _with_names(file, task_id, error)
+        raise CommandError(f"{message}. Nothing was changed. See:", await file.command_on("why", [task_id]))
+    before = await file.storage.get_many(preview.changes)
+    if planned and not options.dry_run:
+        async with file.writing() as (queue, _):
+            refused |= (await _call_each(partial(queue.retry, dependents=not options.alone), planned))[1]
+    changed = await _report(file, options, out, preview, before=before, without=refused)
+    count = describe_count(len(changed), file.noun)
+    if not changed:
+        out.say("nothing to retry")
+    elif options.dry_run:
+        out.say(f"would retry {count}")
+    else:
+        await _say_what_follows(file, out, f"{count} will run", changed)
+    return await _warn_of(file, refused)
+
+
+async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Cancel tasks; return 1 if a named one has completed or failed."""
+    tasks, preview = await _named(file, options), file.queue.preview()
+
+    async def call(queue: DurableQueue | Preview) -> tuple[list[str], dict[str, Exception]]:
+        ids = [task.id for task in tasks]
+        if options.group is not None:
+            await queue.cancel_group(options.group)
+            if options.force:
+                ids = [task.id async for task in file.walk([TaskStatus.RUNNING])]
+        if isinstance(queue, Preview):
+            answers, refused = await _call_each(queue.cancel, ids, at_once=1)
+        else:
+            answers, refused = await _call_each(partial(queue.cancel, force=options.force), ids)
+        for task in tasks:
+            if answers.get(task.id) is False:
+                refused[task.id] = TaskStateError(f"{name_of(task)} has ended already")
+        return ids, refused
+
+    ids, refused = await call(preview)
+    before = await file.storage.get_many({*preview.changes, *ids})
+    if not options.dry_run and any(not task.status.is_terminal for task in before.values()):
+        async with file.writing() as (queue, _):
+            refused = (await call(queue))[1]
+    changed = await _report(file, options, out, preview, before=before, without=refused)
+    count = describe_count(sum(task.status is TaskStatus.CANCELLED for task in changed), file.noun)
+    text = f"{'would cancel' if options.dry_run else 'cancelled'} {count}"
+    after = [preview.changes.get(one) or task for one, task in before.items() if one not in refused]
+    if running := sum(task.status is TaskStatus.RUNNING for task in after):
+        are, were = ("is", "was") if running == 1 else ("are", "were")
+        text += f"; {running:,} {are} running and {'would be' if options.dry_run else were} asked to stop"
+    out.say(text)
+    return await _warn_of(file, refused)
+
+
+async def hold_or_release(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Hold or release tasks; return 1 if a named one has ended."""
+    is_hold = options.command == "hold"
+    tasks, group = await _named(file, options, None if is_hold else "all"), options.group
+    if not is_hold and options.all:
+        # Not the parked ones: the consumer would park them again.
+        held = file.walk(type=options.type, held=True)
+        tasks, group = [task async for task in held if task.hold_reason == "requested"], None
+
+    async def call(queue: DurableQueue | Preview, at_once: int) -> tuple[int, dict[str, Exception]]:
+        verb = queue.hold if is_hold else queue.release
+        if group is not None:
+            return await verb(group=group), {}
+        answers, refused = await _call_each(verb, [task.id for task in tasks], at_once=at_once)
+        return sum(answers.values()), refused
+
+    preview = file.queue.preview()
+    count, refused = await call(preview, 1)
+    before = await file.storage.get_many(preview.changes)
+    if count and not options.dry_run:
+        async with file.writing() as (queue, _):
+            count, refused = await call(queue, _BATCH)
+    changed = await _report(file, options, out, preview, before=before, without=refused)
+    done = "held" if is_hold else "released"
+    text = f"{f'would {options.command}' if options.dry_run else done} {describe_count(count, file.noun)}"
+    if changed and not (is_hold or options.dry_run):
+        await _say_what_follows(file, out, f"{text}, which can run", changed)
+    else:
+        out.say(text)
+    ended = {
+        one.id: TaskStateError(f"{name_of(one)} has ended already") for one in tasks if one.status.is_terminal
+    }
+    return await _warn_of(file, {**refused, **ended})
+
+
+async def _named(file: QueueFile, options: Namespace, flag: str | None = None) -> list[StoredTask]:
+    """Check how the tasks are chosen, and return those given as TASK; `flag` is the option that chooses many."""
+    has_flag = flag is not None and getattr(options, flag)
+    if bool(options.tasks) == (has_flag or options.group is not None):
+        raise CommandError(
+            f"{options.command} takes either names of tasks, or {f'--{flag} or ' if flag else ''}--group"
+        )
+    if flag is not None and options.type is not None and not has_flag:
+        raise CommandError(f"--type needs --{flag}")
+    await file.select_group(options.group)
+    tasks = [await file.find(text) for text in options.tasks]
+    return list({task.id: task for task in tasks}.values())
+
+
+async def _call_each(
+    call: Callable[[str], Awaitable[_T]], ids: Sequence[str], *, at_once: int = _BATCH
+) -> tuple[dict[str, _T], dict[str, Exception]]:
+    """Return the answers and the refusals by id. Refused calls are repeated, since a later call may allow them."""
+    answers: dict[str, _T] = {}
+    while True:
+        refused: dict[str, Exception] = {}
+        for start in range(0, len(ids), at_once):
+            batch = ids[start : start + at_once]
+            results = await asyncio.gather(*map(call, batch), return_exceptions=True)
+            for task_id, result in zip(batch, results, strict=True):
+                if isinstance(result, TaskStateError | TaskNotFoundError):
+                    refused[task_id] = result
+                elif not isinstance(result, BaseException):
+                    answers[task_id] = result
+            for task_id, result in zip(batch, results, strict=True):
+                if isinstance(result, BaseException) and task_id not in refused:
+                    if answers and at_once > 1:
+                        result.add_note(
+                            f"The command has taken effect for {describe_count(len(answers), 'other task')}."
+                        )
+                    raise result
+        if len(refused) in (0, len(ids)):
+            return answers, refused
+        ids = list(refused)
+
+
+async def _report(
+    file: QueueFile,
+    options: Namespace,
+    out: Output,
+    preview: Preview,
+    *,
+    before: Mapping[str, StoredTask],
+    without: Collection[str],
+) -> list[StoredTask]:
+    """Print the changes of a preview, and return the changed records."""
+    after = {
+        one: task for one, task in preview.changes.items() if task and one in before and one not in without
+    }
+    changed = list(after.values())
+    for task in changed:
+        out.record(
+            {
+                "id": task.id,
+                "name": job_name(task) or task.name,
+                "from": before[task.id].status.value,
+                "to": task.status.value,
+                "held": task.held,
+                "cancelRequested": task.cancel_requested,
+                "dryRun": options.dry_run,
+            }
+        )
+    shown = changed if options.dry_run else [] if options.group else changed[:_MOST_ROWS]
+    related = await file.storage.get_many(related_ids(shown)) | after
+
+    def outcome(task: StoredTask) -> str:
+        state = state_of(task)
+        if state == "running":
+            return "asked to stop" if task.cancel_requested else "running, then held" if task.held else state
+        if state in ("pending", "retrying", "waiting"):
+            note = out.note(task, related, has_consumer=True)
+            return f"waits for {note.removeprefix('needs ')}" if state == "waiting" else note
+        return state
+
+    out.table([(name_of(task), state_of(before[task.id]), f"-> {outcome(task)}") for task in shown], status=1)
+    if 0 < len(shown) < len(changed):
+        out.say(f"and {len(changed) - len(shown):,} more")
+    return changed
+
+
+async def _say_what_follows(file: QueueFile, out: Output, text: str, changed: Sequence[StoredTask]) -> None:
+    if await file.queue.consumer() is not None:
+        text, command = f"{text}; follow with:", await file.command_on("watch", [changed[-1].id])
+    elif run := file.run_command(changed[0]):
+        text, command = f"{text} with:", run
+    else:
+        out.say(f"{text} once the program is started: no process works on the file")
+        return
+    if len(out.terminal.wrap(f"{text} {command}")) == 1:
+        out.say(f"{text} {command}")
+    else:
+        out.say(text)
+        out.command(command)
+
+
+async def _with_names(file: QueueFile, task_id: str, error: Exception) -> str:
+    """Return the library's refusal with names instead of the ids of a task and its dependencies."""
+    text, task = str(error), await file.queue.get_task(task_id)
+    ids = [task_id, *task.depends_on, cause_id(task) or task_id] if task else []
+    for one, name in (await file.names([one for one in ids if repr(one) in text])).items():
+        text = text.replace(f"task {one!r}", repr(one)).replace(repr(one), name)
+    return text
+
+
+async def _warn_of(file: QueueFile, refused: Mapping[str, Exception]) -> int:
+    for task_id in list(refused)[:_MOST_ROWS]:
+        warn(await _with_names(file, task_id, refused[task_id]))
+    if len(refused) > _MOST_ROWS:
+        warn(f"{len(refused) - _MOST_ROWS:,} more were refused")
+    return int(bool(refused))

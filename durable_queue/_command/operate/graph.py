@@ -1,0 +1,169 @@
+"""The command `graph`: dependencies as an indented tree or a Mermaid flowchart, with alike tasks folded."""
+
+from __future__ import annotations
+
+import graphlib
+import re
+from argparse import Namespace
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+import attrs
+
+from durable_queue import StoredTask
+from durable_queue._command.operate.output import Output, name_of, some_of, state_of
+from durable_queue._command.operate.queue_file import CommandError, QueueFile, order_of
+from durable_queue._command.stored_run import job_name
+from durable_queue._display import visible
+
+MOST_TASKS = 10_000
+"""The most tasks that are drawn without TASK or ``--group``."""
+
+MOST_CHOSEN = 100_000
+"""The most tasks that are drawn at all."""
+
+_MOST_SIMILAR = 3
+"""More siblings than this are folded if they have no names, or names that differ only in numbers."""
+
+_MOST_SIBLINGS = 20
+"""More siblings than this are folded whatever their names."""
+
+_FILLS = {"completed": "#c8e6c9", "failed": "#ffcdd2", "cancelled": "#ffe0b2", "running": "#b3e5fc"}
+
+
+@attrs.frozen
+class _Node:
+    """Tasks of one type and state that need the same nodes, given by their indexes."""
+
+    tasks: Sequence[StoredTask]
+    needs: tuple[int, ...]
+    depth: int
+
+    @property
+    def state(self) -> str:
+        return state_of(self.tasks[0])
+
+    @property
+    def name(self) -> str:
+        first = self.tasks[0]
+        if len(self.tasks) == 1:
+            return name_of(first)
+        if job_name(first) or first.name:
+            return f"{name_of(first)} and {len(self.tasks) - 1:,} more"
+        return f"{visible(first.type)} ({len(self.tasks):,} tasks)"
+
+
+async def graph(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Draw all tasks, a group, or what one task needs and what needs it."""
+    if out.is_json and options.format == "mermaid":
+        raise CommandError("give either --json or --format mermaid")
+    async with file.storage.snapshot():
+        await file.select_group(options.group)
+        chosen = None if options.task is None else await file.find(options.task)
+        if chosen is not None:
+            tasks = await _around(file, chosen)
+        elif (total := sum((await file.counts()).values())) > (MOST_CHOSEN if options.group else MOST_TASKS):
+            raise CommandError(
+                f"{total:,} {file.noun}s are too many to draw; name a task or a smaller group:",
+                file.command("graph", "TASK"),
+                file.command("graph", "--group", "GROUP"),
+            )
+        else:
+            tasks = {task.id: task async for task in file.walk()}
+    nodes = _fold(tasks, chosen)
+    if out.is_json:
+        for at, node in enumerate(nodes):
+            ids, status = [task.id for task in node.tasks], node.tasks[0].status.value
+            out.record({"node": at, "label": node.name, "status": status, "ids": ids, "needs": node.needs})
+    elif options.format == "mermaid":
+        print(*_mermaid(nodes), sep="\n")
+    elif nodes:
+        out.table(list(_tree(nodes, deepest=(out.terminal.width or 160) // 8)), status=1)
+    else:
+        out.say(f"0 {file.noun}s")
+    return 0
+
+
+async def _around(file: QueueFile, task: StoredTask) -> dict[str, StoredTask]:
+    found = {task.id: task}
+    for is_upwards in (True, False):
+        level = {task.id: task}
+        while level:
+            if is_upwards:
+                ids = {one for member in level.values() for one in member.depends_on}
+            else:
+                ids = set(await file.storage.get_dependent_ids(level))
+            ids = {one for one in ids if one not in found}
+            if len(found) + len(ids) > MOST_CHOSEN:
+                raise CommandError(
+                    f"more than {MOST_CHOSEN:,} tasks are connected to {name_of(task)}; name another task"
+                )
+            level = await file.storage.get_many(ids)
+            found |= level
+    return found
+
+
+def _fold(tasks: Mapping[str, StoredTask], chosen: StoredTask | None) -> list[_Node]:
+    """Return the nodes, dependencies first; the chosen task has one of its own."""
+    needs = {task.id: [one for one in task.depends_on if one in tasks] for task in tasks.values()}
+    sorter = graphlib.TopologicalSorter(needs)
+    sorter.prepare()
+    nodes: list[_Node] = []
+    index: dict[str, int] = {}
+    while level := sorter.get_ready():
+        sorter.done(*level)
+        depth = nodes[-1].depth + 1 if nodes else 0
+        siblings = defaultdict(list)
+        for task in sorted((tasks[one] for one in level), key=order_of):
+            parents = tuple(sorted({index[one] for one in needs[task.id]}))
+            siblings[parents, task.type, state_of(task), task is chosen].append(task)
+        made = [_Node(part, key[0], depth) for key, alike in siblings.items() for part in _split(alike)]
+        for node in sorted(made, key=lambda node: order_of(node.tasks[0])):
+            index |= dict.fromkeys((task.id for task in node.tasks), len(nodes))
+            nodes.append(node)
+    return nodes
+
+
+def _split(siblings: list[StoredTask]) -> list[list[StoredTask]]:
+    by_name = defaultdict(list)
+    for task in siblings:
+        by_name[re.sub(r"\d+", "0", job_name(task) or task.name or "")].append(task)
+    parts = []
+    for similar in by_name.values():
+        parts += [similar] if len(similar) > _MOST_SIMILAR else [[task] for task in similar]
+    return [siblings] if len(parts) > _MOST_SIBLINGS else parts
+
+
+def _tree(nodes: Sequence[_Node], deepest: int) -> Iterator[tuple[str, str]]:
+    """Yield each node once, below its deepest dependency; the other dependencies are named."""
+    children: dict[int | None, list[int]] = defaultdict(list)
+    parents = []
+    for at, node in enumerate(nodes):
+        parents.append(
+            max(
+                node.needs,
+                key=lambda one: (nodes[one].depth, nodes[one].state != "completed", one),
+                default=None,
+            )
+        )
+        children[parents[at]].append(at)
+    stack = children[None][::-1]
+    while stack:
+        at = stack.pop()
+        stack += reversed(children[at])
+        node = nodes[at]
+        is_indented = node.depth <= deepest
+        others = [nodes[one].name for one in node.needs if not (is_indented and one == parents[at])]
+        also = f", {'also ' if is_indented else ''}needs {some_of(others)}" if others else ""
+        yield "  " * min(node.depth, deepest) + node.name, node.state + also
+
+
+def _mermaid(nodes: Sequence[_Node]) -> Iterator[str]:
+    yield "flowchart TD"
+    for at, node in enumerate(nodes):
+        # Entity codes for all that Mermaid, Markdown or HTML could read; it finds "direction TB" even in quotes.
+        text = re.sub(r"[^\w ,-]|_|(?<=direction) |^[ -]", lambda found: f"#{ord(found[0])};", node.name)
+        yield f'  n{at}["{text}<br>{node.state}"]' + (f":::{node.state}" if node.state in _FILLS else "")
+        yield from (f"  n{one} --> n{at}" for one in node.needs)
+    for state in sorted(_FILLS.keys() & {node.state for node in nodes}):
+        yield f"  classDef {state} fill:{_FILLS[state]},color:#000"

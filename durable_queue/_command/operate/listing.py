@@ -1,0 +1,195 @@
+"""The commands that print stored records: `list`, `show` and `export`."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import sys
+from argparse import Namespace
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+
+from durable_queue import StoredTask, TaskStatus
+from durable_queue._command.operate.output import (
+    STATUSES,
+    Output,
+    cause_id,
+    describe_consumer,
+    describe_counts,
+    name_of,
+    related_ids,
+    some_of,
+    state_of,
+    warn,
+)
+from durable_queue._command.operate.queue_file import CommandError, QueueFile, order_of
+from durable_queue._command.stored_run import job_name, log_path
+from durable_queue._display import describe_time, short_id, visible
+from durable_queue.tasks import format_instant
+
+_MOST_NEIGHBOURS = 10
+_COLUMNS = ("id", "type", "name", "status", "attempts", "created_at", "ended_at", "error_type")
+_PAYLOAD_COLUMNS = ("payload", "result", "error")
+
+
+async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Print the newest tasks that match, oldest first."""
+    file.group = options.group or file.group
+    async with file.storage.snapshot():
+        tasks = await _newest(file, options)
+        has_more, tasks = len(tasks) > options.limit, tasks[-options.limit :]
+        related = await file.storage.get_many(related_ids(tasks))
+        counts = None if out.is_json else await file.counts()
+    more = f"these are the newest {options.limit:,}; --limit lists more"
+    if counts is None:
+        for task in tasks:
+            out.record(out.task_json(task))
+        if has_more:
+            warn(more)
+        return 0
+    consumer = await file.queue.consumer()
+    rows = [("STATUS", file.noun.upper(), "TRY", "SINCE", "NOTE")]
+    for task in tasks:
+        # Only a job's name is sure to be unique.
+        name = name_of(task) + (f" {short_id(task.id)}" if task.name and not job_name(task) else "")
+        note = out.note(task, related, has_consumer=consumer is not None)
+        if out.shows_payloads:
+            note = f"{note} {task.payload_text}".lstrip()
+        rows.append(
+            (
+                state_of(task),
+                name,
+                f"{task.attempts}/{_most_attempts(task)}",
+                describe_time(task.updated_at),
+                note,
+            )
+        )
+    if tasks:
+        out.table(rows, status=0, optional=(3, 2))
+    else:
+        out.say(f"No {file.noun} matches.")
+    if has_more:
+        out.say(f"{more.capitalize()}.", "dim")
+    out.say(f"{describe_counts(counts, file.noun)}. {describe_consumer(consumer).capitalize()}.")
+    return 0
+
+
+async def _newest(file: QueueFile, options: Namespace) -> list[StoredTask]:
+    """Return the matching tasks in order; more than the limit if there are more."""
+    words, limit = options.status or STATUSES, options.limit + 1
+    statuses = [STATUSES[word] for word in words if word != "held"]
+    tasks = await file.page(statuses, type=options.type, newest_first=True, limit=limit)
+    if "held" in words:
+        others = set(TaskStatus).difference(statuses)
+        tasks += await file.page(others, type=options.type, held=True, newest_first=True, limit=limit)
+    now = datetime.now(UTC)
+    return sorted(
+        (one for one in tasks if options.since is None or now - one.created_at <= options.since), key=order_of
+    )
+
+
+async def show(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Print one task with its neighbours and attempts."""
+    async with file.storage.snapshot():
+        task = await file.find(options.task)
+        dependents = sorted(await file.storage.get_dependent_ids([task.id]))
+        ids = {*task.depends_on[:_MOST_NEIGHBOURS], *dependents[:_MOST_NEIGHBOURS], *related_ids([task])}
+        related = await file.storage.get_many(ids)
+
+    def neighbours(ids: Sequence[str]) -> str:
+        names = [
+            f"{name_of(related[one])} ({state_of(related[one])})"
+            if one in related
+            else f"{short_id(one)} (deleted)"
+            for one in ids[:_MOST_NEIGHBOURS]
+        ]
+        return some_of(names, len(ids), _MOST_NEIGHBOURS)
+
+    state = (
+        f"{state_of(task)} {'at' if task.status.is_terminal else 'since'} {describe_time(task.updated_at)}"
+    )
+    if task.attempts:
+        state += f", attempt {task.attempts} of {_most_attempts(task)}"
+    has_own_failure = task.status is TaskStatus.FAILED and not cause_id(task)
+    note = out.note(task, related, has_consumer=await file.queue.consumer() is not None)
+    group = f", group {task.group}" if task.group and not job_name(task) else ""
+    rows = [
+        (name_of(task), f"{state}, {note}" if note and not has_own_failure else state),
+        ("id", task.id),
+        ("type", task.type if task.name else ""),
+        ("enqueued", f"{describe_time(task.created_at, with_date=True)}, priority {task.priority}{group}"),
+        ("expires", describe_time(task.expires_at) if task.expires_at and not task.attempts else ""),
+        ("report due", describe_time(task.hand_off_deadline) if task.hand_off_deadline else ""),
+        ("schedule", task.schedule.name if task.schedule else ""),
+        ("interruptions", str(task.interruptions or "")),
+        ("needs", neighbours(task.depends_on)),
+        ("needed by", neighbours(dependents)),
+        *_attempts(task, out),
+        ("log", str(log_path(file.database, task)) if job_name(task) and task.attempts else ""),
+    ]
+    if out.shows_payloads:
+        rows += [
+            ("payload", task.payload_text),
+            ("result", task.result_text or ""),
+            ("deduplication key", task.deduplication_key or ""),
+            ("idempotency key", task.idempotency_key or ""),
+            ("hand-off reference", task.hand_off_reference or ""),
+        ]
+    out.record(out.task_json(task) | {"neededBy": dependents})
+    out.table([row for row in rows if row[1]], status=1)
+    if out.shows_payloads and task.last_failure is not None:
+        for line in (task.last_failure.stack_trace or "").splitlines():
+            out.say(line, "dim")
+    return 0
+
+
+def _attempts(task: StoredTask, out: Output) -> Iterator[tuple[str, str]]:
+    for failure in dict.fromkeys([*task.failures, task.last_failure]):
+        if failure is not None and failure.cause_task_id is None:
+            title = f"attempt {failure.attempt}" if failure.attempt else "error"
+            yield title, f"{describe_time(failure.failed_at)}  {out.error_of(task, failure)}"
+
+
+def _most_attempts(task: StoredTask) -> int:
+    return max(task.attempts, task.retry_policy.max_attempts)
+
+
+async def export(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Print all tasks in order, from one snapshot."""
+    is_csv = options.format == "csv"
+    if is_csv and out.is_json:
+        raise CommandError("give either --json or --format csv")
+    writer = csv.writer(sys.stdout, lineterminator="\n")
+    if is_csv:
+        if isinstance(sys.stdout, io.TextIOWrapper) and not sys.stdout.isatty():
+            sys.stdout.reconfigure(encoding="utf-8")
+        writer.writerow(_COLUMNS + _PAYLOAD_COLUMNS if out.shows_payloads else _COLUMNS)
+    async with file.storage.snapshot():
+        async for task in file.walk():
+            if is_csv:
+                writer.writerow(map(_cell, _csv_row(task, with_payload=out.shows_payloads)))
+            else:
+                print(json.dumps(out.task_json(task)))
+    return 0
+
+
+def _csv_row(task: StoredTask, *, with_payload: bool) -> list[str]:
+    failure = task.last_failure
+    row = [task.id, task.type, job_name(task) or task.name or "", task.status.value, str(task.attempts)]
+    row += [
+        format_instant(task.created_at),
+        format_instant(task.updated_at) if task.status.is_terminal else "",
+    ]
+    row.append(failure.error_type if failure else "")
+    if with_payload:
+        # Encoded again in ASCII, which `visible` leaves valid JSON.
+        result = "" if task.result_text is None else json.dumps(task.result)
+        row += [json.dumps(task.payload), result, failure.error if failure else ""]
+    return row
+
+
+def _cell(text: str) -> str:
+    """Return a cell that a spreadsheet does not evaluate as a formula."""
+    shown = visible(text)
+    return f"'{shown}" if shown.lstrip().startswith(("=", "+", "-", "@")) else shown

@@ -1,0 +1,128 @@
+"""The command `log`: the output of a shell job."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import io
+import mmap
+import os
+import re
+import sys
+from argparse import Namespace
+from typing import IO
+
+from durable_queue import StoredTask
+from durable_queue._command.operate.output import Output, name_of
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.stored_run import job_name, log_path
+from durable_queue._display import visible
+
+_POLL_SECONDS = 0.2
+_BLOCK = 65536
+_BEGIN = re.compile(rb"--- \d{4}-\d\d-\d\d \d\d:\d\d:\d\d attempt (\d{1,10}) of ")
+_COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+
+
+async def log(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Print a job's log, or a part of it; with ``--follow`` until the job has ended."""
+    if options.raw and out.is_json:
+        raise CommandError("give either --json or --raw")
+    if options.follow and options.attempt:
+        raise CommandError("give either --follow or --attempt")
+    task = await file.find(options.task)
+    if job_name(task) is None:
+        raise CommandError(
+            f"{name_of(task)} is no shell job, so it has no log. Its error and result:",
+            await file.command_on("show", [task.id], "--payload"),
+        )
+    path = log_path(file.database, task)
+    goes_on = options.follow and not task.status.is_terminal
+    while goes_on and not path.is_file():
+        goes_on = await _wait(file, task)
+    if not path.is_file():
+        if task.attempts:
+            raise CommandError(f"the log of {name_of(task)} is missing: {path}")
+        raise CommandError(
+            f"{name_of(task)} has not started, so it has no log. See:",
+            await file.command_on("why", [task.id]),
+        )
+    with path.open("rb") as source:
+        start, end = _part(source, options.attempt, options.lines)
+        source.seek(start)
+        copier = _Copier(source, out, is_raw=options.raw)
+        copier.copy(end)
+        while goes_on:
+            goes_on = await _wait(file, task)
+            copier.copy(os.fstat(source.fileno()).st_size)
+        copier.finish()
+    return 0
+
+
+async def _wait(file: QueueFile, task: StoredTask) -> bool:
+    """Wait a moment, and return whether the job is still unfinished."""
+    await asyncio.sleep(_POLL_SECONDS)
+    await file.refresh()
+    now = await file.queue.get_task(task.id)
+    return now is not None and not now.status.is_terminal
+
+
+def _part(source: IO[bytes], attempt: int | None, lines: int | None) -> tuple[int, int]:
+    """Return the offsets of the wanted part. The search is backwards, since a log may have gigabytes."""
+    start, end = 0, os.fstat(source.fileno()).st_size
+    if not end:
+        return 0, 0
+    with mmap.mmap(source.fileno(), end, access=mmap.ACCESS_READ) as data:
+        at = end
+        while attempt is not None:
+            at = data.rfind(b"\n--- ", 0, at)
+            if mark := _BEGIN.match(data[at + 1 : at + 100]):
+                if int(mark[1]) == attempt:
+                    start = at + 1
+                    break
+                end = at + 1
+            if at < 0:
+                raise CommandError(f"{source.name} has no attempt {attempt}")
+        if lines is None:
+            return start, end
+        at = end - 1
+        for _ in range(lines):
+            if (at := data.rfind(b"\n", start, at)) < 0:
+                return start, end
+        return at + 1, end
+
+
+class _Copier:
+    """Copies a log to standard output: unchanged, or as text without colours and with control characters visible."""
+
+    def __init__(self, source: IO[bytes], out: Output, *, is_raw: bool) -> None:
+        self._source = source
+        self._out = out
+        self._is_raw = is_raw
+        self._decoder = io.IncrementalNewlineDecoder(
+            codecs.getincrementaldecoder("utf-8")("backslashreplace"), translate=True
+        )
+        self._rest = ""
+
+    def copy(self, end: int) -> None:
+        while block := self._source.read(max(0, min(_BLOCK, end - self._source.tell()))):
+            if self._is_raw:
+                sys.stdout.buffer.write(block)
+                continue
+            *lines, self._rest = (self._rest + self._decoder.decode(block)).split("\n")
+            # Bounds the memory for output without line ends.
+            if len(self._rest) > 16 * _BLOCK:
+                lines, self._rest = [*lines, self._rest], ""
+            for line in lines:
+                self._print(line)
+        sys.stdout.flush()
+
+    def finish(self) -> None:
+        if rest := self._rest + self._decoder.decode(b"", final=True):
+            self._print(rest.removesuffix("\n"))
+
+    def _print(self, line: str) -> None:
+        if self._out.is_json:
+            self._out.record({"line": line})
+        else:
+            print("\t".join(map(visible, _COLOUR.sub("", line).split("\t"))))

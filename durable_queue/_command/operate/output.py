@@ -1,0 +1,229 @@
+"""What the commands print: words for tasks, prose, tables and JSON. All text passes through `visible`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+import attrs
+
+from durable_queue import Consumer, StoredTask, TaskFailure, TaskStatus
+from durable_queue._command.stored_run import job_name
+from durable_queue._command.terminal import Terminal, columns_of, cut, pad
+from durable_queue._display import (
+    SHORT_ID_LENGTH,
+    describe_count,
+    describe_duration,
+    describe_time,
+    label,
+    visible,
+)
+
+STATUSES = {
+    "completed": TaskStatus.COMPLETED,
+    "failed": TaskStatus.FAILED,
+    "cancelled": TaskStatus.CANCELLED,
+    "running": TaskStatus.RUNNING,
+    "retrying": TaskStatus.RETRY_SCHEDULED,
+    "pending": TaskStatus.PENDING,
+    "waiting": TaskStatus.WAITING,
+}
+"""The statuses by the words that the commands take and print."""
+
+MOST_NAMED = 3
+"""How many tasks an enumeration names."""
+
+_WORDS = {status: word for word, status in STATUSES.items()}
+_CONFIDENTIAL = ("payload", "result", "deduplicationKey", "idempotencyKey", "handOffReference")
+_LAST_COLUMN = 18
+
+
+class Output:
+    """Standard output. `record` prints only with ``--json``, and the methods for text only without it."""
+
+    def __init__(self, *, is_json: bool, shows_payloads: bool) -> None:
+        self.is_json = is_json
+        self.shows_payloads = shows_payloads
+        self.terminal = Terminal.of(sys.stdout)
+
+    def record(self, data: Mapping[str, Any]) -> None:
+        """Print a JSON object."""
+        if self.is_json:
+            print(json.dumps(data))
+
+    def say(self, text: str = "", style: str = "") -> None:
+        """Print prose."""
+        self._print([self.terminal.paint(row, style) for row in self.terminal.wrap(visible(text))])
+
+    def command(self, line: str) -> None:
+        """Print a command line, unbroken so that it can be copied."""
+        self._print([f"  {self.terminal.paint(visible(line), 'bold')}"])
+
+    def table(
+        self, rows: Sequence[Sequence[str]], *, status: int | None = None, optional: Sequence[int] = ()
+    ) -> None:
+        """Print a table; see `table_lines`."""
+        self._print(table_lines(self.terminal, rows, status=status, optional=optional))
+
+    def _print(self, lines: Sequence[str]) -> None:
+        if lines and not self.is_json:
+            print(*lines, sep="\n")
+
+    def task_json(self, task: StoredTask) -> dict[str, Any]:
+        """Return a task's canonical JSON, without what may be confidential unless ``--payload`` is given."""
+        data: dict[str, Any] = task.to_json() | {"name": job_name(task) or task.name}
+        if not self.shows_payloads:
+            for key in _CONFIDENTIAL:
+                del data[key]
+            for failure in filter(None, [data["lastFailure"], *data["failures"]]):
+                del failure["error"], failure["stackTrace"]
+        return data
+
+    def error_of(self, task: StoredTask, failure: TaskFailure | None = None) -> str:
+        """Return the type of a failure, by default the last; its text only with ``--payload``."""
+        failure = failure or task.last_failure
+        if failure is None:
+            return ""
+        # This text is written by `run`, not by an application.
+        if failure.error_type == "JobFailedError" and job_name(task):
+            return failure.error
+        return (
+            f"{failure.error_type}: {failure.error}"
+            if self.shows_payloads and failure.error
+            else failure.error_type
+        )
+
+    def note(self, task: StoredTask, related: Mapping[str, StoredTask], *, has_consumer: bool) -> str:
+        """Return a few words on a task's state; `related` has the records of `related_ids`."""
+        now = datetime.now(UTC)
+        if task.status is TaskStatus.COMPLETED:
+            return f"took {describe_duration(task.updated_at - task.started_at)}" if task.started_at else ""
+        if cause := cause_id(task):
+            return f"because of {name_of(related[cause]) if cause in related else 'a deleted task'}"
+        if task.status.is_terminal:
+            return self.error_of(task)
+        if task.status is TaskStatus.RUNNING:
+            if task.hand_off_reference is not None:
+                return "handed off"
+            so_far = f"{describe_duration(now - (task.started_at or task.updated_at))} so far"
+            return (so_far if has_consumer else "interrupted") + (
+                ", asked to stop" if task.cancel_requested else ""
+            )
+        if task.status is TaskStatus.WAITING:
+            needed = [related[one] for one in task.depends_on if one in related]
+            names = [name_of(one) for one in needed if not one.status.is_terminal]
+            is_whole = names and len(needed) == len(task.depends_on)
+            return f"needs {some_of(names)}" if is_whole else f"needs {len(task.depends_on):,} in all"
+        if task.next_attempt_at is not None and task.next_attempt_at > now:
+            due = f"due {describe_time(task.next_attempt_at)}"
+            return f"{due}, after {self.error_of(task)}" if task.last_failure else due
+        return "" if task.held else "ready"
+
+
+def warn(message: str, *lines: str) -> None:
+    """Print a message on standard error, and unbroken lines below it."""
+    rows = Terminal.of(sys.stderr).wrap(visible(f"durable-queue: {message}"))
+    print(*rows, *(f"  {visible(line)}" for line in lines), sep="\n", file=sys.stderr)
+
+
+def table_lines(
+    terminal: Terminal,
+    rows: Sequence[Sequence[str]],
+    *,
+    status: int | None = None,
+    optional: Sequence[int] = (),
+) -> list[str]:
+    """Return the lines of a table whose last column is wrapped, or put below its row if there is no room.
+
+    Args:
+        terminal: gives width and colour.
+        rows: the cells.
+        status: the column whose first word is a status, to be coloured.
+        optional: the columns that a narrow terminal drops, in this order.
+    """
+    cells = [[visible(cell) for cell in row] for row in rows]
+    if not cells:
+        return []
+    last, room = len(cells[0]) - 1, terminal.width or sys.maxsize
+    widths = {at: min(room * 3 // 5, max(columns_of(row[at]) for row in cells)) for at in range(last)}
+
+    def used() -> int:
+        return sum(widths.values()) + 2 * len(widths)
+
+    def paint(at: int, cell: str) -> str:
+        word = cell.partition(" ")[0].rstrip(",")
+        return terminal.paint(word, word) + cell[len(word) :] if at == status else cell
+
+    for at in optional:
+        if used() + _LAST_COLUMN > room:
+            del widths[at]
+    while used() - 2 > room:
+        widths[max(widths, key=widths.__getitem__)] -= 1
+    lines = []
+    for row in cells:
+        start = "".join(paint(at, pad(_shorten(row[at], width), width + 2)) for at, width in widths.items())
+        indent = used()
+        if row[last] and indent + columns_of(row[last]) > room:
+            if indent + max(_LAST_COLUMN, *map(columns_of, row[last].split(" "))) > room:
+                lines += [start.rstrip()] if start.strip() else []
+                start, indent = "    ", 4
+            first, *rest = attrs.evolve(terminal, width=room - indent).wrap(row[last])
+        else:
+            first, rest = row[last], []
+        lines += [(start + paint(last, first)).rstrip(), *(" " * indent + one for one in rest)]
+    return lines
+
+
+def _shorten(text: str, width: int) -> str:
+    """Cut the middle out: the end of an id or of a numbered name tells tasks apart."""
+    if columns_of(text) <= width:
+        return text
+    end = text[-SHORT_ID_LENGTH:]
+    return cut(text, width - columns_of(end)) + end if width > columns_of(end) + 3 else cut(text, width)
+
+
+def name_of(task: StoredTask) -> str:
+    """Return the name of a task or job, or else its type and short id."""
+    return visible(job_name(task) or label(task))
+
+
+def state_of(task: StoredTask) -> str:
+    """Return the word for a task's status; ``held`` or ``parked`` for one that is kept from starting."""
+    if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
+        return "held" if task.hold_reason == "requested" else "parked"
+    return _WORDS[task.status]
+
+
+def cause_id(task: StoredTask) -> str | None:
+    """Return the id of the task because of which this one failed or was cancelled, or None."""
+    has_ended_badly = task.status in (TaskStatus.FAILED, TaskStatus.CANCELLED)
+    return task.last_failure.cause_task_id if has_ended_badly and task.last_failure else None
+
+
+def related_ids(tasks: Collection[StoredTask]) -> set[str]:
+    """Return the ids of the tasks that `Output.note` may name."""
+    needed = {one for task in tasks if task.status is TaskStatus.WAITING for one in task.depends_on[:50]}
+    return needed | set(filter(None, map(cause_id, tasks)))
+
+
+def some_of(names: Sequence[str], total: int = 0, most: int = MOST_NAMED) -> str:
+    """Return ``a, b, c and 7 more``; `total` counts also those that `names` leaves out."""
+    more = (total or len(names)) - len(names[:most])
+    return ", ".join(names[:most]) + (f" and {more:,} more" if more else "")
+
+
+def describe_counts(counts: Mapping[TaskStatus, int], noun: str) -> str:
+    """Return ``3 jobs: 1 completed, 2 waiting``."""
+    parts = [f"{counts[status]:,} {word}" for word, status in STATUSES.items() if counts[status]]
+    total = describe_count(sum(counts.values()), noun)
+    return f"{total}: {', '.join(parts)}" if parts else total
+
+
+def describe_consumer(consumer: Consumer | None) -> str:
+    """Return which process works on the file, in lower case."""
+    if consumer is None:
+        return "no process works on the file"
+    return "in use by another process" if consumer.pid is None else f"in use by process {consumer.pid}"

@@ -1,0 +1,113 @@
+"""The commands about a file as a whole: `check`, `backup` and `purge`."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from durable_queue import TaskStatus
+from durable_queue._command.operate.output import Output, describe_consumer, describe_counts
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._display import describe_count, describe_duration
+
+
+async def check(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Print one line on the queue's health, from the file alone; return 1 if it is damaged or over a limit."""
+    if options.deep and not await file.storage.is_intact():
+        return report_check(file, out, problems=["the file is damaged; restore a backup"])
+    now = datetime.now(UTC)
+    survey, counts, consumer = (
+        await file.storage.survey(now),
+        await file.counts(),
+        await file.queue.consumer(),
+    )
+    age = None if survey.ready_since is None else max(timedelta(0), now - survey.ready_since)
+    problems = []
+    if age is not None and options.max_age is not None and age > options.max_age:
+        problems.append(f"oldest ready {file.noun} waits {describe_duration(age)}")
+    if options.max_failed is not None and counts[TaskStatus.FAILED] > options.max_failed:
+        problems.append(describe_count(counts[TaskStatus.FAILED], f"failed {file.noun}"))
+    if options.deep:
+        async for _ in file.walk():
+            pass
+        if file.unreadable:
+            problems.append(describe_count(len(file.unreadable), "unreadable record"))
+    notes = [] if problems else [describe_counts(counts, file.noun)]
+    notes.append(describe_consumer(consumer))
+    if survey.warning is not None:
+        notes.append(f"warning: {survey.warning}")
+    figures = {
+        "counts": {status.value: count for status, count in counts.items()},
+        "ready": survey.ready,
+        "held": survey.held,
+        "oldestReadySeconds": None if age is None else age.total_seconds(),
+        "consumer": None if consumer is None else consumer.to_json(),
+        "warning": survey.warning,
+    }
+    return report_check(file, out, problems=problems, notes=notes, figures=figures)
+
+
+def report_check(
+    file: QueueFile,
+    out: Output,
+    *,
+    problems: Sequence[str],
+    notes: Sequence[str] = (),
+    figures: Mapping[str, Any] | None = None,
+) -> int:
+    """Print the line of `check` and return its exit status."""
+    out.record({"file": str(file.path), "ok": not problems, "problems": problems, **(figures or {})})
+    word, colour = ("NOT WELL", "red") if problems else ("OK", "green")
+    out.say(f"{word} {file.path}: {'; '.join([*problems, *notes])}", colour)
+    return int(bool(problems))
+
+
+async def backup(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Write a consistent copy of the database."""
+    target = options.target
+    if target.is_dir():
+        raise CommandError(f"{target} is a folder; name the copy, such as {target / file.database.name}")
+    if target.exists() and any(one.exists() and target.samefile(one) for one in (file.path, file.database)):
+        raise CommandError(f"{target} is the original; give the copy another name")
+    if target.exists() and not options.replace:
+        raise CommandError(f"{target} exists; --replace overwrites it")
+    await file.storage.backup(target.absolute(), replace=options.replace)
+    size = target.stat().st_size
+    out.record({"file": str(file.database), "copy": str(target), "bytes": size})
+    out.say(f"copied {file.database} to {target} ({_megabytes(size)})")
+    return 0
+
+
+async def purge(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Delete old tasks that have ended, and tell which statuses were not chosen."""
+    statuses = [TaskStatus(word) for word in dict.fromkeys(options.status or ["completed"])]
+    counts, sizes = await file.queue.counts(), {}
+    if options.dry_run:
+        deleted = await file.queue.preview().purge(statuses=statuses, older_than=options.older_than)
+    else:
+        async with file.writing() as (queue, storage):
+            deleted = await queue.purge(statuses=statuses, older_than=options.older_than)
+            if options.compact:
+                saved = await storage.compact()
+                size = file.database.stat().st_size
+                sizes = {"bytesBefore": size + saved, "bytesAfter": size}
+    kept = {
+        one.value: counts[one]
+        for one in (TaskStatus.FAILED, TaskStatus.CANCELLED)
+        if one not in statuses and counts[one]
+    }
+    out.record({"deleted": deleted, "kept": kept, "dryRun": options.dry_run, **sizes})
+    what = describe_count(deleted, f"{' or '.join(map(str, statuses))} {file.noun}")
+    shrunk = f"; {' -> '.join(map(_megabytes, sizes.values()))}" if sizes else ""
+    out.say(f"{'would delete' if options.dry_run else 'deleted'} {what}{shrunk}")
+    verb = "would keep" if options.dry_run else "kept"
+    for word, count in kept.items():
+        what = describe_count(count, f"{word} {file.noun}")
+        out.say(f"{verb} {what} (--status {word} deletes {'it' if count == 1 else 'them'})")
+    return 0
+
+
+def _megabytes(size: int) -> str:
+    return f"{size / 1e6:,.1f} MB"

@@ -1,0 +1,146 @@
+"""The command `watch`: progress, redrawn in a terminal and one line at a time in a pipe."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from argparse import Namespace
+from collections import deque
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+
+import attrs
+
+from durable_queue import Consumer, ProgressReport, StoredTask, TaskStatus
+from durable_queue._command.operate.output import (
+    Output,
+    describe_consumer,
+    name_of,
+    related_ids,
+    state_of,
+    table_lines,
+)
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.terminal import Terminal, cut
+from durable_queue._display import describe_duration, describe_time, visible
+from durable_queue.tasks import TERMINAL_STATUSES, format_instant
+
+_ROWS = 8
+_RATE_FRAMES = 60
+
+_PAUSE_FACTOR = 30
+"""By default a pause is at least this multiple of a frame's processor time, so that a service is not slowed."""
+
+
+@attrs.frozen
+class _Frame:
+    counts: Mapping[TaskStatus, int]
+    tasks: list[StoredTask]
+    related: Mapping[str, StoredTask]
+    consumer: Consumer | None
+
+    @property
+    def total(self) -> int:
+        return sum(self.counts.values())
+
+    @property
+    def ended(self) -> int:
+        return sum(self.counts[status] for status in TERMINAL_STATUSES)
+
+    def summary(self, left: timedelta | None) -> list[str]:
+        shown = (TaskStatus.RUNNING, TaskStatus.FAILED, TaskStatus.CANCELLED)
+        parts = [
+            f"{self.ended:,} of {self.total:,}",
+            *(f"{self.counts[one]:,} {one}" for one in shown if self.counts[one]),
+        ]
+        if self.consumer is None and self.ended < self.total:
+            parts.append(describe_consumer(None))
+        elif left:
+            parts.append(f"{describe_duration(left)} left")
+        return parts
+
+
+async def watch(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Show progress until all tasks have ended; return 1 if one has failed, or if TASK was cancelled."""
+    if options.every is not None and not options.every:
+        raise CommandError("--every must be above zero")
+    await file.select_group(options.group)
+    task = None if options.task is None else await file.find(options.task)
+    history: deque[tuple[float, int]] = deque(maxlen=_RATE_FRAMES)
+    progress: Mapping[str, ProgressReport] = {}
+    drawn, began = 0, time.process_time()
+    while True:
+        frame = await _read(file, task)
+        unfinished = frame.total - frame.ended
+        history.append((time.monotonic(), unfinished))
+        # By how fast the backlog shrinks: tasks may be enqueued and purged meanwhile.
+        seconds, shrunk = history[-1][0] - history[0][0], history[0][1] - unfinished
+        left = timedelta(seconds=seconds * unfinished / shrunk) if shrunk > 0 else None
+        if out.terminal.can_redraw and not out.is_json:
+            lines = _lines(frame, left, progress, out)
+            print(f"\r\x1b[{drawn}A\x1b[J" if drawn else "", "\n".join(lines), sep="")
+            drawn = len(lines)
+        else:
+            _print_line(frame, left, out, is_one=task is not None)
+        sys.stdout.flush()
+        if options.once or not (unfinished or options.forever):
+            return int(bool(frame.counts[TaskStatus.FAILED] or (task and frame.counts[TaskStatus.CANCELLED])))
+        default = max(1, _PAUSE_FACTOR * (time.process_time() - began))
+        until = time.monotonic() + (options.every.total_seconds() if options.every else default)
+        can_ask = drawn and frame.counts[TaskStatus.RUNNING] and frame.consumer and frame.consumer.pid
+        progress = await file.queue.progress() if can_ask else {}
+        await asyncio.sleep(until - time.monotonic())
+        began = time.process_time()
+        await file.refresh()
+
+
+async def _read(file: QueueFile, task: StoredTask | None) -> _Frame:
+    async with file.storage.snapshot():
+        if task is None:
+            counts = await file.counts()
+            tasks = await file.page([TaskStatus.RUNNING], limit=_ROWS)
+            tasks += await file.page([TaskStatus.FAILED], newest_first=True, limit=_ROWS)
+            tasks += [one for one in await file.page(held=True, limit=_ROWS) if one not in tasks]
+        elif now := await file.queue.get_task(task.id):
+            counts, tasks = {status: int(status is now.status) for status in TaskStatus}, [now]
+        else:
+            raise CommandError(f"{name_of(task)} has been deleted")
+        related = await file.storage.get_many(related_ids(tasks))
+    return _Frame(counts, tasks, related, await file.queue.consumer())
+
+
+def _print_line(frame: _Frame, left: timedelta | None, out: Output, *, is_one: bool) -> None:
+    now = datetime.now(UTC)
+    out.record(
+        {
+            "at": format_instant(now),
+            "counts": {status.value: count for status, count in frame.counts.items()},
+            "secondsLeft": None if left is None else left.total_seconds(),
+            "consumer": None if frame.consumer is None else frame.consumer.to_json(),
+        }
+    )
+    states = [f"{name_of(task)} {state_of(task)}" for task in frame.tasks if is_one]
+    out.say("   ".join([describe_time(now), *frame.summary(left), *states]))
+
+
+def _lines(
+    frame: _Frame, left: timedelta | None, progress: Mapping[str, ProgressReport], out: Output
+) -> list[str]:
+    """Return a frame that fits the window: after a wrapped or scrolled line the next frame would not cover it."""
+    terminal = Terminal.of(sys.stdout)
+    width = terminal.width or 80
+    size = min(20, width // 4)
+    filled = size * frame.ended // frame.total if frame.total else size
+    first, *parts = frame.summary(left)
+    lines = [f"[{'#' * filled:-<{size}}]  {first}"]
+    for part in parts:
+        joined = f"{lines[-1]}   {part}"
+        lines[-1:] = [joined] if len(joined) <= width else [lines[-1], part]
+    rows = []
+    for task in frame.tasks:
+        note = out.note(task, frame.related, has_consumer=frame.consumer is not None)
+        if task.id in progress and task.status is TaskStatus.RUNNING:
+            note = f"{progress[task.id].fraction:.0%}, {note}"
+        rows.append((state_of(task), name_of(task), cut(visible(note), width - 4)))
+    return [*map(terminal.fit, lines), *table_lines(terminal, rows, status=0)][: max(1, terminal.height - 1)]

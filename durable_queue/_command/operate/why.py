@@ -1,0 +1,375 @@
+"""The command `why`: the library's explanations, each with the command that mends the task."""
+
+from __future__ import annotations
+
+import asyncio
+from argparse import Namespace
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import attrs
+
+from durable_queue import (
+    Consumer,
+    Explanation,
+    ReasonKind,
+    StoredTask,
+    TaskExpiredError,
+    TaskNotFoundError,
+    TaskStateError,
+    TaskStatus,
+)
+from durable_queue._command.operate.output import (
+    MOST_NAMED,
+    Output,
+    cause_id,
+    describe_consumer,
+    describe_counts,
+    name_of,
+    some_of,
+    state_of,
+)
+from durable_queue._command.operate.queue_file import QueueFile, order_of
+from durable_queue._command.stored_run import job_name
+from durable_queue._display import describe_count, mentioned_ids, sentence
+from durable_queue.tasks import ACTIVE_STATUSES
+
+SAMPLE = 500
+"""How many tasks of each kind are read without TASK."""
+
+MOST_CAUSES = 10
+
+_MOST_ARGUMENTS = 20
+
+# Parts of the library's sentences that describe the asking queue, which here is never the consumer.
+_IDLE = " This queue is not started; a program that runs these tasks can say more."
+_UNANSWERED = " This is all that the file tells: "
+_ELSEWHERE = "is running in another process, or was interrupted and is recovered at the next start"
+
+_FOR_THE_PROGRAM = {
+    ReasonKind.PARKED: "Start a version of the program that can run it; it then goes on by itself.",
+    ReasonKind.NO_HANDLER: "Register a handler for its type in the program.",
+    ReasonKind.GATE: "Only the program can open the gate.",
+    ReasonKind.QUEUE_PAUSED: "Only the program can resume it.",
+    ReasonKind.STORAGE: "Look at the free space of the disk and at the program's log.",
+}
+_START = "Start the program that runs these tasks."
+
+
+@attrs.define(kw_only=True)
+class _Finding:
+    """The explanation of a task, which may stand for several alike."""
+
+    task: StoredTask
+    text: str
+    reasons: list[str]
+    cause_id: str | None = None
+    is_stuck: bool = False
+    command: str | None = None
+    details: str | None = None
+    heading: str = ""
+    count: int = 1
+
+    def add(self, text: str) -> None:
+        self.text += f" {text}"
+
+    def print(self, out: Output) -> None:
+        task = self.task
+        out.record(
+            {
+                "id": task.id,
+                "type": task.type,
+                "name": job_name(task) or task.name,
+                "status": task.status.value,
+                "count": self.count,
+                "stuck": self.is_stuck,
+                "reasons": self.reasons,
+                "causeId": self.cause_id,
+                "sentence": self.text,
+                "command": self.command,
+            }
+        )
+        if self.heading:
+            out.say(self.heading, state_of(task))
+        if self.command is None:
+            out.say(self.text)
+        else:
+            out.say(f"{self.text.removesuffix('.')}:")
+            out.command(self.command)
+
+
+async def why(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Explain one task, or all that is stuck; return 1 if something will not run without help."""
+    consumer = await file.queue.consumer()
+    examiner = _Examiner(file, out, None if consumer is None or consumer.is_borrowed else consumer)
+    if options.task is not None:
+        finding = await examiner.one(await file.find(options.task))
+        finding.print(out)
+        return int(finding.is_stuck)
+    findings = await examiner.everything()
+    for finding in findings:
+        out.say()
+        finding.print(out)
+    return int(any(finding.is_stuck for finding in findings))
+
+
+@attrs.frozen
+class _Examiner:
+    file: QueueFile
+    out: Output
+    consumer: Consumer | None
+
+    @property
+    def _can_ask(self) -> bool:
+        return self.consumer is not None and self.consumer.pid is not None and self.file.storage.is_live
+
+    async def one(self, task: StoredTask) -> _Finding:
+        """Explain a task. The consumer takes up to half a second, so it is asked only if the file has no reason."""
+        told = await self._stored(task)
+        root = told.cause or told
+        is_asked = (
+            self._can_ask and told.can_run and _kinds(root) <= {ReasonKind.QUEUE_IDLE, ReasonKind.INTERRUPTED}
+        )
+        if is_asked:
+            told = await self.file.queue.explain(task.id)
+        finding = await self._finding(task, told, is_asked=is_asked)
+        if self.consumer is None and told.can_run and not finding.is_stuck:
+            finding = await self._described(task, told)
+            self._advise_start(finding, "No process works on the file.")
+        return finding
+
+    async def everything(self) -> list[_Finding]:
+        """Print the counts, and return a finding for each cause; those with a command come last."""
+        file, out = self.file, self.out
+        ready = await self._ready_examples() if self._can_ask else []
+        answers, (counts, samples) = await asyncio.gather(
+            asyncio.gather(*map(self._ask, ready)), self._read()
+        )
+        tasks = {task.id: task for sample in samples for task in sample}
+        is_partial = any(len(sample) == SAMPLE for sample in samples)
+        findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
+        causes = _by_cause(tasks)
+        for alike in causes[:MOST_CAUSES]:
+            with suppress(TaskNotFoundError):
+                findings.append(await self._cause(alike, list(tasks.values()), is_partial=is_partial))
+        if self.consumer is None and (unfinished := await file.page(ACTIVE_STATUSES, limit=1)):
+            count = sum(counts[status] for status in ACTIVE_STATUSES)
+            text = f"{describe_count(count, f'unfinished {file.noun}')} cannot go on,"
+            findings.insert(0, _Finding(task=unfinished[0], text=text, reasons=["queueIdle"], count=count))
+            self._advise_start(findings[0], "because no process works on the file.")
+        out.say(f"{describe_counts(counts, file.noun)}. {describe_consumer(self.consumer).capitalize()}.")
+        if is_partial:
+            out.say(f"Only the newest {SAMPLE} of each status were examined.", "dim")
+        if len(causes) > MOST_CAUSES:
+            out.say(f"These are {MOST_CAUSES} of {len(causes):,} causes.", "dim")
+        if not any(finding.is_stuck for finding in findings):
+            out.say("Nothing is stuck.", "green")
+        if details := next(filter(None, (finding.details for finding in findings)), None):
+            out.say("To read an error, for example:")
+            out.command(details)
+        return sorted(findings, key=lambda finding: (finding.is_stuck, finding.command is not None))
+
+    async def _read(self) -> tuple[dict[TaskStatus, int], list[list[StoredTask]]]:
+        samples = [await self.file.page(held=True, newest_first=True, limit=SAMPLE)]
+        for status in (
+            TaskStatus.FAILED,
+            TaskStatus.CANCELLED,
+            TaskStatus.RETRY_SCHEDULED,
+            TaskStatus.RUNNING,
+            TaskStatus.PENDING,
+        ):
+            page = await self.file.page([status], newest_first=True, limit=SAMPLE)
+            samples.append([task for task in page if _kind_of(task) not in ("ready", "running")])
+        # A root cause is older than the tasks that it ended, which may fill the sample.
+        causes = await self.file.storage.get_many(
+            {cause for one in samples for cause in map(cause_id, one) if cause}
+        )
+        samples.append([task for task in causes.values() if state_of(task) in ("failed", "cancelled")])
+        return await self.file.counts(), samples
+
+    async def _ready_examples(self) -> list[StoredTask]:
+        """Return a ready task of each type, the oldest if possible: gates and limits apply to types."""
+        examples: dict[str, StoredTask] = {}
+        for newest_first in (False, True):
+            for task in await self.file.page(
+                [TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED], newest_first=newest_first
+            ):
+                if _kind_of(task) == "ready":
+                    examples.setdefault(task.type, task)
+        return list(examples.values())[:MOST_CAUSES]
+
+    async def _ask(self, task: StoredTask) -> _Finding | None:
+        try:
+            return await self._finding(task, await self.file.queue.explain(task.id), is_asked=True)
+        except TaskNotFoundError:
+            return None
+
+    async def _stored(self, task: StoredTask) -> Explanation:
+        # Inside a snapshot the consumer is not asked.
+        async with self.file.storage.snapshot():
+            return await self.file.queue.explain(task.id)
+
+    async def _cause(
+        self, alike: Sequence[StoredTask], tasks: Sequence[StoredTask], *, is_partial: bool
+    ) -> _Finding:
+        """Explain the first of several tasks with the same cause, with a command for all."""
+        first, ids, kind = alike[0], {task.id for task in alike}, _kind_of(alike[0])
+        finding = await self._finding(first, await self._stored(first))
+        ended = [name_of(task) for task in reversed(tasks) if cause_id(task) in ids]
+        finding.count = len(alike)
+        finding.heading = f"{kind}: {some_of([name_of(task) for task in alike])}"
+        if kind == "failed" and len(alike) > 1:
+            errors = Counter(self.out.error_of(task) or "no error" for task in alike).most_common()
+            finding.heading += f" ({some_of([f'{count:,} with {error}' for error, count in errors])})"
+        if ended:
+            finding.heading += f"; ended as a result: {some_of(ended)}"
+        if kind == "cancelled":
+            # It was cancelled on request.
+            finding.is_stuck = False
+        if len(alike) > 1 and finding.command is not None:
+            verb, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
+            if kind in ("held", "failed") and first.type.isprintable():
+                finding.add(f"For all {kind} {self.file.noun}s of this type.")
+                finding.command = self.file.command(verb, option, f"--type={first.type}")
+            else:
+                named = [task.id for task in alike[:_MOST_ARGUMENTS]]
+                finding.add(
+                    f"For {len(named)} of them."
+                    if is_partial or len(named) < len(alike)
+                    else "For all of them."
+                )
+                finding.command = await self.file.command_on(verb, named)
+        return finding
+
+    async def _described(self, task: StoredTask, told: Explanation) -> _Finding:
+        """Return a finding without advice."""
+        file, root = self.file, told.cause or told
+        text = told.sentence.replace(_IDLE, "")
+        text = (text.rpartition(_UNANSWERED)[0] or text).replace(
+            _ELSEWHERE, "is running" if self.consumer else "was interrupted"
+        )
+        text = sentence(attrs.evolve(told, sentence=text), await file.names(mentioned_ids(told)))
+        details = None
+        if root.failure is not None and (source := await file.queue.get_task(root.task_id)):
+            error = self.out.error_of(source, root.failure)
+            text = text.replace(f" {root.failure.error_type} on attempt", f" {error} on attempt", 1)
+            if source.attempts and job_name(source):
+                details = await file.command_on("log", [source.id])
+            elif source.attempts:
+                details = await file.command_on("show", [source.id], "--payload")
+        # The library's queue is idle here even while another process consumes.
+        hidden = ReasonKind.QUEUE_IDLE if self.consumer else None
+        return _Finding(
+            task=attrs.evolve(task, status=told.status),
+            text=text,
+            reasons=[reason.kind.value for reason in told.reasons if reason.kind is not hidden],
+            cause_id=told.cause.task_id if told.cause else None,
+            details=details,
+        )
+
+    async def _finding(self, task: StoredTask, told: Explanation, *, is_asked: bool = False) -> _Finding:
+        """Return a finding with advice."""
+        finding = await self._described(task, told)
+        if told.status is TaskStatus.COMPLETED:
+            return finding
+        if told.status.is_terminal:
+            finding.is_stuck = True
+            if told.retries:
+                finding.command = await self.file.command_on("retry", told.retries)
+            else:
+                await self._advise_without_retries(finding)
+            return finding
+        root = told.cause or told
+        kinds = _kinds(told) | _kinds(root)
+        advice = [text for kind, text in _FOR_THE_PROGRAM.items() if kind in kinds]
+        if is_asked and self.consumer and _UNANSWERED in told.sentence:
+            advice.append(
+                f"Process {self.consumer.pid} works on the file but did not answer: it is blocked or stopped."
+            )
+        for text in advice:
+            finding.add(text)
+        held = await self._held_among(task)
+        finding.is_stuck = bool(advice or held or not told.can_run)
+        if held:
+            is_named = held == [root.task_id] or (held == [task.id] and told.cause is None)
+            names = "it" if is_named else some_of(list((await self.file.names(held)).values()))
+            finding.add(f"To release {names}.")
+            finding.command = await self.file.command_on("release", held)
+        elif ReasonKind.RETRY in _kinds(root):
+            finding.add("To start that attempt now.")
+            finding.command = await self.file.command_on("retry", [root.task_id])
+        return finding
+
+    async def _held_among(self, task: StoredTask) -> list[str]:
+        """Return the ids of the held tasks among a task and the nearest `SAMPLE` that it waits for."""
+        held: list[str] = []
+        seen, level = {task.id}, [task]
+        while level:
+            held += [one.id for one in level if state_of(one) == "held"]
+            needed = {id_ for one in level if one.status is TaskStatus.WAITING for id_ in one.depends_on}
+            ids = sorted(needed - seen)[: SAMPLE - len(seen)]
+            seen.update(ids)
+            level = sorted((await self.file.storage.get_many(ids)).values(), key=order_of)
+        return held
+
+    async def _advise_without_retries(self, finding: _Finding) -> None:
+        """Advise on a task that needs more retries than an explanation names, or that cannot be retried."""
+        file, preview = self.file, self.file.queue.preview()
+        if cause_id(finding.task):
+            for failed in await file.page([TaskStatus.FAILED], newest_first=True, limit=SAMPLE):
+                with suppress(TaskStateError):
+                    await preview.retry(failed.id, dependents=True)
+        try:
+            if finding.task.id not in preview.changes:
+                await preview.retry(finding.task.id)
+        except TaskStateError as error:
+            finding.add(f"A retry is refused: {error}.")
+        else:
+            finding.add(f"It needs many failed {file.noun}s; to retry all that have failed.")
+            finding.command = file.command("retry", "--failed")
+
+    def _advise_start(self, finding: _Finding, reason: str) -> None:
+        finding.is_stuck = True
+        finding.command = self.file.run_command(finding.task)
+        finding.add(f"{reason} {'To go on.' if finding.command else _START}")
+
+
+def _kinds(told: Explanation) -> set[ReasonKind]:
+    return {reason.kind for reason in told.reasons}
+
+
+def _kind_of(task: StoredTask) -> str:
+    """Return a task's state, told apart by what mends it."""
+    state = state_of(task)
+    if cause_id(task):
+        return "ended by a dependency"
+    if (
+        state == "cancelled"
+        and task.last_failure
+        and task.last_failure.error_type == TaskExpiredError.__name__
+    ):
+        return "expired"
+    if state == "running" and task.hand_off_reference is not None:
+        return "handed off"
+    if state in ("pending", "retrying") and not (
+        task.next_attempt_at and task.next_attempt_at > datetime.now(UTC)
+    ):
+        return "ready"
+    return "scheduled" if state == "pending" else state
+
+
+def _by_cause(tasks: Mapping[str, StoredTask]) -> list[list[StoredTask]]:
+    """Return the root causes, those that need help first; more than a few of one kind and type are one cause."""
+    kinds: dict[tuple[str, str], list[StoredTask]] = defaultdict(list)
+    for task in sorted(tasks.values(), key=order_of):
+        cause = tasks.get(cause_id(task) or "")
+        if cause is None or not cause.status.is_terminal:
+            kinds[_kind_of(task), task.type].append(task)
+    causes = []
+    for key in sorted(
+        kinds, key=lambda key: key[0] not in ("held", "parked", "failed", "expired", "ended by a dependency")
+    ):
+        causes += [kinds[key]] if len(kinds[key]) > MOST_NAMED else [[task] for task in kinds[key]]
+    return causes
