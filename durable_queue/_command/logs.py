@@ -6,6 +6,7 @@ import hashlib
 import os
 import re
 import shlex
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import IO
@@ -13,6 +14,10 @@ from typing import IO
 _PLAIN = re.compile(r"[a-z0-9_-]+(?:\.[a-z0-9_-]+)*")
 _RESERVED = re.compile(r"(?:con|prn|aux|nul|com\d|lpt\d)(?:\..*)?")
 _LONGEST = 80
+_TAIL_BYTES = 64 * 1024
+_BEGIN_MARK = re.compile(r"^--- [\d-]+ [\d:]+ attempt \d+ of \d+.*\n?", re.MULTILINE)
+_END_MARK = re.compile(r"^--- .* \(attempt \d+ of \d+, .*\)\n", re.MULTILINE)
+_COLOUR = re.compile(r"\x1b\[[\d;]*[mK]")
 
 
 def log_name(name: str) -> str:
@@ -35,12 +40,43 @@ def open_log(path: Path) -> IO[bytes]:
     Raises:
         OSError: it cannot be opened.
     """
+    return open(path, "ab", buffering=0, opener=open_private)
 
-    def opener(name: str, flags: int) -> int:
-        # If the path is a FIFO without a reader, opening it would block the whole command.
-        return os.open(name, flags | getattr(os, "O_NONBLOCK", 0), 0o666)
 
-    return open(path, "ab", buffering=0, opener=opener)
+def open_private(name: str, flags: int) -> int:
+    """An opener for `open` that creates files for their owner only."""
+    # If the path is a FIFO, opening it would block the whole command.
+    return os.open(name, flags | getattr(os, "O_NONBLOCK", 0), 0o600)
+
+
+def rotate_log(path: Path) -> None:
+    """Rename a log to ``NAME.log.1``, unless it is a link or a special file."""
+    # Windows cannot rename a file that a reader has open; the log then grows for one more run.
+    with suppress(OSError):
+        if path.is_file() and not path.is_symlink():
+            path.replace(f"{path}.1")
+
+
+def delete_log(path: Path) -> None:
+    """Delete a log and its rotated copy, where that is possible."""
+    for one in (path, Path(f"{path}.1")):
+        with suppress(OSError):
+            one.unlink()
+
+
+def last_output(path: Path, count: int) -> list[str]:
+    """Return the last lines that a job wrote in its latest attempt; none if the log cannot be read."""
+    try:
+        with open(path, "rb", opener=open_private) as log:
+            start = log.seek(max(0, log.seek(0, os.SEEK_END) - _TAIL_BYTES))
+            text = log.read(_TAIL_BYTES).decode("utf-8", "replace")
+    except OSError:
+        return []
+    # An incomplete first line could be the end of a command line, which can be secret.
+    text = _BEGIN_MARK.split(text.partition("\n")[2] if start else text)[-1]
+    text = _COLOUR.sub("", _END_MARK.sub("", text)).rstrip()
+    # A progress bar redraws its line after a carriage return.
+    return [line.rstrip().rpartition("\r")[2].expandtabs() for line in text.split("\n")[-count:] if text]
 
 
 def write_mark(log: IO[bytes], text: str) -> None:

@@ -5,8 +5,21 @@ from __future__ import annotations
 import contextlib
 import os
 import queue
+import re
 import sys
 import threading
+from typing import Self
+
+from durable_queue._command.terminal import ERASE_LINE, Terminal
+from durable_queue._display import visible
+
+LOG = "; log: "
+"""Precedes the path of a log, which a terminal shows on a row of its own."""
+
+QUOTE = "  | "
+"""Precedes a line of a job's output."""
+
+_WORD = re.compile(r"^(\d\d:\d\d:\d\d |)([a-z]+)(?= |$)")
 
 
 class Printer:
@@ -16,26 +29,53 @@ class Printer:
     """
 
     def __init__(self) -> None:
-        self._lines: queue.SimpleQueue[str | None] = queue.SimpleQueue()
+        self._batches: queue.SimpleQueue[tuple[str, ...] | None] = queue.SimpleQueue()
+        self._progress = ""
         self._thread = threading.Thread(target=self._work, name="durable-queue-printer", daemon=True)
+
+    def __enter__(self) -> Self:
         self._thread.start()
+        return self
 
-    def print(self, line: str) -> None:
-        """Queue a line for printing."""
-        self._lines.put(line)
-
-    def close(self) -> None:
-        """Wait until all lines are printed."""
-        self._lines.put(None)
+    def __exit__(self, *_: object) -> None:
+        self.show_progress("")
+        self._batches.put(None)
         self._thread.join()
 
+    def print(self, *lines: str) -> None:
+        """Queue lines for printing; all are printed when the block has been left."""
+        if lines:
+            self._batches.put(lines)
+
+    def show_progress(self, text: str) -> None:
+        """Keep a text on the last row of a terminal; an empty one removes it."""
+        self._progress = text
+        self._batches.put(())
+
     def _work(self) -> None:
-        while (line := self._lines.get()) is not None:
+        progress = ""
+        terminal = Terminal.of(sys.stdout)
+        while (lines := self._batches.get()) is not None:
+            erase = ERASE_LINE if progress else ""
+            if terminal.width is not None:
+                terminal = Terminal.of(sys.stdout)
+            progress = terminal.fit(visible(self._progress)) if terminal.can_redraw else ""
+            rows = [f"{row}\n" for line in lines for row in _rows(visible(line), terminal)]
             try:
-                print(line, flush=True)
+                print("".join([erase, *rows, progress]), end="", flush=True)
             except (OSError, ValueError):
                 _silence()
-                return
+
+
+def _rows(line: str, terminal: Terminal) -> list[str]:
+    if terminal.width is None:
+        return [line]
+    if line.startswith(QUOTE):
+        return terminal.wrap(line, QUOTE)
+    text, _, log = line.partition(LOG)
+    rows = terminal.wrap(text, "  ")
+    rows[0] = _WORD.sub(lambda found: found[1] + terminal.paint(found[2], found[2]), rows[0])
+    return [*rows, terminal.paint(f"  log: {log}", "dim")] if log else rows
 
 
 def make_encodable() -> None:

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from datetime import datetime, timedelta
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from durable_queue._command.jobfile import Job
+from durable_queue._command.logs import last_output
+from durable_queue._command.plan import Action, Plan, Run
+from durable_queue._command.printer import LOG, QUOTE
+from durable_queue._command.stored_run import job_name
+from durable_queue._command.terminal import columns_of, cut, pad
+from durable_queue._display import describe_count, describe_duration, describe_time
 from durable_queue.errors import DependencyFailedError
 from durable_queue.events import (
     QueueEvent,
@@ -17,9 +24,14 @@ from durable_queue.events import (
     TaskRetryScheduled,
     TaskStarted,
 )
-from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskFailure, TaskStatus
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskFailure, TaskStatus
 
 _STORAGE_REPEAT = timedelta(minutes=1)
+_MOST_NAMED = 3
+_MOST_TAILS = 10
+_TAIL_LINES = 10
+_TAIL_COLUMNS = 500
+_NAME_COLUMNS = 30
 
 
 class Report:
@@ -36,9 +48,25 @@ class Report:
         self._names = names
         self._logs = logs
         self._storage_said_at: datetime | None = None
+        self._cascades: dict[tuple[str, str], list[str]] = defaultdict(list)
+
+    def lines(self, event: QueueEvent) -> list[str]:
+        """Return the lines to print after an event. Jobs that end because of another are collected until `flush`."""
+        if isinstance(event, TaskFailed | TaskCancelled) and event.task_id in self._names and not _ran(event):
+            word = "failed" if isinstance(event, TaskFailed) else "cancelled"
+            self._cascades[word, self._reason(event.failure)].append(self._names[event.task_id])
+            return []
+        line = self.line(event)
+        return [] if line is None else [*self.flush(), line]
+
+    def flush(self) -> list[str]:
+        """Return the lines for the collected jobs, and forget them."""
+        lines = [stamped(datetime.now(UTC), word, text) for word, text in _folded(self._cascades)]
+        self._cascades.clear()
+        return lines
 
     def line(self, event: QueueEvent) -> str | None:
-        """Return the line for an event, or None if it is not shown."""
+        """Return the line for an event, or None if it has no line of its own."""
         if isinstance(event, QueueStorageFailure):
             return self._storage_line(event)
         name = self._names.get(getattr(event, "task_id", ""))
@@ -54,34 +82,41 @@ class Report:
             return stamped(event.at, "retry", text + self._log(name))
         if isinstance(event, TaskFailed):
             return stamped(event.at, "failed", self._failed(name, event.attempt, event.failure))
-        if isinstance(event, TaskCancelled):
-            return stamped(event.at, "cancelled", self._cancelled(name, event.failure))
         return None
 
-    def summary(self, tasks: Iterable[StoredTask], took: timedelta | None) -> list[str]:
-        """Return the lines of the summary: the counts, then every job that did not complete.
+    def summary(self, run: Run, names: Collection[str], took: timedelta | None) -> list[str]:
+        """Return the counts, the jobs that did not run, and last the failures with the end of their output.
 
         Args:
-            tasks: all tasks of the run.
-            took: how long the command worked on it, or None when it did not.
+            run: the run.
+            names: the jobs to count.
+            took: how long the command worked on them, or None when it did not.
         """
-        by_status: dict[TaskStatus, list[StoredTask]] = {status: [] for status in TaskStatus}
-        for task in tasks:
-            by_status[task.status].append(task)
-        total = sum(map(len, by_status.values()))
-        ended = {status: len(by_status[status]) for status in TaskStatus if status in TERMINAL_STATUSES}
-        counts = ", ".join(f"{count} {status.value}" for status, count in ended.items())
-        unfinished = total - sum(ended.values())
-        left = f", {unfinished} left" if unfinished else ""
-        failed = [
-            _row("failed", self._failed(self._names[task.id], task.attempts, task.last_failure))
-            for task in by_status[TaskStatus.FAILED]
-        ]
-        cancelled = [
-            _row("cancelled", self._cancelled(self._names[task.id], task.last_failure))
-            for task in by_status[TaskStatus.CANCELLED]
-        ]
-        return [f"{counts}{left} of {describe_count(total, 'job')}{_took(took)}", *failed, *cancelled]
+        statuses = {name: run.record.jobs[name].status for name in names}
+        count = Counter(status.value if status.is_terminal else "left" for status in statuses.values())
+        counts = ", ".join(f"{count[word]:,} {word}" for word in ("completed", "failed", "cancelled"))
+        left = f", {count['left']:,} left" if count["left"] else ""
+        others = defaultdict(list)
+        failed = []
+        for name, status in statuses.items():
+            if status not in (TaskStatus.FAILED, TaskStatus.CANCELLED):
+                continue
+            task = run.task_of(name)
+            if task is None:
+                others[status.value, "purged from the database"].append(name)
+            elif status is TaskStatus.FAILED and not _is_verdict(task.last_failure):
+                failed.append((name, task))
+            else:
+                others[status.value, self._reason(task.last_failure)].append(name)
+        lines = [f"{counts}{left} of {describe_count(len(names), 'job')}{_took(took)}"]
+        lines += [_row(word, text) for word, text in _folded(others)]
+        for position, (name, task) in enumerate(failed):
+            lines.append(_row("failed", self._failed(name, task.attempts, task.last_failure)))
+            if position >= len(failed) - _MOST_TAILS:
+                lines += [
+                    QUOTE + cut(line, _TAIL_COLUMNS) for line in last_output(self._logs[name], _TAIL_LINES)
+                ]
+        return lines
 
     def _storage_line(self, event: QueueStorageFailure) -> str | None:
         # Limited by time, because the queue retries without end and a fault may be intermittent.
@@ -93,12 +128,7 @@ class Report:
         return stamped(event.at, "storage", f"{event.operation} {then}: {kind}: {event.error}")
 
     def _failed(self, name: str, attempt: int, failure: TaskFailure | None) -> str:
-        if failure is None or _is_verdict(failure):
-            return f"{name}: {self._reason(failure)}"
         return f"{name}{self._of(name, attempt)}: {self._reason(failure)}{self._log(name)}"
-
-    def _cancelled(self, name: str, failure: TaskFailure | None) -> str:
-        return f"{name}: {self._reason(failure)}"
 
     def _reason(self, failure: TaskFailure | None) -> str:
         if failure is None:
@@ -106,15 +136,14 @@ class Report:
         if _is_verdict(failure):
             cause = self._names.get(failure.cause_task_id or "")
             return "a job that it needs did not complete" if cause is None else f"because of {cause}"
-        # The message may contain line breaks.
-        return " ".join(failure.error.split())
+        return _message(failure)
 
     def _of(self, name: str, attempt: int) -> str:
         attempts = self._jobs[name].retries + 1
         return "" if attempts == 1 else f" (attempt {attempt} of {attempts})"
 
     def _log(self, name: str) -> str:
-        return f"; log: {self._logs[name]}"
+        return f"{LOG}{self._logs[name]}"
 
 
 def stamped(at: datetime, word: str, text: str) -> str:
@@ -122,20 +151,87 @@ def stamped(at: datetime, word: str, text: str) -> str:
     return f"{at.astimezone():%H:%M:%S} {_row(word, text)}"
 
 
-def describe_count(count: int, noun: str) -> str:
-    """Return ``1 job`` or ``2 jobs``."""
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+def describe_progress(done: int, total: int, running: Sequence[StoredTask]) -> str:
+    """Return a text such as ``37/200 done, 2 running: encode (4 min 2 s), fetch (0.3 s)``."""
+    now = datetime.now(UTC)
+    names = [
+        f"{job_name(task)} ({describe_duration(now - (task.started_at or task.updated_at))})"
+        for task in running[:_MOST_NAMED]
+    ]
+    more = ", ..." if len(running) > len(names) else ""
+    return f"{done}/{total} done" + (f", {len(running)} running: {', '.join(names)}{more}" if running else "")
 
 
-def describe_duration(duration: timedelta) -> str:
-    """Return a duration in at most two units: ``0.4 s``, ``2 min 5 s``, ``1 h 2 min``."""
-    seconds = duration.total_seconds()
-    if seconds < 59.95:
-        return f"{seconds:.1f} s"
-    whole = round(seconds)
-    if whole < 3600:
-        return f"{whole // 60} min {whole % 60} s"
-    return f"{whole // 3600} h {whole % 3600 // 60} min"
+def describe_plan(plan: Plan | None, with_retry: Plan) -> list[str]:
+    """Return a line for each job of `with_retry`, and how many jobs would run by either plan; None runs none."""
+    width = min(_NAME_COLUMNS, max(map(columns_of, with_retry.selected)))
+    starting = _starting(with_retry)
+    lines = [
+        f"{'run' if name in starting else 'keep':<6} {pad(name, width)}  {_note(with_retry, name)}"
+        for name in with_retry.selected
+    ]
+    total = f"{len(starting):,} of {describe_count(len(with_retry.selected), 'job')} would run"
+    without = len(_starting(plan)) if plan else 0
+    if without != len(starting):
+        total += f" with --retry, {f'{without:,}' if without else 'none'} without"
+    return [*lines, f"{total}." if starting else f"{total}; --again runs all."]
+
+
+def _starting(plan: Plan) -> set[str]:
+    """Return the jobs to run, without those that a failure which is kept will end at once."""
+    dead: set[str] = set()
+    for name, action in plan.actions.items():
+        job = plan.file.jobs[name]
+        if action is Action.KEEP:
+            if plan.run.record.jobs[name].status is not TaskStatus.COMPLETED:
+                dead.add(name)
+        elif job.if_needed_fails is not DependencyFailurePolicy.RUN and not dead.isdisjoint(job.needs):
+            dead.add(name)
+    return set(plan.to_run) - dead
+
+
+def _note(plan: Plan, name: str) -> str:
+    if name in plan.reasons:
+        return plan.reasons[name]
+    task = plan.run.task_of(name)
+    if task is None:
+        return f"{plan.run.record.jobs[name].status}, purged"
+    ended = f"{task.status} {describe_time(task.updated_at)}"
+    if plan.actions[name] is Action.KEEP:
+        return ended
+    if task.held and task.id not in plan.run.record.own_holds:
+        return "held; after a release"
+    if need := next(
+        (need for need in plan.file.jobs[name].needs if plan.actions[need] is not Action.KEEP), None
+    ):
+        return f"needs {need}"
+    if plan.actions[name] is Action.RESUME:
+        return "not finished"
+    failure = task.last_failure
+    reason = "" if failure is None or _is_verdict(failure) else f" ({_message(failure)})"
+    return f"{ended}{reason}; with --retry"
+
+
+def _folded(jobs: Mapping[tuple[str, str], list[str]]) -> list[tuple[str, str]]:
+    """Return a word and a text for each job, or for all that share word and reason if they are many."""
+    rows = []
+    for (word, reason), names in jobs.items():
+        if len(names) <= _MOST_NAMED:
+            rows += [(word, f"{name}: {reason}") for name in names]
+        else:
+            joint = f" {word} " if reason.startswith("because") else ": "
+            rows.append((word, f"{describe_count(len(names), 'job')}{joint}{reason}"))
+    return rows
+
+
+def _message(failure: TaskFailure) -> str:
+    # The cancellation of a running job is recorded as that of its coroutine, without a text.
+    fallback = "cancelled on request" if failure.error_type == "CancelledError" else failure.error_type
+    return " ".join(failure.error.split()) or fallback
+
+
+def _ran(event: TaskFailed | TaskCancelled) -> bool:
+    return isinstance(event, TaskFailed) and not _is_verdict(event.failure)
 
 
 def _row(word: str, text: str) -> str:
@@ -146,5 +242,5 @@ def _took(duration: timedelta | None) -> str:
     return "" if duration is None else f" in {describe_duration(duration)}"
 
 
-def _is_verdict(failure: TaskFailure) -> bool:
-    return failure.error_type == DependencyFailedError.__name__
+def _is_verdict(failure: TaskFailure | None) -> bool:
+    return failure is not None and failure.error_type == DependencyFailedError.__name__

@@ -1,4 +1,4 @@
-"""One run of a jobs file: enqueue its jobs atomically or resume them, run them, and report the outcome."""
+"""The command `run`: plan what a jobs file needs, store that, run the jobs, and report the outcome."""
 
 from __future__ import annotations
 
@@ -10,39 +10,41 @@ import signal
 import sqlite3
 import sys
 import time
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from durable_queue import (
     DurableQueue,
     DurableQueueError,
-    EventsMissed,
     QueueEvent,
     QueueInUseError,
     QueueStorageFailure,
-    RetryPolicy,
-    StoredTask,
     TaskCancelled,
     TaskCompleted,
     TaskFailed,
-    TaskGraph,
     TaskRetryScheduled,
     TaskStarted,
     TaskStatus,
 )
-from durable_queue._command.attempt import JobRunner, ShellJob
-from durable_queue._command.jobfile import JobFile, JobFileError, read_job_file
+from durable_queue._command.attempt import JobRunner
+from durable_queue._command.jobfile import JobFile, JobFileError, is_stream, read_job_file
+from durable_queue._command.journal import Journal
 from durable_queue._command.leftovers import end_leftovers, run_below
 from durable_queue._command.logs import log_name
+from durable_queue._command.plan import Plan, RefusedError, Run, find_run, read_run, select
 from durable_queue._command.printer import Printer, make_encodable
 from durable_queue._command.process import Processes
-from durable_queue._command.report import Report, describe_count, describe_duration, stamped
+from durable_queue._command.report import Report, describe_plan, describe_progress, stamped
+from durable_queue._command.store import RunStore, release_others
+from durable_queue._command.stored_run import database_of, job_name, log_folder
+from durable_queue._command.terminal import Terminal, command_line
+from durable_queue._display import describe_count, describe_duration, visible
 from durable_queue.limits import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
 from durable_queue.tasks import ACTIVE_STATUSES
-from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 
 NOT_COMPLETED = 1
 REFUSED = 2
@@ -50,12 +52,15 @@ REFUSED = 2
 STOP_GRACE = timedelta(seconds=2)
 """How long running jobs may go on after the first signal."""
 
-_ENDED = (TaskCompleted, TaskFailed, TaskCancelled)
-_TOLD = (TaskStarted, TaskRetryScheduled, *_ENDED, QueueStorageFailure)
-
-
-class RefusedError(Exception):
-    """The command cannot use this database; the message says what to do."""
+_POLL_SECONDS = 0.5
+_MOST_HOLDS_SHOWN = 20
+_OUTCOMES = {
+    TaskCompleted: TaskStatus.COMPLETED,
+    TaskFailed: TaskStatus.FAILED,
+    TaskCancelled: TaskStatus.CANCELLED,
+}
+_SHOWN: tuple[type[QueueEvent], ...] = (TaskStarted, TaskRetryScheduled, *_OUTCOMES, QueueStorageFailure)
+_DATABASE_ERRORS = (DurableQueueError, sqlite3.Error, OSError)
 
 
 def run_file(
@@ -63,176 +68,293 @@ def run_file(
     database: Path | None,
     slots: int | None,
     *,
-    jobs: Iterable[str] = (),  # noqa: ARG001
-    plan: bool = False,  # noqa: ARG001
-    retry: bool = False,  # noqa: ARG001
-    again: bool = False,  # noqa: ARG001
+    jobs: Collection[str] = (),
+    plan: bool = False,
+    retry: bool = False,
+    again: bool = False,
 ) -> int:
     """Run the jobs of a file to their end.
 
     Args:
-        path: the jobs file.
+        path: the jobs file; ``-`` for standard input.
         database: where the run is kept; beside the file when None.
         slots: the most jobs at a time; the number of processors when None.
+        jobs: run only these jobs and those that they need.
+        plan: only print what would run.
+        retry: run failed and cancelled jobs too.
+        again: run all jobs anew if the last run has finished.
 
     Returns:
         The exit status.
     """
     if sys.platform != "win32" and os.getpid() == 1:
-        return run_below(lambda: _run_file(path, database, slots))
-    return _run_file(path, database, slots)
-
-
-def _run_file(path: Path, database: Path | None, slots: int | None) -> int:
+        return run_below(
+            lambda: run_file(path, database, slots, jobs=jobs, plan=plan, retry=retry, again=again)
+        )
     make_encodable()
     # The command prints failed tasks and a refused start itself.
     logging.getLogger("durable_queue").addFilter(lambda record: not hasattr(record, "task_id"))
     try:
-        job_file = read_job_file(path)
+        database = _checked_database(path, database)
+        with _refusing_errors(database):
+            # A job's `cwd` may be the folder that is made for the database.
+            is_first = database.parent.is_dir() and not database.exists()
+        file = read_job_file(path, first_run=is_first)
+        _print_errors(*file.warnings)
+        selected = select(file, jobs)
+        with Printer() as printer, _refusing_errors(database):
+            call = _Call(file, database, selected, slots or _processors(), printer, retry=retry, again=again)
+            if plan:
+                return asyncio.run(call.print_plan())
+            with call.signals:
+                return asyncio.run(call.main())
     except JobFileError as error:
-        for problem in error.problems:
-            print(problem, file=sys.stderr)
-        return REFUSED
-    processes = Processes()
-    printer = Printer()
-    try:
-        with SignalReceiver(STOP_GRACE, before_exit=processes.kill_now) as signals:
-            run = _Run(
-                job_file,
-                path.with_suffix(".queue.db") if database is None else database,
-                _processors() if slots is None else slots,
-                processes=processes,
-                printer=printer,
-                signals=signals,
-            )
-            return asyncio.run(run.main())
+        _print_errors(*error.problems)
     except RefusedError as error:
-        print(f"durable_queue run: error: {error}", file=sys.stderr)
-        return REFUSED
-    finally:
-        printer.close()
+        _print_errors(f"durable-queue run: error: {error}")
+    return REFUSED
 
 
-class _Run:
+def _print_errors(*lines: str) -> None:
+    for line in lines:
+        print(*Terminal.of(sys.stderr).wrap(visible(line), "  "), sep="\n", file=sys.stderr)
+
+
+def _checked_database(path: Path, database: Path | None) -> Path:
+    if not path.name:
+        raise RefusedError(f"{path}: is a folder; name a jobs file")
+    if database is None and is_stream(path):
+        raise RefusedError(f"{path}: the run cannot be kept beside this input; name a database with --db")
+    database = database or database_of(path)
+    if str(database) in (":memory:", "-") or _is_volatile(database):
+        raise RefusedError(f"{database}: a run is kept in a file that survives a restart; name one with --db")
+    return database
+
+
+def _is_volatile(path: Path) -> bool:
+    folder = Path(os.path.realpath(path.parent))
+    # /dev/shm holds ordinary files, and nobody names it by accident.
+    return folder.parts[:2] in (("/", "dev"), ("/", "proc")) and not folder.is_relative_to("/dev/shm")
+
+
+@contextmanager
+def _refusing_errors(database: Path) -> Iterator[None]:
+    try:
+        yield
+    except _DATABASE_ERRORS as error:
+        raise RefusedError(f"{database}: cannot be used: {error}") from None
+
+
+class _Call:
     def __init__(
         self,
         file: JobFile,
         database: Path,
+        selected: list[str],
         slots: int,
-        *,
-        processes: Processes,
         printer: Printer,
-        signals: SignalReceiver,
+        *,
+        retry: bool,
+        again: bool,
     ) -> None:
         self._file = file
         self._database = database
+        self._selected = selected
         self._slots = slots
         self._printer = printer
-        self._signals = signals
-        self._same_file = f"run:{file.path_key}:"
-        self._group = f"{self._same_file}{file.content_key}"
-        self._log_folder = Path(f"{database}-logs")
-        self._logs = {name: self._log_folder / log_name(name) for name in file.jobs}
-        self._processes = processes
-        self._runner = JobRunner(file.jobs, self._logs, processes)
+        self._retry = retry
+        self._again = again
+        self._journal = Journal(database)
+        folder = log_folder(database)
+        self._logs = {name: folder / log_name(name) for name in file.jobs}
+        self._names: dict[str, str] = {}
+        self._report = Report(file.jobs, self._names, self._logs)
+        self._processes = Processes()
+        self._remaining: set[str] = set()
+        self._wake = asyncio.Event()
+        self.signals = SignalReceiver(STOP_GRACE, before_exit=self._processes.kill_now)
+
+    async def print_plan(self) -> int:
+        run = Run.new(self._file, self._database)
+        if self._database.exists() and self._database.stat().st_size:
+            async with self._open(ReadOnlySqliteStorage(self._database)) as queue:
+                run = await find_run(queue, self._file, self._database)
+                await self._refuse_others(queue, run)
+        try:
+            plan = self._plan(run)
+        except RefusedError as error:
+            _print_errors(str(error))
+            plan = None
+        with_retry = Plan(self._file, run, self._selected, retry=not self._again, again=self._again)
+        self._printer.print(*describe_plan(plan, with_retry))
+        return 0
 
     async def main(self) -> int:
-        async with self._open() as storage:
-            queue = DurableQueue(storage, max_concurrent_tasks=self._slots, max_interruptions=None)
-            queue.register(ShellJob, self._runner, rerun_interrupted=True)
+        self._database.parent.mkdir(parents=True, exist_ok=True)
+        if not self._database.exists():
+            self._journal.path.unlink(missing_ok=True)
+        async with self._open(SqliteQueueStorage(self._database, shared=None)) as queue:
+            return await self._run(queue)
+
+    @asynccontextmanager
+    async def _open(self, storage: SqliteQueueStorage) -> AsyncIterator[DurableQueue]:
+        async with storage:
+            queue = DurableQueue(
+                storage, max_concurrent_tasks=self._slots, max_interruptions=None, rerun_interrupted=True
+            )
             try:
-                return await self._run(queue)
+                yield queue
             finally:
                 await queue.stop(grace=timedelta(0))
                 await queue.close()
 
-    @asynccontextmanager
-    async def _open(self) -> AsyncIterator[SqliteQueueStorage]:
-        if str(self._database) == ":memory:":
-            raise RefusedError("a run is kept in a file; name one with --db")
-        with self._faults_refuse():
-            self._database.parent.mkdir(parents=True, exist_ok=True)
-            storage = await SqliteQueueStorage.open(self._database, shared=None)
-        try:
-            yield storage
-        finally:
-            await storage.close()
-
-    @contextmanager
-    def _faults_refuse(self) -> Iterator[None]:
-        """Turn database errors into RefusedError, before the jobs start and after they have ended.
-
-        While jobs run, the queue retries instead.
-        """
-        try:
-            yield
-        except QueueInUseError:
-            raise RefusedError(
-                f"{self._database}: another process works on it; wait for its end or name another with --db"
-            ) from None
-        except (DurableQueueError, sqlite3.Error, OSError) as error:
-            raise RefusedError(f"{self._database}: cannot be used: {error}") from None
+    def _plan(self, run: Run) -> Plan:
+        return Plan(self._file, run, self._selected, retry=self._retry, again=self._again)
 
     async def _run(self, queue: DurableQueue) -> int:
         began = time.monotonic()
-        with self._faults_refuse():
-            tasks = await self._tasks(queue)
-            if tasks and not _unfinished(tasks):
-                return self._tell_finished(tasks)
-            await self._take_up(queue)
-            # `tasks` was read before recovery put these back.
-            interrupted = [task.id for task in tasks if task.status is TaskStatus.RUNNING]
-            tasks = await self._tasks(queue)
-        names = _names(tasks)
-        await self._tell_begin(tasks, interrupted, names)
-        await self._work(queue, tasks, names)
-        with self._faults_refuse():
-            tasks = await self._tasks(queue)
-        return self._tell_end(tasks, timedelta(seconds=time.monotonic() - began))
+        runner = JobRunner(self._file.jobs, self._logs, self._processes, self._say)
+        store = RunStore(queue, self._file, self._database, runner)
+        before = await find_run(queue, self._file, self._database)
+        try:
+            await self._claim(queue, before)
+        except RefusedError:
+            plan = self._plan(before)
+            if plan.to_run:
+                raise
+            return self._print_finished(plan)
+        # Another process may have changed the database before the claim.
+        run = await find_run(queue, self._file, self._database)
+        await self._refuse_others(queue, run)
+        plan = self._plan(run)
+        if plan.to_run:
+            log_folder(self._database).mkdir(mode=0o700, exist_ok=True)
+            self._print_begin(plan, before)
+        await self._end_leftovers(run)
+        run = await store.apply(plan)
+        if not plan.to_run:
+            return self._print_finished(plan)
+        await self._work(queue, run)
+        run = await read_run(queue, run.group, run.record)
+        if run.record.own_holds:
+            await self._release_others()
+        return self._print_end(run, timedelta(seconds=time.monotonic() - began))
 
-    async def _take_up(self, queue: DurableQueue) -> None:
-        """Start the queue, paused, over a database that holds this run and no other."""
-        await self._refuse_others(queue)
-        # Another process may begin a run until `start` has the consumer claim, so check again afterwards.
-        await queue.start(paused=True)
-        await self._refuse_others(queue)
-        self._log_folder.mkdir(parents=True, exist_ok=True)
-        if not await self._tasks(queue):
-            await queue.enqueue_graph(self._graph())
+    async def _release_others(self) -> None:
+        # A signal closes the first queue, so this takes a second. After an error the next call releases them.
+        with suppress(RefusedError, *_DATABASE_ERRORS):
+            async with self._open(SqliteQueueStorage(self._database, shared=None)) as queue:
+                await self._claim(queue, await find_run(queue, self._file, self._database))
+                await release_others(queue, await find_run(queue, self._file, self._database), self._journal)
 
-    async def _work(self, queue: DurableQueue, tasks: list[StoredTask], names: Mapping[str, str]) -> None:
-        """Run the jobs until all have ended or a signal stops them; close the queue."""
-        report = Report(self._file.jobs, names, self._logs)
+    async def _claim(self, queue: DurableQueue, run: Run) -> None:
+        await self._refuse_others(queue, run)
+        try:
+            await queue.start(paused=True)
+        except QueueInUseError:
+            done = sum(entry.status.is_terminal for entry in run.record.jobs.values())
+            running = [task for task in run.tasks.values() if task.status is TaskStatus.RUNNING]
+            state = f"{describe_progress(done, len(run.record.jobs), running)}; " if run.tasks else ""
+            raise RefusedError(
+                f"{self._database}: another process works on it: {await queue.consumer() or 'it has just ended'}; "
+                f"{state}follow it with: {command_line('watch', self._database)}"
+            ) from None
+
+    async def _refuse_others(self, queue: DurableQueue, run: Run) -> None:
+        """Refuse a database with unfinished tasks that are not of this run: the queue would run or park them."""
+        own = sum(not task.status.is_terminal for task in run.tasks.values())
+        for task in await queue.get_tasks(status=ACTIVE_STATUSES, limit=own + 1):
+            if job_name(task) is None:
+                raise RefusedError(
+                    f"{self._database}: holds unfinished tasks of another program; name another with --db"
+                )
+            if task.group != run.group:
+                counts = await queue.counts(group=task.group)
+                left = sum(counts[status] for status in ACTIVE_STATUSES)
+                raise RefusedError(
+                    f"{self._database}: holds an unfinished run of {task.payload['file']} "
+                    f"({left} of {describe_count(sum(counts.values()), 'job')} left); "
+                    "finish that one first or name another database with --db"
+                )
+
+    async def _end_leftovers(self, run: Run) -> None:
+        # Cancelled jobs count too: an operator may have cancelled one after the kill.
+        ended = (TaskStatus.COMPLETED, TaskStatus.FAILED)
+        names = {entry.id: name for name, entry in run.record.jobs.items() if entry.status not in ended}
+        for task_id in await end_leftovers(names) if names else ():
+            self._say("cleaned", f"{names[task_id]}: ended what its interrupted attempt had left running")
+
+    async def _work(self, queue: DurableQueue, run: Run) -> None:
+        """Run the jobs until all have ended or a signal stops them; stop the queue."""
+        self._learn_names(run)
         # All tasks may end in one step, and the buffer must hold their events.
-        with queue.subscribe(*_TOLD, buffer=2 * len(tasks) + 1000) as events:
-            follower = asyncio.create_task(self._follow(queue, events, report, _unfinished(tasks)))
-            stop = asyncio.create_task(self._signals.wait())
-            await queue.resume()
-            await asyncio.wait({follower, stop}, return_when=asyncio.FIRST_COMPLETED)
-            if not follower.done():
-                await self._stop(queue, stop.result(), names)
+        with queue.subscribe(*_SHOWN, buffer=2 * len(run.tasks) + 1000) as events:
+            follower = asyncio.create_task(self._follow(events, run))
+            stop = asyncio.create_task(self.signals.wait())
+            if self.signals.received is None:
+                await queue.resume()
+            poller = asyncio.create_task(self._poll(queue, run))
+            done, _ = await asyncio.wait({follower, poller, stop}, return_when=asyncio.FIRST_COMPLETED)
+            poller.cancel()
             stop.cancel()
+            self._printer.show_progress("")
+            if done == {stop}:
+                await self._stop(queue, stop.result())
+            await queue.stop(grace=timedelta(0))
             await queue.close()
-            await follower
+            await asyncio.gather(follower, *done)
+        self._printer.print(*self._report.flush())
 
-    async def _follow(
-        self, queue: DurableQueue, events: AsyncIterator[QueueEvent], report: Report, remaining: set[str]
-    ) -> None:
-        """Print a line for each event until no task remains or the stream ends."""
-        while remaining:
-            event = await anext(events, None)
-            if event is None:
-                return
-            if isinstance(event, EventsMissed):
-                remaining.intersection_update(_unfinished(await self._tasks(queue)))
-                continue
-            line = report.line(event)
-            if line is not None:
-                self._printer.print(line)
-            if isinstance(event, _ENDED):
-                remaining.discard(event.task_id)
+    async def _follow(self, events: AsyncIterator[QueueEvent], run: Run) -> None:
+        """Print the events and record the outcomes, until the stream ends."""
+        async for event in events:
+            self._printer.print(*self._report.lines(event))
+            if isinstance(event, QueueStorageFailure) and event.is_final:
+                raise RefusedError(f"{self._database}: cannot be used: {event.error}")
+            if isinstance(event, TaskCompleted | TaskFailed | TaskCancelled) and event.task_id in self._names:
+                status = run.record.jobs[self._names[event.task_id]].status = _OUTCOMES[type(event)]
+                self._journal.append(event.task_id, status)
+                self._remaining.discard(event.task_id)
+                if not self._remaining:
+                    self._wake.set()
 
-    async def _stop(self, queue: DurableQueue, received: signal.Signals, names: Mapping[str, str]) -> None:
+    async def _poll(self, queue: DurableQueue, run: Run) -> None:
+        """Return when no job is left. Retries, holds and cancel requests of other processes publish no event."""
+        wanted = {run.record.jobs[name].id for name in self._selected}
+        held: set[str] = set()
+        while True:
+            self._wake.clear()
+            self._printer.print(*self._report.flush())
+            # The queue reports a failing storage, and retries.
+            with suppress(*_DATABASE_ERRORS):
+                # A task may have ended while the remaining ones were being read.
+                sample = await queue.get_task(next(iter(self._remaining))) if self._remaining else None
+                if sample is None or sample.status.is_terminal:
+                    active = await queue.get_tasks(status=ACTIVE_STATUSES)
+                    if not any(task.id in wanted or task.status is TaskStatus.RUNNING for task in active):
+                        return
+                    self._remaining = wanted.intersection(task.id for task in active)
+                running = await queue.get_tasks(status=TaskStatus.RUNNING)
+                for task in running:
+                    if task.cancel_requested:
+                        await queue.cancel(task.id, force=True)
+                left = len(self._remaining.union(task.id for task in running) & wanted)
+                self._printer.show_progress(describe_progress(len(wanted) - left, len(wanted), running))
+                if not running:
+                    held = await self._print_holds(queue, run, held)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_POLL_SECONDS):
+                    await self._wake.wait()
+
+    async def _print_holds(self, queue: DurableQueue, run: Run, shown: set[str]) -> set[str]:
+        """Print the held jobs that the run waits for, unless they are in `shown`; return their names."""
+        tasks = await queue.get_tasks(only_held=True, limit=_MOST_HOLDS_SHOWN + len(run.record.own_holds))
+        held = {self._names[task.id] for task in tasks if task.id in self._remaining}
+        for name in sorted(held - shown):
+            self._say("held", f"{name}: waits for {command_line('release', self._database, name)}")
+        return held
+
+    async def _stop(self, queue: DurableQueue, received: signal.Signals) -> None:
         if self._processes.count:
             jobs = describe_count(self._processes.count, "running job")
             grace = describe_duration(STOP_GRACE)
@@ -241,85 +363,53 @@ class _Run:
             )
         else:
             self._say("stopping", received.name)
-        for task_id in await self._signals.stop(queue):
-            self._say("stopped", f"{names[task_id]}: it starts again next time")
+        for task_id in await self.signals.stop(queue):
+            self._say("stopped", f"{self._names[task_id]}: it starts again next time")
 
-    async def _refuse_others(self, queue: DurableQueue) -> None:
-        """Refuse a database that holds unfinished tasks which are not of this run.
+    def _learn_names(self, run: Run) -> None:
+        self._names.update((entry.id, name) for name, entry in run.record.jobs.items())
 
-        A queue runs every task in its storage, so those would run too, or fail because they have no handler.
-        """
-        for status in ACTIVE_STATUSES:
-            for task in await queue.get_tasks(status=status, limit=len(self._file.jobs) + 1):
-                if task.group != self._group:
-                    raise RefusedError(await self._describe_other(queue, task))
-
-    async def _describe_other(self, queue: DurableQueue, task: StoredTask) -> str:
-        if task.type != ShellJob.task_type or task.group is None:
-            return f"{self._database}: holds unfinished tasks of another program; name another with --db"
-        tasks = await queue.get_tasks(group=task.group)
-        left = f"{len(_unfinished(tasks))} of {describe_count(len(tasks), 'job')}"
-        if task.group.startswith(self._same_file):
-            return (
-                f"{self._file.path}: the file was changed, and a run of its old text is not finished ({left} left). "
-                f"Put the old text back to finish it, name another database with --db, or delete the files "
-                f"{self._database}* to give it up"
-            )
-        return (
-            f"{self._database}: holds an unfinished run of {task.payload['file']} ({left} left); "
-            "finish that one first or name another database with --db"
-        )
-
-    def _graph(self) -> TaskGraph:
-        graph = TaskGraph()
-        # A job may have any printable name; a node may not.
-        nodes = {name: f"job-{position}" for position, name in enumerate(self._file.jobs)}
-        # A path may hold bytes that are not valid UTF-8.
-        file = str(self._file.path).encode("utf-8", "backslashreplace").decode()
-        for job in self._file.jobs.values():
-            graph.add(
-                ShellJob(job.name, file),
-                name=nodes[job.name],
-                depends_on=[nodes[need] for need in job.needs],
-                on_dependency_failure=job.if_needed_fails,
-                priority=job.priority,
-                retry_policy=RetryPolicy.fixed(max_attempts=job.retries + 1, delay=job.retry_delay),
-                group=self._group,
-            )
-        return graph
-
-    async def _tasks(self, queue: DurableQueue) -> list[StoredTask]:
-        return await queue.get_tasks(group=self._group)
-
-    async def _tell_begin(
-        self, tasks: list[StoredTask], interrupted: list[str], names: Mapping[str, str]
-    ) -> None:
-        unfinished = _unfinished(tasks)
-        jobs = describe_count(len(tasks), "job")
-        what = jobs if len(unfinished) == len(tasks) else f"going on with {len(unfinished)} of {jobs}"
+    def _print_begin(self, plan: Plan, before: Run) -> None:
+        what = describe_count(len(plan.selected), "job")
+        if len(plan.to_run) < len(plan.selected):
+            what = f"going on with {len(plan.to_run):,} of {what}"
         self._printer.print(
             f"{self._file.path}: {what}, at most {self._slots} at a time, kept in {self._database}"
         )
-        for task_id in interrupted:
-            self._say("interrupted", f"{names[task_id]}: it starts again")
-        for task_id in await end_leftovers(unfinished):
-            self._say("cleaned", f"{names[task_id]}: ended what its interrupted attempt had left running")
+        for name in plan.to_run:
+            task = before.task_of(name)
+            if task is not None and task.status is TaskStatus.RUNNING:
+                self._say("interrupted", f"{name}: it starts again")
 
-    def _tell_finished(self, tasks: list[StoredTask]) -> int:
-        self._printer.print(
-            f"{self._file.path}: this run has finished before; to run it once more, change the file, name another "
-            f"database with --db, or delete the files {self._database}*"
-        )
-        return self._tell_end(tasks, None)
+    def _print_finished(self, plan: Plan) -> int:
+        path = self._file.path
+        if plan.is_empty_edit:
+            raise RefusedError(
+                f"{path}: the file was edited, but the work of no job has changed, so nothing was run; "
+                "--again runs all jobs once more"
+            )
+        if self._statuses(plan.run) == {TaskStatus.COMPLETED}:
+            self._printer.print(
+                f"{path}: nothing to do, this run has finished before; --again runs it once more"
+            )
+        else:
+            self._printer.print(
+                f"{path}: this run has finished before; --retry runs its failed and cancelled jobs, --again all"
+            )
+        return self._print_end(plan.run, None)
 
-    def _tell_end(self, tasks: list[StoredTask], took: timedelta | None) -> int:
-        for line in Report(self._file.jobs, _names(tasks), self._logs).summary(tasks, took):
-            self._printer.print(line)
-        if _unfinished(tasks):
-            assert self._signals.received is not None
+    def _print_end(self, run: Run, took: timedelta | None) -> int:
+        self._learn_names(run)
+        self._printer.print(*self._report.summary(run, self._selected, took))
+        statuses = self._statuses(run)
+        if not statuses.isdisjoint(ACTIVE_STATUSES):
             self._printer.print("stopped; the same command goes on with what is left")
-            return exit_status(self._signals.received)
-        return 0 if all(task.status is TaskStatus.COMPLETED for task in tasks) else NOT_COMPLETED
+            if self.signals.received is not None:
+                return exit_status(self.signals.received)
+        return 0 if statuses == {TaskStatus.COMPLETED} else NOT_COMPLETED
+
+    def _statuses(self, run: Run) -> set[TaskStatus]:
+        return {run.record.jobs[name].status for name in self._selected}
 
     def _say(self, word: str, text: str) -> None:
         self._printer.print(stamped(datetime.now(UTC), word, text))
@@ -328,11 +418,3 @@ class _Run:
 def _processors() -> int:
     count = os.cpu_count() or 1
     return min(count, math.ceil(processor_limit() or count))
-
-
-def _unfinished(tasks: Iterable[StoredTask]) -> set[str]:
-    return {task.id for task in tasks if not task.status.is_terminal}
-
-
-def _names(tasks: Iterable[StoredTask]) -> dict[str, str]:
-    return {task.id: task.payload["name"] for task in tasks}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import unicodedata
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -25,7 +24,7 @@ def job_name(task: StoredTask) -> str | None:
         return None
     # Tasks of release 0.1.0 have the name only in the payload.
     name = task.name or task.payload.get("name")
-    return unicodedata.normalize("NFC", name) if isinstance(name, str) else None
+    return name if isinstance(name, str) else None
 
 
 def log_folder(database: Path) -> Path:
@@ -68,7 +67,8 @@ async def newest_of_each_run(queue: DurableQueue) -> AsyncIterator[StoredTask]:
 
 def place_of(file: Path, database: Path) -> str:
     """Return the path of a jobs file from the folder of its database, which stays the same when both move."""
-    if str(file) == "-":
+    # The path of a pipe differs from call to call.
+    if str(file) in ("-", "/dev/stdin") or file.parent in (Path("/dev/fd"), Path("/proc/self/fd")):
         return "-"
     path = Path(os.path.normcase(file.absolute().parent.resolve() / file.name))
     start = Path(os.path.normcase(database.absolute().parent.resolve()))

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import ExitStack, chdir, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, chdir, closing, redirect_stderr, redirect_stdout
 from pathlib import Path
 from unittest.mock import patch
 
@@ -20,6 +20,7 @@ import pytest
 
 import durable_queue
 from durable_queue.__main__ import main
+from durable_queue_sqlite import SqliteQueueStorage
 from tests.queue.conftest import deadline as deadline
 
 LONGEST = 60
@@ -110,10 +111,33 @@ class Bench:
 
     def run(self, *options, file="jobs.toml"):
         """Run a jobs file to the end, one job at a time unless `options` say otherwise."""
+        options = options if "--jobs" in options else (*options, "--jobs", "1")
         if os.getpid() == 1:
             # As the first process of a container the command would fork the test run.
-            return self.start("--jobs", "1", *options, file=file).end()
-        return self.call("run", file, "--jobs", "1", *options)
+            return self.start(*options, file=file).end()
+        return self.call("run", file, *options)
+
+    def ran(self, *options, file="jobs.toml"):
+        """Run a file of `step` jobs; return the exit status and the names of the jobs that started, in order."""
+        starts = Path(file).with_name("starts")
+        before = len(self.read(starts))
+        return self.run(*options, file=file).status, " ".join(self.read(starts)[before:])
+
+    def queue(self):
+        """Return a queue over the default database that is not started, as an operator has."""
+        queue = durable_queue.BlockingQueue(SqliteQueueStorage(self.folder / "jobs.queue.db"))
+        return closing(queue)
+
+    def tasks(self):
+        """Return the tasks of the default database."""
+        with self.queue() as queue:
+            return queue.get_tasks()
+
+    def steer(self, verb, name):
+        """Call a method of the queue for the task of a job."""
+        with self.queue() as queue:
+            (task,) = queue.get_tasks(name=name)
+            getattr(queue, verb)(task.id)
 
     def call(self, *arguments):
         """Run the command in this process, which saves starting an interpreter."""
@@ -200,3 +224,12 @@ def job(name="a", run="true", more="", **keys):
     """Return the TOML of a job, one line for each key, followed by the text `more`."""
     lines = [f"{key} = {json.dumps(value)}\n" for key, value in {"name": name, "run": run, **keys}.items()]
     return "".join(["[[job]]\n", *lines, more and f"{more}\n"])
+
+
+def step(name, *needs, then="true", **keys):
+    """Return a job that appends its name to the file ``starts`` and then runs a command."""
+    return job(name, f"echo '{name}' >> starts; {then}", needs=needs, **keys)
+
+
+STOP = "test -e stopped || { touch stopped; kill -9 $PPID; }"
+"""Kills the command, the first time only. For `Bench.start`: under `Bench.run` the parent is the test itself."""

@@ -107,19 +107,15 @@ def test_any_number_of_kills_fails_no_job(bench, interrupted):
 
 
 @needs_linux
-def test_an_edited_file_of_an_unfinished_run_is_refused(bench, interrupted):
-    """S13.12: an edited file answers 2 and says what to do; with the old text back, the run goes on."""
+@pytest.mark.parametrize("name", ["second", "renamed"])
+def test_an_edit_after_a_kill_ends_the_old_attempt(bench, interrupted, name):
+    """S13.12: also with `--again`, the run goes on, and the orphan of a replaced or removed job is ended."""
     interrupted.kill()
-    bench.write(f"{INTERRUPTED}# edited\n")
+    bench.write(job("first", "echo first >> starts"), job(name, "echo mended >> starts"))
 
-    assert bench.run().refusal() == (
-        "durable_queue run: error: jobs.toml: the file was changed, and a run of its old text is not finished "
-        "(2 of 3 jobs left). Put the old text back to finish it, name another database with --db, or delete the "
-        "files jobs.queue.db* to give it up\n"
-    )
-    assert bench.read("starts") == ["first", "second"]
-    bench.write(INTERRUPTED)
-    assert interrupted.go_on().status == 0
+    assert bench.run("--again").status == 0
+    assert not bench.is_alive(interrupted.job)
+    assert bench.read("starts") == ["first", "second", "mended"]
 
 
 @needs_linux
@@ -129,7 +125,7 @@ def test_another_file_in_the_database_of_an_unfinished_run_is_refused(bench, int
     bench.write(job("other", "echo other >> starts"), name="other.toml")
 
     assert bench.run("--db", "jobs.queue.db", file="other.toml").refusal() == (
-        "durable_queue run: error: jobs.queue.db: holds an unfinished run of jobs.toml (2 of 3 jobs left); "
+        "durable-queue run: error: jobs.queue.db: holds an unfinished run of jobs.toml (2 of 3 jobs left); "
         "finish that one first or name another database with --db\n"
     )
     assert interrupted.go_on().status == 0
@@ -139,10 +135,11 @@ def test_another_file_in_the_database_of_an_unfinished_run_is_refused(bench, int
 
 def test_a_second_process_is_refused(bench, interrupted):
     """S7.9: while a run is worked on, the same command answers 2 and touches nothing."""
-    assert bench.run().refusal() == (
-        "durable_queue run: error: jobs.queue.db: another process works on it; wait for its end or name another "
-        "with --db\n"
-    )
+    message = bench.run().refusal()
+
+    assert f"another process works on it: process {interrupted.running.process.pid} " in message
+    assert "; 1/3 done, 1 running: second (" in message
+    assert bench.run("--plan").lines[-1] == "2 of 3 jobs would run."
     interrupted.go()
     ended = interrupted.running.end()
     assert ended.lines == [*UNTIL_THERE, *TO_THE_END[1:]]

@@ -46,14 +46,13 @@ def test_a_ring_enqueues_nothing(bench):
         ["run", "jobs.toml", "--jobs", "0"],
         ["run", "jobs.toml", "--jobs", "many"],
         ["run", "jobs.toml", "--colour"],
-        ["run", "jobs.toml", "more.toml"],
     ],
 )
 def test_wrong_usage(bench, arguments):
     """A wrong usage answers 2 with the usage."""
     bench.write(ONE_JOB)
 
-    assert bench.call(*arguments).refusal().startswith("usage: durable_queue")
+    assert bench.call(*arguments).refusal().startswith("usage: durable-queue")
     assert bench.read("done") == []
 
 
@@ -90,11 +89,31 @@ def test_a_database_that_cannot_be_used(bench):
         before = (bench.folder / name).read_bytes() if name != "folder.db" else b""
         message = bench.run("--db", name).refusal()
 
-        assert message.startswith(f"durable_queue run: error: {name}: cannot be used: "), name
+        assert message.startswith(f"durable-queue run: error: {name}: cannot be used: "), name
         assert message.count("\n") == 1, name
         assert name == "folder.db" or (bench.folder / name).read_bytes() == before
     assert bench.run("--db", ":memory:").status == 2
     assert bench.read("done") == []
+
+
+@needs_posix
+@pytest.mark.parametrize("arguments", [["-"], ["/dev/stdin"], ["jobs.toml", "--db", "/dev/null/run.db"]])
+def test_a_database_that_would_not_last_is_refused(bench, arguments):
+    """The message asks for `--db`."""
+    bench.write(ONE_JOB)
+
+    assert bench.call("run", *arguments).refusal().endswith(" with --db\n")
+
+
+@needs_posix
+def test_jobs_from_standard_input_are_one_run(bench):
+    """However the stream is named."""
+    for file in ("-", "/dev/stdin"):
+        running = bench.start("--db", "run.db", file=file)
+        running.process.stdin.write(ONE_JOB)
+        running.process.stdin.close()
+
+        assert (running.end().status, bench.read("done")) == (0, ["one"])
 
 
 async def test_a_database_of_another_program_is_refused(bench):
@@ -106,7 +125,7 @@ async def test_a_database_of_another_program_is_refused(bench):
         await storage.save(task)
 
     assert bench.start("--db", "app.db").end().refusal() == (
-        "durable_queue run: error: app.db: holds unfinished tasks of another program; name another with --db\n"
+        "durable-queue run: error: app.db: holds unfinished tasks of another program; name another with --db\n"
     )
     async with SqliteQueueStorage(bench.folder / "app.db") as storage:
         assert await storage.get_all() == [task]

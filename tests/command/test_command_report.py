@@ -8,8 +8,9 @@ import pytest
 
 from durable_queue import QueueStorageFailure, TaskEnqueued, TaskFailed, TaskFailure, TaskStarted
 from durable_queue._command.jobfile import Job
-from durable_queue._command.logs import describe_begin, log_name, open_log, write_mark
-from durable_queue._command.report import Report, describe_duration, stamped
+from durable_queue._command.logs import describe_begin, last_output, log_name, open_log, write_mark
+from durable_queue._command.report import Report, stamped
+from durable_queue._display import describe_duration
 
 AT = datetime(2024, 2, 29, 7, 5, 9).astimezone()
 
@@ -32,7 +33,7 @@ def report():
         (125, "2 min 5 s"),
         (3599.6, "1 h 0 min"),
         (7380, "2 h 3 min"),
-        (86400 * 365, "8760 h 0 min"),
+        (86400 * 365, "365 d 0 h"),
     ],
 )
 def test_durations(seconds, expected):
@@ -131,6 +132,27 @@ def test_a_mark_stands_on_its_own_line(tmp_path):
         write_mark(log, "three")
 
     assert path.read_text() == "--- one\nno end of line\n--- two\nline\n--- three\n"
+
+
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [
+        (b"", []),
+        (b"1\n2\n3", ["2", "3"]),
+        (b"--- a/file\r\n10%\r99%\n\n", ["--- a/file", "99%"]),
+        (b"\x1b[31mred\x1b[0m \xff\n", ["red \ufffd"]),
+    ],
+)
+@pytest.mark.parametrize("length", [1, 100_000])
+def test_the_last_output_is_that_of_the_last_attempt(tmp_path, output, expected, length):
+    """It has no part of the command line, however long that is."""
+    with open_log(tmp_path / "a.log") as log:
+        for written in (b"earlier\n", output):
+            write_mark(log, describe_begin(AT, "attempt 1 of 1", "x" * length))
+            log.write(written)
+            write_mark(log, "exit status 1 (attempt 1 of 1, 0.1 s)")
+
+    assert last_output(tmp_path / "a.log", 2) == expected
 
 
 def test_the_begin_of_an_attempt_is_one_line():

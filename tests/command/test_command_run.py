@@ -40,16 +40,13 @@ def test_runs_every_job_in_order_and_once(bench):
     # S13.12: the same file again runs nothing and has the same status.
     again = bench.run()
     assert again.lines == [
-        (
-            "jobs.toml: this run has finished before; to run it once more, change the file, name another database "
-            "with --db, or delete the files jobs.queue.db*"
-        ),
+        "jobs.toml: nothing to do, this run has finished before; --again runs it once more",
         "3 completed, 0 failed, 0 cancelled of 3 jobs",
     ]
     assert again.status == 0
     assert bench.read("done") == ["urgent", "one", "two"]
 
-    # S13.12: new content is a new run, once the old one has finished.
+    # S13.12: a changed job runs again.
     bench.write(job("one", "echo changed >> done"))
     assert bench.run().status == 0
     assert bench.read("done") == ["urgent", "one", "two", "changed"]
@@ -67,6 +64,8 @@ def test_a_failure_names_its_reason_and_its_log(bench):
         "T failed      bad: exit status 3; log: jobs.queue.db-logs/bad.log",
         "0 completed, 1 failed, 0 cancelled of 1 job in N s",
         "failed      bad: exit status 3; log: jobs.queue.db-logs/bad.log",
+        "  | to out",
+        "  | to err",
     ]
     # Nor does the log of the queue say it once more.
     assert (ended.status, ended.errors) == (1, "")
@@ -78,7 +77,7 @@ def test_a_failure_names_its_reason_and_its_log(bench):
     # S13.12: the finished run keeps its status and its summary.
     again = bench.run()
     assert again.status == 1
-    assert again.lines[1:] == ["0 completed, 1 failed, 0 cancelled of 1 job", ended.lines[-1]]
+    assert again.lines[1:] == ["0 completed, 1 failed, 0 cancelled of 1 job", *ended.lines[-3:]]
 
 
 @needs_posix
@@ -212,10 +211,10 @@ def test_the_three_ways_when_a_needed_job_fails(bench):
         "T started     runs",
         "T completed   runs in N s",
         "1 completed, 2 failed, 2 cancelled of 5 jobs in N s",
-        bad,
-        "failed      fails: because of bad",
         "cancelled   default: because of bad",
         "cancelled   cancels: because of bad",
+        "failed      fails: because of bad",
+        bad,
     ]
     assert ended.status == 1
     assert bench.read("done") == ["runs"]

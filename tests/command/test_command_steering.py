@@ -1,0 +1,94 @@
+"""Retry, cancel, hold and purge from another process, during a run and between runs."""
+
+import pytest
+
+from durable_queue import TaskStatus
+from durable_queue.tasks import TERMINAL_STATUSES
+from tests.command.conftest import STOP, step
+from tests.platforms import needs_posix
+
+pytestmark = needs_posix
+
+WAIT = "echo $$ > begun; read x < go"
+
+
+def test_a_retry_during_the_run_is_waited_for(bench):
+    begun, go = bench.fifo("begun"), bench.fifo("go")
+    bench.write(step("a", then="test -e network"), step("b", then=WAIT))
+    running = bench.start("-j1")
+    begun.take()
+    (bench.folder / "network").touch()
+    bench.steer("retry", "a")
+    go.give()
+
+    assert (running.end().status, bench.read("starts")) == (0, ["a", "b", "a"])
+
+
+def test_a_cancel_ends_a_running_job(bench):
+    """It stays cancelled until it is retried."""
+    begun, go = bench.fifo("begun"), bench.fifo("go")
+    bench.write(step("a", then=WAIT, retries=3))
+    running = bench.start()
+    pid = begun.take()
+    bench.steer("cancel", "a")
+    ended = running.end()
+
+    assert (ended.status, ended.errors, ended.lines[-1]) == (1, "", "cancelled   a: cancelled on request")
+    assert not bench.is_alive(pid)
+    assert bench.ran() == (1, "")
+    bench.steer("retry", "a")
+    go.give()
+    assert bench.ran() == (0, "a")
+
+
+def test_a_hold_survives_an_edit_and_is_waited_for(bench):
+    bench.write(step("a", then=STOP), step("b", "a"))
+    bench.start().end()
+    bench.steer("hold", "b")
+    bench.write(step("a", then=STOP), step("b", "a", then=":"))
+    assert bench.ran("a") == (0, "a")
+
+    running = bench.start()
+    running.wait_for("T held        b: waits for durable-queue release jobs.queue.db b")
+    bench.steer("release", "b")
+
+    assert (running.end().status, bench.read("starts")) == (0, ["a", "a", "b"])
+
+
+@pytest.mark.parametrize("statuses", [{TaskStatus.COMPLETED}, TERMINAL_STATUSES])
+def test_a_purge_between_runs_repeats_nothing(bench, statuses):
+    bench.write(step("a"), step("b", "a", then="test -e network"), step("c", "b"))
+    bench.run()
+    (bench.folder / "network").touch()
+    with bench.queue() as queue:
+        assert queue.purge(statuses=statuses)
+        assert bench.ran() == (1, "")
+        assert bench.ran("--retry") == (0, "b c")
+        assert queue.purge() == 2
+
+    assert bench.ran() == (0, "")
+    assert bench.ran("--again") == (0, "a b c")
+
+
+def test_a_purged_failure_still_blocks_a_new_dependent(bench):
+    bench.write(step("a", then="false"))
+    bench.run()
+    bench.steer("delete", "a")
+    bench.write(step("a", then="false"), step("b", "a"))
+
+    assert '"b" needs "a", which did not complete and was purged' in bench.run().refusal()
+    assert bench.run("--plan").lines[-1] == "2 of 2 jobs would run with --retry, none without."
+
+
+@pytest.mark.parametrize("then", ["true", STOP], ids=["finished", "killed"])
+def test_a_purge_during_the_run_repeats_nothing(bench, then):
+    begun, go = bench.fifo("begun"), bench.fifo("go")
+    bench.write(step("a"), step("b", then=WAIT), step("c", then=then))
+    running = bench.start("-j1")
+    begun.take()
+    with bench.queue() as queue:
+        assert queue.purge() == 1
+    go.give()
+
+    assert running.end().status == (-9 if then == STOP else 0)
+    assert bench.ran() == (0, "c" if then == STOP else "")
