@@ -164,9 +164,11 @@ class Oracle:
             )
         return stands_for
 
-    def cancel(self, task_id: str, *, force: bool) -> None:
+    def cancel(self, task_id: str, *, force: bool) -> bool:
         """S6.1."""
+        is_in_time = self._known(task_id).status not in ("completed", "failed")
         self._cancel([self._known(task_id)], force=force)
+        return is_in_time
 
     def cancel_group(self, group: str) -> int:
         """S6.2."""

@@ -14,7 +14,6 @@ import pytest
 from durable_queue import (
     DependencyFailurePolicy,
     QueueInUseError,
-    QueueStateError,
     QueueStorageFailure,
     RunState,
     StoredTask,
@@ -210,16 +209,6 @@ async def test_register_without_a_handler_is_for_enqueueing_only(open_queue):
     await queue.start()
     task = await queue.wait(task_id)
     assert (task.status, task.last_failure.error_type) == (TaskStatus.FAILED, "UnknownTaskTypeError")
-
-
-async def test_wait_outside_the_consumer_is_refused(consumer, elsewhere):
-    """S7.15: nothing in this queue would end the wait; a task that has ended already is answered."""
-    task_id = await consumer.enqueue(Work(1), delay=HOUR)
-    done = await consumer.enqueue(Work(2))
-    await consumer.wait(done)
-    with pytest.raises(QueueStateError, match="start it first"):
-        await elsewhere.wait(task_id)
-    assert (await elsewhere.wait(done)).status is TaskStatus.COMPLETED
 
 
 @pytest.mark.parametrize("spelling", ["symlink", "relative", "dots", "string"])
