@@ -1,0 +1,80 @@
+"""A queue file as the source of a dashboard. Importing this needs the extra ``web``."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+
+from durable_queue import DurableQueue, PayloadError, QueueInUseError, StoredTask
+from durable_queue._command.stored_run import job_name
+from durable_queue.web._source import Source, T, Work
+from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
+
+
+class FileSource(Source):
+    """Opens a file for each request, so that it can be replaced between two, and for writing only for a change."""
+
+    payload_option = "--payload"
+
+    def __init__(self, path: Path) -> None:
+        self.title = path.name
+        self._path = path
+        self._reading = asyncio.Lock()
+        self._changing = asyncio.Lock()
+        # A storage that is not live may be a copy of the whole file, so it is kept until the file changes.
+        self._copy: tuple[DurableQueue, object] | None = None
+        self._copy_stack = AsyncExitStack()
+        self._keep_until = 0.0
+
+    async def read(self, work: Work[T]) -> T:
+        async with AsyncExitStack() as stack:
+            async with self._reading:
+                version, began = self._version(), time.monotonic()
+                if self._copy and (self._copy[1] == version or began < self._keep_until):
+                    return await work(self._copy[0])
+                await self.close()
+                storage = await stack.enter_async_context(ReadOnlySqliteStorage(self._path))
+                queue = DurableQueue(storage)
+                stack.push_async_callback(queue.close)
+                if not storage.is_live:
+                    self._copy, self._copy_stack = (queue, version), stack.pop_all()
+                    # Copying a large file that keeps changing takes at most a tenth of the time.
+                    self._keep_until = began + 10 * (time.monotonic() - began)
+                    return await work(queue)
+            return await work(queue)
+
+    async def change(self, work: Work[T]) -> T:
+        self._keep_until = 0.0
+        # Also raises for a file that is gone, which opening it for writing would create.
+        if await self.read(DurableQueue.consumer) and self._copy:
+            raise QueueInUseError(
+                f"{self._path}: an older release runs this queue and takes no requests; stop or upgrade it first"
+            )
+        async with self._changing, SqliteQueueStorage(self._path, shared=None) as storage:
+            queue = DurableQueue(storage)
+            try:
+                return await work(queue)
+            finally:
+                self._keep_until = 0.0
+                await queue.close()
+
+    def name_of(self, task: StoredTask) -> str | None:
+        with suppress(PayloadError):
+            return task.name or job_name(task)
+        return None
+
+    async def close(self) -> None:
+        """Close the storage that was kept, if any."""
+        self._copy = None
+        await self._copy_stack.aclose()
+
+    def _version(self) -> object:
+        found = []
+        for suffix in ("", "-wal"):
+            with suppress(OSError):
+                status = Path(os.path.realpath(self._path) + suffix).stat()
+                found.append((status.st_ino, status.st_size, status.st_mtime_ns))
+        return found

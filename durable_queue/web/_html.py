@@ -1,0 +1,81 @@
+"""The template environment: every value is escaped, and has its control characters made visible."""
+
+from __future__ import annotations
+
+import json
+import unicodedata
+from contextlib import suppress
+from datetime import timedelta
+from itertools import accumulate
+
+import jinja2
+
+from durable_queue import _display
+from durable_queue.tasks import TaskStatus
+from durable_queue.web import _layout
+from durable_queue.web._address import url
+from durable_queue.web._selection import VERBS
+
+_MAX_JSON = 200_000
+
+
+def environment() -> jinja2.Environment:
+    """Return the templates with their filters."""
+    templates = jinja2.Environment(
+        loader=jinja2.PackageLoader("durable_queue.web"),
+        autoescape=True,
+        finalize=lambda value: value if hasattr(value, "__html__") else _display.visible(str(value)),
+        undefined=jinja2.StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    templates.globals.update(
+        url=url, Status=TaskStatus, VERBS=VERBS, WIDTH=_layout.WIDTH, HEIGHT=_layout.HEIGHT
+    )
+    templates.filters.update(
+        counted=_display.describe_count,
+        duration=_duration,
+        fit=_fit,
+        indented=_indented,
+        number="{:,}".format,
+        relative=_relative,
+        short_id=_display.short_id,
+        time=_display.describe_time,
+        word=lambda status: "retry scheduled" if status is TaskStatus.RETRY_SCHEDULED else status.value,
+    )
+    return templates
+
+
+def _duration(duration: timedelta) -> str:
+    milliseconds = max(0, duration / timedelta(milliseconds=1))
+    if milliseconds < 999.5:
+        return f"{milliseconds:.{1 if milliseconds < 10 else 0}f} ms"
+    return _display.describe_duration(duration).partition(" 0 ")[0]
+
+
+def _relative(ahead: timedelta) -> str:
+    seconds = int(abs(ahead.total_seconds()))
+    for size, unit in ((86400, "d"), (3600, "h"), (60, "min"), (1, "s")):
+        if seconds >= size:
+            amount = f"{seconds // size} {unit}"
+            return f"in {amount}" if ahead > timedelta(0) else f"{amount} ago"
+    return "now"
+
+
+def _fit(text: str, width: int) -> str:
+    """Shorten a text in the middle to about so many narrow letters; the names in a fan differ at their ends."""
+    text = _display.visible(text)
+    sizes = [2 if unicodedata.east_asian_width(one) in "WF" else 1.3 if one.isupper() else 1 for one in text]
+    if sum(sizes) <= width:
+        return text
+    head, tail = (sum(size < width / 2 for size in accumulate(side)) for side in (sizes, sizes[::-1]))
+    return f"{text[:head]}…{text[-tail:]}"
+
+
+def _indented(text: str) -> str:
+    if len(text) > _MAX_JSON:
+        return f"{text[:_MAX_JSON]}\n… and {len(text) - _MAX_JSON:,} more characters"
+    with suppress(ValueError, RecursionError):
+        return json.dumps(json.loads(text), indent=2, ensure_ascii=False)
+    return text

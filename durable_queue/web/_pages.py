@@ -1,0 +1,187 @@
+"""What each page reads from the queue."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeAlias
+
+from starlette.exceptions import HTTPException
+
+from durable_queue import _display
+from durable_queue.clock import QueueClock
+from durable_queue.errors import CorruptRecordError
+from durable_queue.health import ProgressReport, QueueHealth, RunState
+from durable_queue.queue import DurableQueue
+from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.web._address import Query, url
+from durable_queue.web._graph import Graph
+from durable_queue.web._layout import draw
+from durable_queue.web._selection import RELEASE, RETRY, VERBS
+
+Context: TypeAlias = dict[str, Any]
+
+PAGE_SIZE = 50
+_MAX_COUNTED = 10_000
+_HEALTH_SECONDS = 2
+_STALE_SECONDS = 10
+_FIRST_PAINT_SECONDS = 0.6
+
+
+class Pages:
+    """Returns the variables of the templates.
+
+    Another process takes up to a second to answer, so only a refresh of a page that is already shown waits that long.
+    """
+
+    def __init__(self, clock: QueueClock, label: Callable[[StoredTask], str]) -> None:
+        self._clock = clock
+        self._label = label
+        self._health: QueueHealth | None = None
+        self._health_expires = 0.0
+        self._counts: dict[str | None, tuple[dict[TaskStatus, int], float]] = {}
+
+    def expire(self) -> None:
+        """Have the cached figures read again."""
+        self._counts = {}
+        self._health_expires = min(self._health_expires, self._clock.monotonic())
+
+    async def tasks(self, queue: DurableQueue, query: Query, is_refresh: bool) -> Context:
+        """The list, with counts and health."""
+        selection = query.selection()
+        after = query.place("after") if "after" in query else None
+        if selection.name and not is_refresh and await queue.get_task(selection.name):
+            raise HTTPException(303, headers={"Location": url("task", id=selection.name)})
+        may_ask = is_refresh or await _answers_at_once(queue)
+        health, progress = await asyncio.gather(self._get_health(queue, may_ask), _progress(queue, may_ask))
+        tasks, damage = [], None
+        try:
+            tasks = await selection.page(queue, PAGE_SIZE + 1, after)
+        except CorruptRecordError as error:
+            damage = str(error)
+        is_whole = after is None and len(tasks) <= PAGE_SIZE
+        counts = await self._get_counts(queue, selection.group)
+        present = {status for status, count in counts.items() if count and selection.status in (None, status)}
+        verbs = [
+            verb
+            for verb in VERBS.values()
+            if (any(map(verb.applies_to, tasks)) if is_whole else verb.statuses & present)
+        ]
+        if RELEASE in verbs and health and health.held == 0 and not any(task.held for task in tasks):
+            verbs.remove(RELEASE)
+        return {
+            "selection": selection,
+            "tasks": tasks[:PAGE_SIZE],
+            "has_older": len(tasks) > PAGE_SIZE,
+            "has_newer": after is not None,
+            "damage": damage,
+            "counts": counts,
+            "health": health,
+            "progress": progress,
+            "verbs": verbs,
+        }
+
+    async def task(self, queue: DurableQueue, query: Query, is_refresh: bool) -> Context:
+        """One task, its explanation and its graph."""
+        task = await _require(queue, query)
+        explanation, progress = None, dict[str, ProgressReport]()
+        is_patient = is_refresh or await _answers_at_once(queue)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if is_patient else _FIRST_PAINT_SECONDS):
+                explanation, progress = await asyncio.gather(
+                    queue.explain(task.id), _progress(queue, task.status is TaskStatus.RUNNING)
+                )
+        task = await _require(queue, query)
+        graph = Graph(queue, task)
+        await graph.read(
+            key for reason in (explanation.reasons if explanation else ()) for key in reason.task_ids
+        )
+        nodes = graph.nodes()
+        labels = {
+            key: self._label(graph.tasks[key])
+            for key in (_display.mentioned_ids(explanation) if explanation else ())
+            if key in graph.tasks
+        }
+        cause = graph.tasks.get(explanation.cause.task_id) if explanation and explanation.cause else None
+        verbs = [(verb, task) for verb in VERBS.values() if verb.applies_to(task)]
+        if explanation and explanation.retries and RETRY.applies_to(task):
+            verbs = [(RETRY, await queue.get_task(explanation.retries[0]) or task)]
+        unfolded = query.optional("fold")
+        return {
+            "task": task,
+            "sentence": explanation and _display.sentence(explanation, labels),
+            "cause": cause,
+            "verbs": verbs,
+            "progress": progress,
+            "failures": list(dict.fromkeys(filter(None, (task.last_failure, *reversed(task.failures))))),
+            "graph": graph,
+            "picture": draw(nodes) if len(nodes) > 1 else None,
+            "fold": next((node for node in nodes if any(one.id == unfolded for one in node.tasks)), None),
+        }
+
+    async def payload(self, queue: DurableQueue, query: Query, _: bool) -> Context:
+        """The payload and the result of a task."""
+        return {"task": await _require(queue, query)}
+
+    async def schedules(self, queue: DurableQueue, _query: Query, _: bool) -> Context:
+        """The schedules."""
+        return {"schedules": await queue.schedules()}
+
+    async def confirm(self, queue: DurableQueue, query: Query, _: bool) -> Context:
+        """What a change to all matching tasks would be applied to."""
+        verb, selection = query.verb(), query.selection()
+        tasks: list[StoredTask] = []
+        count = 0
+        async for task in selection.targets(queue, verb):
+            count += 1
+            if count <= 10:
+                tasks.append(task)
+            elif count > _MAX_COUNTED:
+                break
+        amount = (
+            f"more than {_MAX_COUNTED:,} tasks"
+            if count > _MAX_COUNTED
+            else _display.describe_count(count, "task")
+        )
+        return {"verb": verb, "selection": selection, "tasks": tasks, "count": count, "amount": amount}
+
+    async def _get_health(self, queue: DurableQueue, may_ask: bool) -> QueueHealth | None:
+        overdue = self._clock.monotonic() - self._health_expires
+        if may_ask and overdue >= 0:
+            health = self._health = await queue.health()
+            unfinished = sum(filter(None, (health.ready, health.scheduled, health.waiting, health.held)))
+            self._health_expires = self._clock.monotonic() + max(_HEALTH_SECONDS, _rest_after(unfinished))
+        return self._health if may_ask or overdue < _STALE_SECONDS else None
+
+    async def _get_counts(self, queue: DurableQueue, group: str | None) -> dict[TaskStatus, int]:
+        now = self._clock.monotonic()
+        cache = self._counts = {key: entry for key, entry in self._counts.items() if entry[1] > now}
+        if group not in cache:
+            counts = await queue.counts(group=group)
+            cache[group] = counts, now + _rest_after(sum(counts.values()))
+        return cache[group][0]
+
+
+def _rest_after(counted: int) -> int:
+    """Return for how many seconds to keep a count, so that counting takes about 2 % of the time at any size."""
+    return counted // 100_000
+
+
+async def _answers_at_once(queue: DurableQueue) -> bool:
+    return queue.run_state not in (RunState.IDLE, RunState.STANDBY) or await queue.consumer() is None
+
+
+async def _progress(queue: DurableQueue, is_wanted: bool) -> dict[str, ProgressReport]:
+    with suppress(CorruptRecordError):
+        # A question to another process is a write, so an idle queue is not asked.
+        if is_wanted and await queue.get_tasks(status=TaskStatus.RUNNING, limit=1):
+            return await queue.progress()
+    return {}
+
+
+async def _require(queue: DurableQueue, query: Query) -> StoredTask:
+    task = await queue.get_task(query.text("id"))
+    if task is None:
+        raise HTTPException(404, f"No task has the id {query.text('id')}. It may have been deleted.")
+    return task

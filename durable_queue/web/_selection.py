@@ -1,0 +1,146 @@
+"""The tasks that a filter selects, and changes to one or all of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+from datetime import datetime
+
+import attrs
+
+from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskStateError
+from durable_queue.queue import DurableQueue
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+
+_BATCH = 500
+
+
+@attrs.frozen
+class Verb:
+    """A change that the page offers, for tasks with one of `statuses` that meet `condition`."""
+
+    name: str
+    participle: str
+    effect: str
+    call: Callable[[DurableQueue, str], Coroutine[object, None, object]]
+    statuses: frozenset[TaskStatus] = ACTIVE_STATUSES
+    condition: Callable[[StoredTask], bool] = lambda _: True
+
+    def applies_to(self, task: StoredTask) -> bool:
+        """Return whether it would change a task."""
+        return task.status in self.statuses and self.condition(task)
+
+
+RETRY = Verb(
+    "retry",
+    "Retried",
+    "Failed and cancelled tasks run again, with the dependents that ended because of them. "
+    "A scheduled retry becomes due now.",
+    lambda queue, task_id: queue.retry(task_id, dependents=True),
+    frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED, TaskStatus.RETRY_SCHEDULED}),
+)
+HOLD = Verb(
+    "hold",
+    "Held",
+    "A held task does not start until it is released. A running attempt continues.",
+    DurableQueue.hold,
+    condition=lambda task: not task.held,
+)
+RELEASE = Verb(
+    "release",
+    "Released",
+    "A released task keeps its place in the order.",
+    DurableQueue.release,
+    condition=lambda task: task.held,
+)
+CANCEL = Verb(
+    "cancel",
+    "Cancelled",
+    "Running tasks are asked to stop. Dependents follow their policy, which by default cancels them too.",
+    DurableQueue.cancel,
+    condition=lambda task: not task.cancel_requested,
+)
+VERBS = {verb.name: verb for verb in (RETRY, HOLD, RELEASE, CANCEL)}
+
+
+@attrs.frozen
+class Selection:
+    """The filters of a list; None selects everything."""
+
+    status: TaskStatus | None = None
+    type: str | None = None
+    group: str | None = None
+    name: str | None = None
+
+    async def page(
+        self,
+        queue: DurableQueue,
+        limit: int,
+        after: StoredTask | None = None,
+        among: Collection[TaskStatus] = frozenset(TaskStatus),
+        *,
+        only_held: bool = False,
+    ) -> list[StoredTask]:
+        """Return matching tasks, newest first."""
+        return await queue.get_tasks(
+            status=[status for status in among if self.status in (None, status)],
+            type=self.type,
+            group=self.group,
+            name=self.name,
+            only_held=only_held,
+            newest_first=True,
+            limit=limit,
+            after=after,
+        )
+
+    async def targets(self, queue: DurableQueue, verb: Verb) -> AsyncIterator[StoredTask]:
+        """Yield the matching tasks that a verb would change, newest first."""
+        after = None
+        while page := await self.page(queue, _BATCH, after, verb.statuses, only_held=verb is RELEASE):
+            for task in filter(verb.applies_to, page):
+                yield task
+            after = page[-1]
+
+
+@attrs.define
+class Outcome:
+    """How many tasks were changed, why others were not (by id), and the error that ended the work early."""
+
+    changed: int = 0
+    refusals: dict[str, str] = attrs.field(factory=dict)
+    error: DurableQueueError | None = None
+
+
+async def change_all(queue: DurableQueue, verb: Verb, selection: Selection, newest: StoredTask) -> Outcome:
+    """Apply a verb to the matching tasks up to `newest`, the last one at the time of the confirmation."""
+    own: dict[str, datetime] = {}
+    cascaded: dict[str, datetime] = {}
+    async for task in selection.targets(queue, verb):
+        if (task.created_at, task.sequence) <= (newest.created_at, newest.sequence):
+            has_cause = verb is RETRY and task.last_failure and task.last_failure.cause_task_id
+            (cascaded if has_cause else own)[task.id] = task.updated_at
+    outcome = Outcome()
+
+    async def change(task_id: str) -> None:
+        try:
+            # One that was reopened with its cause may have failed since, and must not run a third time.
+            task = await queue.get_task(task_id) if task_id in cascaded else None
+            if (task and _is_reopened(task, cascaded[task_id])) or await verb.call(queue, task_id):
+                outcome.changed += 1
+        except (TaskNotFoundError, TaskStateError) as error:
+            outcome.refusals[task_id] = str(error)
+        except DurableQueueError as error:
+            outcome.error = error
+
+    # Dependents are newer: they are stopped before, and started after, what they depend on.
+    for ids in (list(own),) if verb in (CANCEL, HOLD) else (list(own)[::-1], list(cascaded)[::-1]):
+        for start in range(0, len(ids), _BATCH):
+            # Concurrent calls share their requests and commits.
+            await asyncio.gather(*map(change, ids[start : start + _BATCH]))
+            if outcome.error:
+                return outcome
+    return outcome
+
+
+def _is_reopened(task: StoredTask, ended_at: datetime) -> bool:
+    return task.updated_at != ended_at or not task.status.is_terminal

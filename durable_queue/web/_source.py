@@ -1,0 +1,54 @@
+"""How the dashboard reaches its queue."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeAlias, TypeVar
+
+from durable_queue.blocking import BlockingQueue
+from durable_queue.queue import DurableQueue
+from durable_queue.tasks import StoredTask
+
+T = TypeVar("T")
+Work: TypeAlias = Callable[[DurableQueue], Coroutine[Any, Any, T]]
+
+
+class Source(ABC):
+    """Runs work in the event loop of a queue.
+
+    Attributes:
+        title: what the page calls the queue.
+        payload_option: the option that makes payloads visible.
+    """
+
+    title = "durable-queue"
+    payload_option = "show_payloads=True"
+
+    @abstractmethod
+    async def read(self, work: Work[T]) -> T:
+        """Return the result of work that only reads."""
+
+    async def change(self, work: Work[T]) -> T:
+        """Return the result of work that changes tasks."""
+        return await self.read(work)
+
+    def name_of(self, task: StoredTask) -> str | None:
+        """Return the name to show for a task, if it has one."""
+        return task.name
+
+
+class QueueSource(Source):
+    """A queue that the application opens and closes."""
+
+    def __init__(self, queue: DurableQueue | BlockingQueue) -> None:
+        self._queue = queue
+
+    async def read(self, work: Work[T]) -> T:
+        queue = self._queue
+        if isinstance(queue, DurableQueue):
+            return await work(queue)
+        # In a thread, because the first call waits until the storage is open.
+        begun = await asyncio.to_thread(lambda: queue.begin(work(queue.asynchronous)))
+        return await asyncio.wrap_future(begun)

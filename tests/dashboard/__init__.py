@@ -1,0 +1,1 @@
+"""The dashboard, through real servers and a real browser."""

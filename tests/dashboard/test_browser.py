@@ -1,0 +1,173 @@
+"""The page as a person uses it."""
+
+import asyncio
+from datetime import timedelta
+from urllib.parse import quote
+
+import attrs
+import pytest
+from selenium.webdriver import Keys
+
+from durable_queue import BlockingQueue, MemoryQueueStorage
+from tests.dashboard.browser import Browser
+from tests.dashboard.support import failed_branch
+from tests.platforms import needs_linux
+from tests.support import Anything, Work
+
+pytestmark = needs_linux
+
+
+@pytest.fixture(scope="module")
+def chromium():
+    with Browser() as browser:
+        yield browser
+
+
+@pytest.fixture
+def browser(chromium, queue, mount, web):
+    """Leaves the page before the servers end. An error of the script or a policy violation fails the test."""
+    chromium.emulate()
+    yield chromium
+    chromium.get("about:blank")
+    assert [entry for entry in chromium.get_log("browser") if entry["source"] != "network"] == []
+
+
+def test_by_keyboard_a_failed_branch_is_found_explained_and_retried(browser, queue, file, web):
+    failed_branch(queue)
+    client = web(file)
+    browser.get(client.address)
+    assert (browser.current_url, browser.value("document.cookie")) == (client.base, "")
+    assert browser.texts(".title")[:3] == ["notify", "publish", "upload"]
+    browser.see("#throughput", "attempts/s")
+    browser.see("#durations tr", "other 1 1")
+
+    browser.tab_to(".states .cancelled")
+    browser.press(Keys.ENTER)
+    browser.see("h1", "Cancelled")
+    browser.tab_to(".skip")
+    browser.press(Keys.ENTER)
+    browser.tab_to("[name=name]")
+    browser.press("publish", Keys.ENTER)
+    browser.until(lambda: browser.texts(".title") == ["publish"])
+    browser.tab_to(".title")
+    browser.press(Keys.ENTER)
+    browser.see("#sentence", "because of upload, which failed")
+    assert browser.texts("button.retry") == ["Retry from upload"]
+
+    queue.pause()
+    browser.tab_to("button.retry")
+    browser.press(Keys.ENTER)
+    browser.see("#notice", "Retried 1 task.")
+    assert len(browser.texts(".node.completed")) == 2
+    queue.resume()
+    strokes = "[...document.querySelectorAll('.node .icon')].map(one => getComputedStyle(one).stroke)"
+    browser.until(lambda: browser.value(strokes) == ["rgb(20, 117, 61)"] * 4)
+
+    loaded = browser.value("performance.getEntriesByType('resource').map(one => one.name)")
+    assert {name[: len(client.base)] for name in loaded} == {client.base}
+    client.process.kill()
+    browser.see("#problem", "The server does not answer.")
+
+
+def test_an_update_keeps_focus_scroll_positions_and_what_is_open(browser, queue, mount):
+    ids = failed_branch(queue)
+    browser.emulate(360, 500)
+    browser.get(f"{mount(queue, show_payloads=True).base}task?id={ids['upload']}")
+    assert browser.value("document.querySelector('.graph').scrollLeft") > 0
+    browser.tab_to(".node.cancelled")
+    assert "987654321" not in browser.page_source
+    browser.value("document.querySelector('#payload summary').click()")
+    browser.see("#payload", "987654321")
+    browser.value("scrollTo(0, 30), document.querySelector('.graph').scrollTo(77, 0)")
+
+    queue.retry(ids["upload"], dependents=True)
+
+    browser.see(".node:focus", "publish: completed")
+    browser.see("#payload[open]", "receipt")
+    assert browser.value("[scrollY, document.querySelector('.graph').scrollLeft]") == [30, 77]
+    browser.click(".node.folded")
+    browser.see("#fold", "photo 11")
+
+
+def test_a_live_list_keeps_typed_text_and_the_focused_row(browser, queue, mount):
+    first = queue.enqueue(Work(), name="first")
+    browser.get(f"{mount(queue, allow_changes=True).base}?status=pending")
+    browser.click("[name=group]")
+    browser.press("half a wo")
+    browser.tab_to(".title")
+
+    queue.cancel(first)
+    queue.enqueue(Work(), name="second")
+
+    browser.see(".title", "second")
+    assert browser.texts(".stale .title:focus") == ["first"]
+    assert browser.value("document.querySelector('[name=group]').value") == "half a wo"
+    browser.click("#all-hold")
+    browser.click("button.hold")
+    browser.see("#notice", "Held 1 task.")
+    assert "done" not in browser.current_url
+
+
+def test_progress_comes_from_another_process(browser, queue, file, web):
+    async def encode(task, context):
+        context.report_progress(0.5, "secret step")
+        await asyncio.Event().wait()
+
+    queue.register(Anything, encode)
+    queue.enqueue(Anything())
+    queue.start()
+    browser.get(web(file).address)
+
+    browser.see(".tasks", "50 %")
+    assert "secret" not in browser.page_source
+
+
+def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
+    text = "=1+1\"'></title></svg><i id=x>{{7*7}}&lt;\x1b[31m\u202e/../?#" + "W" * 80
+    shown = text.replace("\x1b", r"\x1b").replace("\u202e", r"\u202e")
+
+    @attrs.frozen
+    class Odd:
+        task_type = text
+        value: str = text
+
+    async def fail(task, context):
+        raise type(text, (Exception,), {})(text)
+
+    ids = (f"{text}{number}" for number in range(99))
+    with BlockingQueue(MemoryQueueStorage(), id_generator=ids.__next__) as queue:
+        queue.register(Odd, fail)
+        root = queue.enqueue(Odd(), name=text, group=text, deduplication_key=text)
+        queue.enqueue_all([Odd()] * 10, depends_on=[root])
+        queue.schedule(text, Odd(), every=timedelta(hours=1))
+        queue.drain()
+        base = mount(queue, allow_changes=True, show_payloads=True).base
+        browser.emulate(360, 640, "dark")
+        for page, selectors in {
+            f"task?id={quote(root)}": [
+                "title",
+                "h1",
+                "#sentence",
+                ".node.failed",
+                ".folded",
+                "b",
+                "pre",
+                "dd",
+            ],
+            f"payload?id={quote(root)}": ["pre"],
+            f"task?id={quote(text)}": ["#reason"],
+            f"confirm?verb=retry&group={quote(text)}": [".callout"],
+            "schedules": [".title"],
+            f"?name={quote(text)}": [".title", "#durations"],
+        }.items():
+            browser.get(base + page)
+            for selector in selectors:
+                assert shown in "".join(browser.texts(selector)), (page, selector)
+            assert browser.texts("i") == []
+            assert not {"\x1b", "\u202e"} & set(browser.page_source)
+            browser.value("document.querySelectorAll('details').forEach(one => one.open = true)")
+            assert browser.value("document.documentElement.scrollWidth") <= 360, page
+        assert browser.value("getComputedStyle(document.body).backgroundColor") == "rgb(15, 18, 24)"
+        browser.click(".title")
+        browser.click("button.retry")
+        browser.see("#notice", "Retried 1 task.")
