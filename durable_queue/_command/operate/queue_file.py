@@ -144,6 +144,9 @@ class QueueFile:
             found = await self._matches(
                 _ESCAPE.sub(lambda one: one[0].encode().decode("unicode_escape"), text)
             )
+        # The type and the id, as a task without a name is printed.
+        if not found and (end := text.partition(" ")[2].strip()):
+            found = [task for task in await self._matches(end) if name_of(task) == text]
         if len(found) == 1:
             return found[0]
         if found:

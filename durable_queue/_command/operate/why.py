@@ -49,12 +49,13 @@ _UNANSWERED = " This is all that the file tells: "
 _ELSEWHERE = "is running in another process, or was interrupted and is recovered at the next start"
 
 _FOR_THE_PROGRAM = {
-    ReasonKind.PARKED: "Start a version of the program that can run it; it then goes on by itself.",
+    ReasonKind.PARKED: "Start a version of the program that can run it.",
     ReasonKind.NO_HANDLER: "Register a handler for its type in the program.",
     ReasonKind.GATE: "Only the program can open the gate.",
     ReasonKind.QUEUE_PAUSED: "Only the program can resume it.",
     ReasonKind.STORAGE: "Look at the free space of the disk and at the program's log.",
 }
+_TOO_OLD = "The program has an older durable-queue, and cannot be asked about its gates, limits and slots."
 _START = "Start the program that runs these tasks."
 
 
@@ -129,12 +130,13 @@ class _Examiner:
         """Explain a task. The consumer takes up to half a second, so it is asked only if the file has no reason."""
         told = await self._stored(task)
         root = told.cause or told
-        is_asked = (
-            self._can_ask and told.can_run and _kinds(root) <= {ReasonKind.QUEUE_IDLE, ReasonKind.INTERRUPTED}
-        )
+        is_unexplained = told.can_run and _kinds(root) <= {ReasonKind.QUEUE_IDLE, ReasonKind.INTERRUPTED}
+        is_asked = is_unexplained and self._can_ask
         if is_asked:
             told = await self.file.queue.explain(task.id)
         finding = await self._finding(task, told, is_asked=is_asked)
+        if is_unexplained and self.consumer and not (is_asked or finding.command):
+            finding.add(_TOO_OLD)
         if self.consumer is None and told.can_run and not finding.is_stuck:
             finding = await self._described(task, told)
             self._advise_start(finding, "No process works on the file.")
@@ -161,10 +163,12 @@ class _Examiner:
             self._advise_start(findings[0], "because no process works on the file.")
         out.say(f"{describe_counts(counts, file.noun)}. {describe_consumer(self.consumer).capitalize()}.")
         if is_partial:
-            out.say(f"Only the newest {SAMPLE} of each status were examined.", "dim")
+            out.say(f"The numbers below count only the newest {SAMPLE} of each status.", "dim")
         if len(causes) > MOST_CAUSES:
             out.say(f"These are {MOST_CAUSES} of {len(causes):,} causes.", "dim")
-        if not any(finding.is_stuck for finding in findings):
+        if self.consumer and not self._can_ask:
+            out.say(_TOO_OLD)
+        elif not any(finding.is_stuck for finding in findings):
             out.say("Nothing is stuck.", "green")
         if details := next(filter(None, (finding.details for finding in findings)), None):
             out.say("To read an error, for example:")
@@ -297,7 +301,7 @@ class _Examiner:
             names = "it" if is_named else some_of(list((await self.file.names(held)).values()))
             finding.add(f"To release {names}.")
             finding.command = await self.file.command_on("release", held)
-        elif ReasonKind.RETRY in _kinds(root):
+        elif ReasonKind.RETRY in _kinds(root) and not advice:
             finding.add("To start that attempt now.")
             finding.command = await self.file.command_on("retry", [root.task_id])
         return finding

@@ -1,0 +1,137 @@
+"""The changing commands, on idle files and through a consumer."""
+
+import asyncio
+import threading
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from filelock import FileLock
+
+from durable_queue import TaskStatus
+from tests.operate.support import DEADLINE, Mail, nightly, states, store, store_earlier_release, task
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_retry_brings_dependents_back(cli, shared):
+    store(*nightly(), shared=shared)
+    rows = ["upload  failed     -> ready", "prune   cancelled  -> waits for upload"]
+    assert cli("retry q.db --failed --dry-run").lines == [*rows, "would retry 2 tasks"]
+    assert cli("retry q.db --failed").lines[:2] == rows
+    assert states() == {"dump": "completed", "upload": "pending", "prune": "waiting"}
+    assert cli("retry q.db --failed") == (0, "nothing to retry\n", "")
+
+
+@pytest.mark.parametrize(
+    ("words", "prune"),
+    [
+        ("upload --alone", "cancelled"),
+        ("prune --alone upload", "waiting"),
+        ("upload prune upload", "waiting"),
+    ],
+)
+def test_retry_takes_names_in_any_order(cli, words, prune):
+    store(*nightly())
+    assert cli(f"retry q.db {words}").status == 0
+    assert states() == {"dump": "completed", "upload": "pending", "prune": prune}
+
+
+def test_a_refusal_changes_nothing(cli):
+    store(*nightly())
+    before = states()
+    for line, words in {
+        "retry q.db upload dump": "dump is completed",
+        "retry q.db upload typo": "no task",
+        "retry q.db prune": "retry upload first",
+        "retry q.db": "--failed",
+        "retry q.db upload --failed": "either",
+        "retry q.db upload --type sms": "--type needs",
+        "cancel q.db": "--group",
+        "hold q.db --group typo": "no task in the group",
+        "purge q.db": "--older-than",
+        "purge q.db --older-than 30": "unit",
+        "purge q.db --older-than 99999999w": "100 years",
+        "cancel q.db ''": "TASK",
+    }.items():
+        refused = cli(line)
+        assert (refused.status, words in refused.err) == (2, True), line
+    assert states() == before
+
+
+def test_retry_of_all_goes_on_after_a_refusal(cli):
+    store(task("a", "failed", deduplication_key="k"), task("b", deduplication_key="k"), task("c", "failed"))
+    result = cli("retry q.db --failed")
+    assert (result.status, "a cannot be retried" in result.err) == (1, True)
+    assert states() == {"a": "failed", "b": "pending", "c": "pending"}
+
+
+@pytest.mark.parametrize("chosen", ["a b", "--group g"])
+def test_hold_release_cancel_and_retry(cli, chosen):
+    store(task("a", group="g"), task("b", group="g"), task("c"))
+    for verb, state in {
+        "hold": "held",
+        "release": "pending",
+        "cancel": "cancelled",
+        "retry": "pending",
+    }.items():
+        result = cli(f"{verb} q.db {chosen}")
+        assert (result.status, "2 tasks" in result.lines[-1]) == (0, True)
+        assert states() == {"a": state, "b": state, "c": "pending"}
+
+
+def test_a_task_that_has_ended_is_reported(cli):
+    store(*nightly())
+    for verb in ("cancel", "hold", "release"):
+        assert cli(f"{verb} q.db dump")[::2] == (1, "durable-queue: dump has ended already\n")
+
+
+def test_cancel_reaches_a_running_task(cli, service):
+    started = threading.Event()
+
+    async def send(mail, context):
+        started.set()
+        await asyncio.Event().wait()
+
+    store(task("a", group="g"), task("b", group="g"))
+    service.register(Mail, send)
+    service.start()
+    assert started.wait(60)
+    assert cli("cancel q.db --group g").lines == ["cancelled 1 task; 1 is running and was asked to stop"]
+    assert states() == {"a": "running", "b": "cancelled"}
+    cli("cancel q.db a --force")
+    assert service.wait("id-a", timeout=DEADLINE).status is TaskStatus.CANCELLED
+
+
+def test_purge_deletes_old_completed_tasks_and_shrinks_the_file(cli):
+    store(
+        task("old", "completed", payload={"to": "x" * 2_000_000}),
+        task("new", "completed", updated_at=datetime.now(UTC)),
+        task("bad", "failed"),
+    )
+    assert cli("purge q.db --older-than 30d -n").lines[0] == "would delete 1 completed task"
+    assert cli("purge q.db --older-than 30d --compact").lines == [
+        "deleted 1 completed task; 2.1 MB -> 0.1 MB",
+        "kept 1 failed task (--status failed deletes it)",
+    ]
+    cli("purge q.db --older-than 30d --status failed")
+    assert states() == {"new": "completed"}
+
+
+def test_a_file_is_not_migrated_under_an_older_consumer(cli):
+    store_earlier_release()
+    before = Path("q.db").read_bytes()
+    # The claim of release 0.1 is this lock, without a note.
+    with FileLock("q.db.lock"):
+        for line in (
+            "retry q.db failed",
+            "cancel q.db held",
+            "hold q.db pending",
+            "purge q.db --older-than 0",
+        ):
+            refused = cli(line)
+            assert (refused.status, "stop or upgrade" in refused.err) == (3, True)
+        assert all("cannot be asked" in cli(line).out for line in ("why q.db", "why q.db pending"))
+        assert "In use by another process" in cli("list q.db").out
+    assert Path("q.db").read_bytes() == before
+    assert "now has the format" in cli("retry q.db failed").err
+    assert states()["failed"] == "pending"

@@ -1,0 +1,156 @@
+"""`why` names the cause, and the command that it ends with mends the task."""
+
+import asyncio
+import threading
+
+import pytest
+
+from durable_queue import ManualGate, RetryPolicy
+from tests.operate.support import (
+    DEADLINE,
+    FUTURE,
+    THEN,
+    Mail,
+    nightly,
+    states,
+    store,
+    store_earlier_release,
+    task,
+)
+
+
+def test_the_sentence_has_names_and_ends_with_the_command(cli):
+    store(*nightly())
+    assert cli("why q.db prune") == (
+        1,
+        (
+            f"prune was cancelled at {THEN} because of upload, which failed at {THEN} with OSError on attempt 1 of 1. "
+            "Neither runs again by itself:\n  durable-queue retry q.db upload\n"
+        ),
+        "",
+    )
+    assert cli("why q.db dump") == (0, f"dump completed at {THEN}.\n", "")
+    [told] = cli("why q.db prune --json").objects
+    assert (told["causeId"], told["stuck"], told["command"]) == (
+        "id-upload",
+        True,
+        "durable-queue retry q.db upload",
+    )
+
+
+MANY = [f"n{number}" for number in range(12)]
+STUCK = {
+    "failed": [task("it", "failed")],
+    "cancelled": [task("it", "cancelled")],
+    "held": [task("it", held=True)],
+    "two causes": [task("a", "failed"), task("b", "failed"), task("it", "cancelled", needs="ab", cause="a")],
+    "many causes": [*(task(one, "failed") for one in MANY), task("it", "cancelled", needs=MANY, cause="n0")],
+    "cause retried alone": [task("a", "completed"), task("it", "cancelled", cause="a")],
+    "holds at two depths": [
+        task("a", held=True),
+        task("b", "waiting", needs="a", held=True),
+        task("it", "waiting", needs="b"),
+    ],
+    "name used twice": [
+        task("a", "failed"),
+        task("b", "completed", name="a"),
+        task("it", "cancelled", cause="a"),
+    ],
+    "name like an option": [task("-a b", "failed"), task("it", "cancelled", cause="-a b")],
+    "control in the id": [task("a \x1b\n", "failed"), task("it", "cancelled", cause="a \x1b\n")],
+}
+
+
+@pytest.mark.parametrize("case", STUCK)
+def test_the_command_mends_the_task(cli, service, case):
+    store(*STUCK[case])
+    told = cli("why q.db it")
+    assert (told.status, cli(told.advice).status) == (1, 0)
+    service.register(Mail, lambda mail, context: "sent")
+    service.start()
+    assert service.result("id-it", timeout=DEADLINE) == "sent"
+
+
+def test_the_help_leads_to_a_mended_task_in_a_live_queue(cli, service):
+    store(*nightly())
+    service.register(Mail, lambda mail, context: None)
+    service.start()
+    example = next(line for line in cli("--help").lines if line.startswith("  durable-queue"))
+    told = cli(example.split(maxsplit=1)[1].replace("FILE", "q.db"))
+    assert "failed: upload; ended as a result: prune" in told.lines
+    assert "did not answer" not in told.out
+    watched = cli(f"{cli(told.advice).advice} --every 20ms")
+    assert (watched.status, watched.lines[-1].endswith("prune completed")) == (0, True)
+    told = cli("why q.db")
+    assert (told.status, told.lines[-1]) == (0, "Nothing is stuck.")
+
+
+@pytest.mark.parametrize(("status", "held"), [("failed", False), ("pending", True), ("cancelled", False)])
+def test_alike_tasks_are_one_cause_with_one_command(cli, status, held):
+    store(task("other", status, held=held, type="sms"), *(task(one, status, held=held) for one in MANY))
+    [cause] = [one for one in cli("why q.db --json").objects if one["count"] == len(MANY)]
+    assert cause["stuck"] is (status != "cancelled")
+    cli(cause["command"].removeprefix("durable-queue"))
+    assert [name for name, state in states().items() if state == "pending"] == MANY
+
+
+def test_a_cause_is_found_behind_many_other_tasks(cli):
+    store(
+        task("root", "cancelled"),
+        task("kept", held=True),
+        *(task(f"c{n}", "cancelled", cause="root") for n in range(510)),
+        *(task(f"p{n}") for n in range(510)),
+    )
+    told = cli("why q.db")
+    assert {"  durable-queue retry q.db root", "  durable-queue release q.db kept"} < set(told.lines)
+    assert "only the newest 500" in told.out
+
+
+@pytest.mark.parametrize(("status", "words"), [("pending", "is ready"), ("running", "was interrupted")])
+def test_without_a_consumer_the_program_has_to_be_started(cli, status, words):
+    store(task("it", status))
+    assert cli("why q.db it")[:2] == (
+        1,
+        f"it {words}. No process works on the file. Start the program that runs these tasks.\n",
+    )
+    assert cli("why q.db").status == 1
+
+
+def test_no_command_is_given_where_none_would_help(cli):
+    store_earlier_release()
+    store(task("orphan", "cancelled", cause="gone"))
+    for name, words in [("orphan", "enqueue it anew"), ("parked", "Start a version of the program")]:
+        [told] = cli(f"why q.db {name} --json").objects
+        assert (told["stuck"], told["command"], words in told["sentence"]) == (True, None, True)
+
+
+def test_the_consumer_tells_of_its_gate(cli, service, monkeypatch):
+    monkeypatch.setattr("durable_queue._engine.dispatch.QUESTION_SECONDS", 60)
+    store(task("first"), task("it", "waiting", needs=["first"]))
+    service.add_gate("online", ManualGate(is_open=False))
+    service.register(Mail, lambda mail, context: None, requires=["online"])
+    service.start()
+    for line in ("why q.db it", "why q.db"):
+        told = cli(line)
+        assert (told.status, "waits for the gate 'online'" in told.out) == (1, True)
+
+
+def test_a_blocked_consumer_matters_only_for_a_ready_task(cli, service, monkeypatch):
+    monkeypatch.setattr("durable_queue._engine.dispatch.QUESTION_SECONDS", 0.05)
+    policy = RetryPolicy.fixed(max_attempts=3, delay=DEADLINE)
+    store(task("ready"), task("later", "retryScheduled", next_attempt_at=FUTURE, retry_policy=policy))
+    service.register(Mail, lambda mail, context: None)
+    service.start(paused=True)
+    blocked, go_on = threading.Event(), threading.Event()
+
+    async def block():
+        await asyncio.sleep(0)
+        blocked.set()
+        go_on.wait(60)
+
+    service.begin(block())
+    assert blocked.wait(60)
+    ready, later = cli("why q.db ready"), cli("why q.db later")
+    go_on.set()
+    assert (ready.status, "it is blocked or stopped" in ready.out) == (1, True)
+    assert (later.status, "answer" in later.out, later.advice) == (0, False, "retry q.db later")
