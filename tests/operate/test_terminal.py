@@ -14,13 +14,12 @@ import pytest
 from tests.operate.support import ROOT, Mail, nightly, store, task
 from tests.platforms import needs_posix
 
-if sys.platform != "win32":
-    import termios
-
 
 @pytest.fixture
 def in_terminal(cli, monkeypatch):
     """Return what a command writes to a pseudo-terminal; `on_output` gets all that has arrived so far."""
+    import termios  # noqa: PLC0415 - Windows has none
+
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.delenv("NO_COLOR", raising=False)
 
