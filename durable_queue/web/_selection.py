@@ -135,7 +135,7 @@ async def change_all(queue: DurableQueue, verb: Verb, selection: Selection, newe
     # Dependents are newer: they are stopped before, and started after, what they depend on.
     for ids in (list(own),) if verb in (CANCEL, HOLD) else (list(own)[::-1], list(cascaded)[::-1]):
         for start in range(0, len(ids), _BATCH):
-            # Concurrent calls share their requests and commits.
+            # Concurrent calls share the consumer's polls and commits.
             await asyncio.gather(*map(change, ids[start : start + _BATCH]))
             if outcome.error:
                 return outcome
