@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from durable_queue import DurableQueue, DurableQueueError
-from durable_queue._command.stored_run import database_of
+from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._display import visible
 
 _HOST = "127.0.0.1"
@@ -26,7 +26,7 @@ def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool) -> int
         from durable_queue.web._token import TokenGuard  # noqa: PLC0415
     except ImportError:
         return _fail('web needs an extra; install it with: pip install "durable-queue[web]"')
-    source = FileSource(database_of(file) if file.suffix.lower() == ".toml" else file)
+    source = FileSource(QueueFile(file).database)
     app = Dashboard(source, allow_changes=not read_only, show_payloads=show_payloads)
     try:
         listener = socket.create_server((_HOST, port))
