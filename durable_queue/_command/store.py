@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import attrs
@@ -16,6 +18,7 @@ from durable_queue._command.plan import Action, Plan, Run, digest, read_run
 from durable_queue._command.stored_run import JOB_TYPE, job_name, log_folder, storable
 
 _LONGEST_TYPE = 200
+_BATCH = 500
 
 
 @attrs.frozen
@@ -126,10 +129,8 @@ class RunStore:
         for name in record.inherited_holds:
             if successor := run.task_of(name):
                 await self._queue.hold(successor.id)
-        for task in active:
-            await self._queue.cancel(task.id)
-        for task in tasks:
-            await self._queue.delete(task.id)
+        await _for_each(self._queue.cancel, [task.id for task in active])
+        await _for_each(self._queue.delete, record.discarded)
         record.inherited_holds = [name for name in record.inherited_holds if name not in record.jobs]
         record.own_holds = [task_id for task_id in record.own_holds if task_id in current]
         record.discarded = []
@@ -148,17 +149,20 @@ class RunStore:
         ]
         if run.record.own_holds:
             self._journal.write(run.group, run.record)
-        for task_id in run.record.own_holds:
-            await self._queue.hold(task_id)
+        await _for_each(self._queue.hold, run.record.own_holds)
 
 
 async def release_others(queue: DurableQueue, run: Run, journal: Journal) -> None:
     """Release the tasks that were held because they were not selected, and update the journal."""
-    for task_id in run.record.own_holds:
-        if task_id in run.tasks:
-            await queue.release(task_id)
+    await _for_each(queue.release, [task_id for task_id in run.record.own_holds if task_id in run.tasks])
     run.record.own_holds = []
     journal.write(run.group, run.record)
+
+
+async def _for_each(verb: Callable[[str], Awaitable[object]], ids: list[str]) -> None:
+    # Concurrent calls share a transaction.
+    for start in range(0, len(ids), _BATCH):
+        await asyncio.gather(*map(verb, ids[start : start + _BATCH]))
 
 
 def _type_of(job: Job) -> str:
