@@ -253,7 +253,7 @@ class Plan:
                 return Action.RESUME
             if status is TaskStatus.COMPLETED or not retry:
                 return Action.KEEP
-            # The queue counts a missing dependency as failed, so after a purge only a new task can run.
+            # The queue may count a purged dependency as failed, so that takes a new task.
             task = self.run.task_of(job.name)
             if task is not None and all(need in self.run.tasks for need in task.depends_on):
                 return Action.RETRY

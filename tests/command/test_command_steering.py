@@ -57,7 +57,7 @@ def test_a_hold_survives_an_edit_and_is_waited_for(bench):
 
 @pytest.mark.parametrize("statuses", [{TaskStatus.COMPLETED}, TERMINAL_STATUSES])
 def test_a_purge_between_runs_repeats_nothing(bench, statuses):
-    bench.write(step("a"), step("b", "a", then="test -e network"), step("c", "b"))
+    bench.write(step("a"), step("b", "a", then="test -e network"), step("c", "a", "b"))
     bench.run()
     (bench.folder / "network").touch()
     with bench.queue() as queue:
