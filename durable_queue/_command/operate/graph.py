@@ -70,7 +70,7 @@ async def graph(file: QueueFile, options: Namespace, out: Output) -> int:
             )
         else:
             tasks = {task.id: task async for task in file.walk()}
-    nodes = _fold(tasks, chosen)
+    nodes = _fold(tasks)
     if out.is_json:
         for at, node in enumerate(nodes):
             ids, status = [task.id for task in node.tasks], node.tasks[0].status.value
@@ -103,8 +103,8 @@ async def _around(file: QueueFile, task: StoredTask) -> dict[str, StoredTask]:
     return found
 
 
-def _fold(tasks: Mapping[str, StoredTask], chosen: StoredTask | None) -> list[_Node]:
-    """Return the nodes, dependencies first; the chosen task has one of its own."""
+def _fold(tasks: Mapping[str, StoredTask]) -> list[_Node]:
+    """Return the nodes, dependencies first."""
     needs = {task.id: [one for one in task.depends_on if one in tasks] for task in tasks.values()}
     sorter = graphlib.TopologicalSorter(needs)
     sorter.prepare()
@@ -116,7 +116,7 @@ def _fold(tasks: Mapping[str, StoredTask], chosen: StoredTask | None) -> list[_N
         siblings = defaultdict(list)
         for task in sorted((tasks[one] for one in level), key=order_of):
             parents = tuple(sorted({index[one] for one in needs[task.id]}))
-            siblings[parents, task.type, state_of(task), task is chosen].append(task)
+            siblings[parents, task.type, state_of(task)].append(task)
         made = [_Node(part, key[0], depth) for key, alike in siblings.items() for part in _split(alike)]
         for node in sorted(made, key=lambda node: order_of(node.tasks[0])):
             index |= dict.fromkeys((task.id for task in node.tasks), len(nodes))
