@@ -163,8 +163,8 @@ def warning() -> str | None:
     ):
         return None
     return (
-        f"SQLite {sqlite3.sqlite_version} can damage a file that two connections write to at the same instant, and "
-        "others write to this one; 3.51.3 or newer does not, nor does 3.50.7 or 3.44.6"
+        f"SQLite {sqlite3.sqlite_version} can damage a file that two connections write to at the same instant; "
+        "3.51.3 or newer does not, nor does 3.50.7 or 3.44.6"
     )
 
 

@@ -240,6 +240,7 @@ DELETE FROM consumer_requests WHERE state = 2 AND written_at < strftime('%s') - 
 PAGE_COUNT: Final = "PRAGMA page_count"
 PAGE_SIZE: Final = "PRAGMA page_size"
 JOURNAL_MODE: Final = "PRAGMA journal_mode"
+NO_CHECKPOINTS: Final = "PRAGMA wal_autocheckpoint = 0"
 QUERY_ONLY: Final = "PRAGMA query_only = ON"
 VACUUM: Final = "VACUUM"
 TEMPORARY_IN_FILE: Final = "PRAGMA temp_store = FILE"

@@ -134,6 +134,8 @@ class _ReadOnlySession(Session):
             _refuse(self.path)
         with closing(_opening.connect(self.path, "rw")) as database:
             set_busy_timeout(database, timeout or _opening.BUSY_SECONDS)
+            # Checkpoints by two connections make SQLite's WAL-reset bug more likely.
+            database.execute(sql.NO_CHECKPOINTS).fetchall()
             tables = with_prefix(database) if is_shared(database) else database
             return tables.execute(statement, parameters).rowcount
 
