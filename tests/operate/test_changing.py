@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from filelock import FileLock
 
 from durable_queue import TaskStatus
 from tests.operate.support import DEADLINE, Mail, nightly, states, store, store_earlier_release, task
@@ -118,6 +117,8 @@ def test_purge_deletes_old_completed_tasks_and_shrinks_the_file(cli):
 
 
 def test_a_file_is_not_migrated_under_an_older_consumer(cli):
+    from filelock import FileLock  # noqa: PLC0415 - the import warns where the Windows check hides fcntl
+
     store_earlier_release()
     before = Path("q.db").read_bytes()
     # The claim of release 0.1 is this lock, without a note.
