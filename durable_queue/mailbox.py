@@ -105,6 +105,7 @@ class Mailbox(ABC):
     def __init__(self) -> None:
         # Bounded: behind a wrapper that hides the mailbox it is never emptied.
         self.news: deque[News] = deque(maxlen=64)
+        self._callers = 0
 
     @abstractmethod
     async def post(self, request: Request, *, timeout: float | None = None) -> None:
@@ -156,6 +157,7 @@ class Mailbox(ABC):
         """
         request = Request(urandom(16).hex(), verb, json.dumps(arguments))
         timeout, is_posted = BRIEFLY if is_repeatable else None, False
+        self._callers += 1
         try:
             await self.post(request, timeout=timeout)
             is_posted = True
@@ -166,6 +168,8 @@ class Mailbox(ABC):
             if may_stay and not await self._discard(request.id, force=is_repeatable):
                 error.add_note(f"The request to {verb} could not be withdrawn, and may still take effect.")
             raise
+        finally:
+            self._callers -= 1
         await self._discard(request.id, force=True)
         if not answer:
             raise QueueInUseError(
@@ -197,5 +201,6 @@ class Mailbox(ABC):
                 return request.body
             if not request.is_taken and waited.seconds >= PATIENCE and await self.delete(request_id):
                 return "{}"
-            await asyncio.sleep(pause)
+            # Many callers look less often, or their looks would take the time that their answers need.
+            await asyncio.sleep(max(pause, min(self._callers / 2000, BRIEFLY)))
             pause = min(2 * pause, 0.05)

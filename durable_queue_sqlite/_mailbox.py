@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import sqlite3
+from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
+
+import attrs
 
 from durable_queue.clock import SystemQueueClock
 from durable_queue.health import Consumer
@@ -18,6 +22,14 @@ KEPT_ANSWERS: Final = 7 * 24 * 3600
 """After how many seconds an answer that was not collected is taken for that of a killed caller."""
 
 
+@attrs.define(repr=False)
+class _Write:
+    """A statement that waits for the connection's thread, and then whether it has changed a row, or its error."""
+
+    run: Callable[[sqlite3.Connection], sqlite3.Cursor]
+    outcome: bool | Exception | None = None
+
+
 class SqliteMailbox(Mailbox):
     """The mailbox of a `SqliteQueueStorage`.
 
@@ -28,11 +40,10 @@ class SqliteMailbox(Mailbox):
     def __init__(self, connection: Callable[[], Connection]) -> None:
         super().__init__()
         self._connection = connection
+        self._waiting: defaultdict[float | None, deque[_Write]] = defaultdict(deque)
 
     async def post(self, request: Request, *, timeout: float | None = None) -> None:
-        await self._connection().run(
-            request.verb, lambda session: session.write_request(sql.POST_REQUEST, request[:3], timeout)
-        )
+        await self._write_jointly(request.verb, lambda db: db.execute(sql.POST_REQUEST, request[:3]), timeout)
 
     async def get(self, request_id: str) -> Request | None:
         found = await self._connection().run("request", _read, sql.GET_REQUEST, (request_id,))
@@ -42,11 +53,8 @@ class SqliteMailbox(Mailbox):
         return await self._connection().run("request", _take)
 
     async def delete(self, request_id: str, *, force: bool = False, timeout: float | None = None) -> bool:
-        return bool(
-            await self._connection().run(
-                "request",
-                lambda session: session.write_request(sql.DELETE_REQUEST, (request_id, force), timeout),
-            )
+        return await self._write_jointly(
+            "request", lambda db: db.execute(sql.DELETE_REQUEST, (request_id, force)), timeout
         )
 
     async def consumer(self) -> Consumer | None:
@@ -54,6 +62,24 @@ class SqliteMailbox(Mailbox):
 
     async def compact(self) -> int:
         return await self._connection().run("compact", _maintenance.compact)
+
+    async def _write_jointly(
+        self, name: str, run: Callable[[sqlite3.Connection], sqlite3.Cursor], timeout: float | None
+    ) -> bool:
+        """Execute a statement in one commit with those of concurrent callers; return whether it changed a row."""
+        write, waiting = _Write(run), self._waiting[timeout]
+
+        def commit(session: Session) -> bool:
+            if write.outcome is None:
+                _commit_all(session, [waiting.popleft() for _ in range(len(waiting))], timeout)
+            if isinstance(write.outcome, Exception):
+                raise write.outcome
+            return bool(write.outcome)
+
+        # Raises for a closed storage, before there is a write that a later call would commit.
+        committing = self._connection().run(name, commit)
+        waiting.append(write)
+        return await committing
 
 
 async def ask_to_compact(mailbox: Mailbox) -> int | None:
@@ -70,6 +96,18 @@ async def ask_to_compact(mailbox: Mailbox) -> int | None:
             )
         )
     return None
+
+
+def _commit_all(session: Session, writes: list[_Write], timeout: float | None) -> None:
+    def work(database: sqlite3.Connection) -> None:
+        for write in writes:
+            write.outcome = write.run(database).rowcount > 0
+
+    try:
+        session.write_requests(work, timeout)
+    except Exception as error:  # noqa: BLE001 - raised in each caller
+        for write in writes:
+            write.outcome = error
 
 
 def _holder(session: Session) -> Consumer | None:

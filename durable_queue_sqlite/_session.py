@@ -189,17 +189,14 @@ class Session:
                 self.is_repeating = False
         return result
 
-    def write_request(self, statement: str, parameters: Sequence[Any], timeout: float | None) -> int:
-        """Commit a statement about a request, waiting at most `timeout` for a lock; return its row count."""
-
-        def work() -> int:
-            return self.database.execute(statement, parameters).rowcount
-
+    def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:
+        """Commit statements about requests, waiting at most `timeout` for a lock."""
         if timeout is None:
-            return self.write(work)
+            self.write(lambda: work(self.database))
+            return
         try:
             with self.busy_timeout(timeout):
-                return self.write(work)
+                self.write(lambda: work(self.database))
         except sqlite3.OperationalError as error:
             # Wrapped here, or `perform` would take it for a full wait and shorten those of the next calls.
             raise error_for(self.path, "request", error) from error

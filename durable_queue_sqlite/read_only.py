@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing
 from datetime import datetime
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
 
 import attrs
 
@@ -128,7 +128,7 @@ class _ReadOnlySession(Session):
     def write(self, work: Callable[[], _Result], *, needs_claim: bool = False) -> _Result:  # noqa: ARG002
         _refuse(self.path)
 
-    def write_request(self, statement: str, parameters: Sequence[Any], timeout: float | None) -> int:
+    def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:
         # Inside a snapshot the answer would never be seen.
         if not self.is_live or self.database.in_transaction:
             _refuse(self.path)
@@ -136,8 +136,7 @@ class _ReadOnlySession(Session):
             set_busy_timeout(database, timeout or _opening.BUSY_SECONDS)
             # Checkpoints by two connections make SQLite's WAL-reset bug more likely.
             database.execute(sql.NO_CHECKPOINTS).fetchall()
-            tables = with_prefix(database) if is_shared(database) else database
-            return tables.execute(statement, parameters).rowcount
+            work(with_prefix(database) if is_shared(database) else database)
 
 
 def _refuse(path: str) -> NoReturn:

@@ -15,10 +15,11 @@ from durable_queue import (
     TaskNotFoundError,
     TaskStarted,
 )
-from tests.queue.common import HOUR, SECOND, kinds, registered, run_all, started
+from durable_queue.mailbox import Request
+from tests.queue.common import HOUR, SECOND, kinds, registered, run_all, settle, started
 from tests.queue.handlers import succeed
 from tests.queue.two_programs import POLL, until
-from tests.sqlite.support import execute, on_connection
+from tests.sqlite.support import execute, on_connection, other_connection
 from tests.support import Other, Work
 
 
@@ -138,3 +139,22 @@ async def test_requests_cost_no_statement_where_there_are_none(programs, clock):
         assert any("consumer_requests" in statement for statement in statements) is has_mailbox
         await consumer.stop()
     assert counts[0] == counts[1]
+
+
+async def test_concurrent_requests_share_their_commits(programs):
+    storage, statements = (await programs.open()).flaky.inner, []
+    mailbox = storage.consumer_mailbox
+    await on_connection(storage, lambda database: database.set_trace_callback(statements.append))
+    with other_connection(programs.path) as database:
+        database.execute("BEGIN IMMEDIATE")
+        posting = asyncio.gather(*(mailbox.post(Request(str(number), "hold", "{}")) for number in range(50)))
+        await settle()
+        database.rollback()
+    await posting
+    assert (len(programs.requests()), statements.count("COMMIT") <= 2) == (50, True)
+    assert await asyncio.gather(*map(mailbox.delete, ["1", "1", "unknown", "2"])) == [
+        True,
+        False,
+        False,
+        True,
+    ]
