@@ -158,6 +158,7 @@ class _Commands:
             payload=True,
         )
         add("task", metavar="TASK", nargs="?", type=_name, help=_TASK)
+        add("--deep", action="store_true", help="without TASK: search all tasks, however long it takes")
 
         add = self._on_file("list", "list the newest tasks", payload=True)
         add(

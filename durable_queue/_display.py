@@ -11,6 +11,7 @@ from durable_queue.health import Explanation
 from durable_queue.tasks import StoredTask
 
 SHORT_ID_LENGTH = 8
+SHORT_ID = re.compile("[0-9a-f]" * SHORT_ID_LENGTH)
 
 _GENERATED_ID = re.compile(r"[0-9a-f-]{32,36}")
 # Controls, line and paragraph separators, marks that reorder text, and surrogates.

@@ -10,7 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from durable_queue import DurableQueue, DurableQueueError
-from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue._command.operate.output import warn
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._display import visible
 
 _HOST = "127.0.0.1"
@@ -26,7 +27,12 @@ def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool) -> int
         from durable_queue.web._token import TokenGuard  # noqa: PLC0415
     except ImportError:
         return _fail('web needs an extra; install it with: pip install "durable-queue[web]"')
-    source = FileSource(QueueFile(file).database)
+    queue_file = QueueFile(file)
+    try:
+        queue_file.require()
+    except CommandError as error:
+        return _fail(*error.args)
+    source = FileSource(queue_file.database)
     app = Dashboard(source, allow_changes=not read_only, show_payloads=show_payloads)
     try:
         listener = socket.create_server((_HOST, port))
@@ -59,6 +65,6 @@ def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool) -> int
     return 0
 
 
-def _fail(message: str) -> int:
-    print(f"durable-queue: {visible(message)}", file=sys.stderr)
+def _fail(message: str, *lines: str) -> int:
+    warn(message, *lines)
     return 2

@@ -8,10 +8,11 @@ import time
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
-from durable_queue import DurableQueue, PayloadError, QueueInUseError, StoredTask
+from durable_queue import DurableQueue, PayloadError, StoredTask
+from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.stored_run import job_name
 from durable_queue.web._source import Source, T, Work
-from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
+from durable_queue_sqlite import ReadOnlySqliteStorage
 
 
 class FileSource(Source):
@@ -47,19 +48,12 @@ class FileSource(Source):
             return await work(queue)
 
     async def change(self, work: Work[T]) -> T:
-        self._keep_until = 0.0
-        # Also raises for a file that is gone, which opening it for writing would create.
-        if await self.read(DurableQueue.consumer) and self._copy:
-            raise QueueInUseError(
-                f"{self._path}: an older release runs this queue and takes no requests; stop or upgrade it first"
-            )
-        async with self._changing, SqliteQueueStorage(self._path, shared=None) as storage:
-            queue = DurableQueue(storage)
-            try:
+        file = QueueFile(self._path)
+        try:
+            async with self._changing, file.storage, file.writing() as (queue, _):
                 return await work(queue)
-            finally:
-                self._keep_until = 0.0
-                await queue.close()
+        finally:
+            self._keep_until = 0.0
 
     def name_of(self, task: StoredTask) -> str | None:
         with suppress(PayloadError):

@@ -9,6 +9,7 @@ from graphlib import CycleError, TopologicalSorter
 
 import attrs
 
+from durable_queue._ordering import order_key
 from durable_queue.errors import CorruptRecordError
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -106,14 +107,14 @@ class Graph:
         nodes: list[Node] = []
         for number, layer in enumerate(layers):
             alike = defaultdict(list)
-            for task in sorted((self.tasks[key] for key in layer), key=_age):
+            for task in sorted((self.tasks[key] for key in layer), key=order_key):
                 alike[task.type, frozenset(kinds[key] for key in needs[task.id])].append(task)
             is_wide = len(layer) > _MAX_ROWS
             families = list(alike.values()) if is_wide else [[self.tasks[key]] for key in layer]
             for family in families:
                 kinds.update(dict.fromkeys((task.id for task in family), len(kinds)))
             parts = self._fold(families) if is_wide else families
-            nodes += [Node(part, number) for part in sorted(parts, key=lambda part: _age(part[0]))]
+            nodes += [Node(part, number) for part in sorted(parts, key=lambda part: order_key(part[0]))]
         node_of = {task.id: node for node in nodes for task in node.tasks}
         continued = self._expanded.union(*needs.values())
         for node in nodes:
@@ -134,7 +135,9 @@ class Graph:
             parts += [rest] if len(rest) > _FEW else [[task] for task in rest]
         if len(parts) > _MAX_ROWS:
             parts.sort(key=len, reverse=True)
-            parts[_MAX_ROWS - 1 :] = [sorted((t for part in parts[_MAX_ROWS - 1 :] for t in part), key=_age)]
+            parts[_MAX_ROWS - 1 :] = [
+                sorted((t for part in parts[_MAX_ROWS - 1 :] for t in part), key=order_key)
+            ]
         return parts + [[task] for family in families for task in family if task.id in apart]
 
     async def _expand(self, task: StoredTask) -> tuple[list[StoredTask], list[StoredTask]]:
@@ -173,10 +176,6 @@ class Graph:
                 status=TaskStatus.FAILED, group=self._centre.group, newest_first=True, limit=50
             )
             self._add([task for task in failed if task.id in needed or self.tasks.keys() & task.depends_on])
-
-
-def _age(task: StoredTask) -> tuple[object, ...]:
-    return task.created_at, task.sequence, task.id
 
 
 def _layers(needs: dict[str, list[str]]) -> list[list[str]]:

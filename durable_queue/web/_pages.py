@@ -51,8 +51,8 @@ class Pages:
         """The list, with counts and health."""
         selection = query.selection()
         after = query.place("after") if "after" in query else None
-        if selection.name and not is_refresh and await queue.get_task(selection.name):
-            raise HTTPException(303, headers={"Location": url("task", id=selection.name)})
+        if selection.name and not is_refresh and (found := await _by_id(queue, selection.name)):
+            raise HTTPException(303, headers={"Location": url("task", id=found.id)})
         may_ask = is_refresh or await _answers_at_once(queue)
         health, progress = await asyncio.gather(self._get_health(queue, may_ask), _progress(queue, may_ask))
         tasks, damage = [], None
@@ -166,6 +166,15 @@ class Pages:
 def _rest_after(counted: int) -> int:
     """Return for how many seconds to keep a count, so that counting takes about 2 % of the time at any size."""
     return counted // 100_000
+
+
+async def _by_id(queue: DurableQueue, text: str) -> StoredTask | None:
+    """Return the task with this id, or the only one with this short id unless the text is also a name."""
+    task = await queue.get_task(text)
+    if task or not _display.SHORT_ID.fullmatch(text) or await queue.get_tasks(name=text, limit=1):
+        return task
+    found = await queue.find_tasks(text)
+    return found[0] if len(found) == 1 else None
 
 
 async def _answers_at_once(queue: DurableQueue) -> bool:

@@ -160,3 +160,11 @@ def test_wrong_arguments_are_named(queue):
         dashboard(MemoryQueueStorage())
     with pytest.raises(TypeError, match="allow_changes must be True or False"):
         dashboard(queue, allow_changes="false")
+
+
+def test_a_task_is_found_by_the_short_id_that_the_list_shows(queue, mount):
+    task = queue.enqueue(Work())
+    client = mount(queue)
+    assert client.get(name=task[-8:]).headers["Location"] == f"./task?id={task}"
+    queue.enqueue(Work(), name=task[-8:])
+    assert client.get(name=task[-8:]).names == [task[-8:]]

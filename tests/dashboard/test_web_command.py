@@ -71,6 +71,7 @@ def test_a_missing_file_and_a_taken_port_are_told(file, capsys):
     assert main(["web", str(file)]) == 2
     assert "there is no such file" in capsys.readouterr().err
     assert not file.exists()
+    file.touch()
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert main(["web", str(file), "--port", str(taken.getsockname()[1])]) == 2
     assert "choose another with --port" in capsys.readouterr().err

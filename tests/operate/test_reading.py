@@ -253,3 +253,10 @@ def test_backup_overwrites_nothing_by_accident(cli):
         refused = cli(f"backup q.db {target}")
         assert (refused.status, words in refused.err) == (2, True)
     assert Path("copy.db").read_text() == "mine"
+
+
+@pytest.mark.parametrize("name", [".", "missing.toml", "new.toml"])
+def test_web_refuses_a_file_as_the_other_commands_do(cli, folder, name):
+    (folder / "new.toml").touch()
+    refusal = cli(f"list {name}")
+    assert (refusal.status, cli(f"web {name}")) == (2, refusal)

@@ -3,14 +3,17 @@
 import asyncio
 import threading
 
+import attrs
 import pytest
 
-from durable_queue import ManualGate, RetryPolicy
+from durable_queue import ManualGate, RetryPolicy, TaskFailure
 from tests.operate.support import (
     DEADLINE,
     FUTURE,
+    PAST,
     THEN,
     Mail,
+    execute,
     nightly,
     states,
     store,
@@ -154,3 +157,59 @@ def test_a_blocked_consumer_matters_only_for_a_ready_task(cli, service, monkeypa
     go_on.set()
     assert (ready.status, "it is blocked or stopped" in ready.out) == (1, True)
     assert (later.status, "answer" in later.out, later.advice) == (0, False, "retry q.db later")
+
+
+@pytest.mark.parametrize("types", [1, 12])
+def test_a_closed_gate_is_found_in_the_middle_of_a_backlog(cli, service, monkeypatch, types):
+    monkeypatch.setattr("durable_queue._engine.dispatch.QUESTION_SECONDS", 60)
+    store(*(task("it") if n == 250 else task(f"n{n}", type=f"a{n % types}") for n in range(500)))
+
+    async def forever(payload, context):
+        await asyncio.Event().wait()
+
+    for number in range(types):
+        service.register(attrs.frozen(type("Busy", (Mail,), {"task_type": f"a{number}"})), forever)
+    service.add_gate("online", ManualGate(is_open=False))
+    service.register(Mail, forever, requires=["online"])
+    service.start()
+    told = cli("why q.db")
+    service.close(grace=DEADLINE * 0)
+    assert (told.status, "it is ready and waits for the gate 'online'" in told.out) == (1, True)
+
+
+def test_an_old_stuck_task_is_found_or_the_search_is_called_incomplete(cli, monkeypatch):
+    expiry = TaskFailure(error="", error_type="TaskExpiredError", failed_at=PAST)
+    store(task("it", "cancelled", last_failure=expiry), *(task(f"n{n}", "cancelled") for n in range(510)))
+    told = cli("why q.db")
+    assert (told.status, told.advice) == (1, "retry q.db it")
+
+    monkeypatch.setattr("durable_queue._command.operate.causes.MOST_SEARCHED", 500)
+    told = cli("why q.db")
+    assert "Nothing is stuck" not in told.out
+    assert "durable-queue why q.db --deep" in told.err
+    assert cli("why q.db --json").err == told.err
+    told = cli("why q.db --deep")
+    assert (told.status, told.advice, told.err) == (1, "retry q.db it", "")
+
+
+def test_a_handler_that_blocks_the_consumer_is_reported_without_a_backlog(cli, service, monkeypatch):
+    monkeypatch.setattr("durable_queue._engine.dispatch.QUESTION_SECONDS", 0.05)
+    store(task("it"))
+    blocked, go_on = threading.Event(), threading.Event()
+
+    async def block(mail, context):
+        blocked.set()
+        go_on.wait(60)
+
+    service.register(Mail, block)
+    service.begin(service.asynchronous.start())
+    assert blocked.wait(60)
+    alone = cli("why q.db")
+    # Only a writer can move a task that has come due into the index of the ready ones.
+    store(task("due", next_attempt_at=FUTURE))
+    execute("UPDATE tasks SET next_attempt_at = created_at WHERE name = 'due'")
+    with_due = cli("why q.db")
+    go_on.set()
+    for told in (alone, with_due):
+        assert (told.status, "it is blocked or stopped" in told.out) == (1, True)
+    assert "due is ready" in with_due.out

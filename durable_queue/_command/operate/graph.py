@@ -12,9 +12,10 @@ import attrs
 
 from durable_queue import StoredTask
 from durable_queue._command.operate.output import Output, name_of, some_of, state_of
-from durable_queue._command.operate.queue_file import CommandError, QueueFile, order_of
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.stored_run import job_name
 from durable_queue._display import visible
+from durable_queue._ordering import order_key
 
 MOST_TASKS = 10_000
 """The most tasks that are drawn without TASK or ``--group``."""
@@ -114,11 +115,11 @@ def _fold(tasks: Mapping[str, StoredTask]) -> list[_Node]:
         sorter.done(*level)
         depth = nodes[-1].depth + 1 if nodes else 0
         siblings = defaultdict(list)
-        for task in sorted((tasks[one] for one in level), key=order_of):
+        for task in sorted((tasks[one] for one in level), key=order_key):
             parents = tuple(sorted({index[one] for one in needs[task.id]}))
             siblings[parents, task.type, state_of(task)].append(task)
         made = [_Node(part, key[0], depth) for key, alike in siblings.items() for part in _split(alike)]
-        for node in sorted(made, key=lambda node: order_of(node.tasks[0])):
+        for node in sorted(made, key=lambda node: order_key(node.tasks[0])):
             index |= dict.fromkeys((task.id for task in node.tasks), len(nodes))
             nodes.append(node)
     return nodes

@@ -23,9 +23,10 @@ from durable_queue._command.operate.output import (
     state_of,
     warn,
 )
-from durable_queue._command.operate.queue_file import CommandError, QueueFile, order_of
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.stored_run import job_name, log_path
 from durable_queue._display import describe_time, short_id, visible
+from durable_queue._ordering import order_key
 from durable_queue.tasks import format_instant
 
 _MOST_NEIGHBOURS = 10
@@ -85,7 +86,8 @@ async def _newest(file: QueueFile, options: Namespace) -> list[StoredTask]:
         tasks += await file.page(others, type=options.type, held=True, newest_first=True, limit=limit)
     now = datetime.now(UTC)
     return sorted(
-        (one for one in tasks if options.since is None or now - one.created_at <= options.since), key=order_of
+        (one for one in tasks if options.since is None or now - one.created_at <= options.since),
+        key=order_key,
     )
 
 

@@ -8,14 +8,14 @@ import re
 import unicodedata
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
-from datetime import datetime
 from pathlib import Path
 
-from durable_queue import DurableQueue, QueueInUseError, StoredTask, TaskStatus
+from durable_queue import DurableQueue, QueueInUseError, StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import name_of, state_of, warn
 from durable_queue._command.stored_run import current_group, database_of, job_name, stored_place
 from durable_queue._command.terminal import command_line
 from durable_queue._display import describe_time, short_id, visible
+from durable_queue._ordering import order_key
 from durable_queue.storage import TaskFilter
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 
@@ -52,8 +52,8 @@ class QueueFile:
         self.storage = ReadOnlySqliteStorage(self.database.absolute())
         self.queue = DurableQueue(self.storage)
 
-    async def open(self) -> None:
-        """Open the storage; the caller closes it."""
+    def require(self) -> None:
+        """Raise CommandError unless the database exists."""
         if self.path.is_dir():
             raise CommandError(f"{self.path} is a folder; give a queue's database or a jobs file")
         if not self.database.exists():
@@ -63,6 +63,10 @@ class QueueFile:
                 f"{self.path} has no database {self.database}. If it ran with --db, give that file; otherwise run it:",
                 self.command("run"),
             )
+
+    async def open(self) -> None:
+        """Open the storage; the caller closes it."""
+        self.require()
         await self.storage.__aenter__()
         if self.is_jobs_file and self.group is None:
             self.group = await current_group(self.queue, self.path)
@@ -86,7 +90,7 @@ class QueueFile:
                 "so nothing was changed; stop or upgrade it first"
             )
         if not self.database.exists():
-            raise CommandError(f"{self.database} has been deleted")
+            raise StorageError(f"{self.database} has been deleted", kind="missing")
         async with SqliteQueueStorage(self.storage.path, shared=None) as storage:
             if not self.storage.is_live:
                 warn(f"{self.database} now has the format of this release; upgrade the programs that open it")
@@ -118,7 +122,7 @@ class QueueFile:
         """Yield tasks, oldest first, with one page of each status in memory."""
         pages = {one: page for one in statuses if (page := await self.page([one], type=type, held=held))}
         while pages:
-            status = min(pages, key=lambda one: order_of(pages[one][0]))
+            status = min(pages, key=lambda one: order_key(pages[one][0]))
             task = pages[status].pop(0)
             yield task
             pages[status] = pages[status] or await self.page([status], type=type, held=held, after=task)
@@ -175,9 +179,11 @@ class QueueFile:
         # Jobs of release 0.1 have their name only in the payload.
         newest = await self.page(newest_first=True, limit=1)
         if newest and job_name(newest[0]):
-            run = await self.storage.get_by_group(newest[0].group or "")
-            if named := [task for task in run if job_name(task) == composed]:
-                return named
+            group = newest[0].group or ""
+            if not all(task.name for task in await self.queue.get_tasks(group=group, limit=1)):
+                run = await self.storage.get_by_group(group)
+                if named := [task for task in run if job_name(task) == composed]:
+                    return named
         found = await self.queue.find_tasks(text) if len(text) >= MIN_SUFFIX else []
         return [task for task in found if self.group in (None, task.group)]
 
@@ -217,11 +223,6 @@ class QueueFile:
             jobs = Path(task.payload.get("file", jobs))
         database = [] if database_of(jobs) == self.database else ["--db", _argument(self.database)]
         return command_line("run", _argument(jobs), *database)
-
-
-def order_of(task: StoredTask) -> tuple[datetime, int, str]:
-    """Return the sort key of the queue's order."""
-    return task.created_at, task.sequence, task.id
 
 
 def _argument(path: Path) -> str:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 from argparse import Namespace
-from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
 
 import attrs
 
@@ -16,13 +16,12 @@ from durable_queue import (
     Explanation,
     ReasonKind,
     StoredTask,
-    TaskExpiredError,
     TaskNotFoundError,
     TaskStateError,
     TaskStatus,
 )
+from durable_queue._command.operate.causes import SAMPLE, Search, by_cause, kind_of
 from durable_queue._command.operate.output import (
-    MOST_NAMED,
     Output,
     cause_id,
     describe_consumer,
@@ -30,14 +29,13 @@ from durable_queue._command.operate.output import (
     name_of,
     some_of,
     state_of,
+    warn,
 )
-from durable_queue._command.operate.queue_file import QueueFile, order_of
+from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.stored_run import job_name
 from durable_queue._display import describe_count, mentioned_ids, sentence
+from durable_queue._ordering import order_key
 from durable_queue.tasks import ACTIVE_STATUSES
-
-SAMPLE = 500
-"""How many tasks of each kind are read without TASK."""
 
 MOST_CAUSES = 10
 
@@ -109,7 +107,13 @@ async def why(file: QueueFile, options: Namespace, out: Output) -> int:
         finding = await examiner.one(await file.find(options.task))
         finding.print(out)
         return int(finding.is_stuck)
-    findings = await examiner.everything()
+    search = Search(file, is_deep=options.deep)
+    findings = await examiner.everything(search)
+    if not search.is_complete:
+        warn(
+            "not all tasks were searched, and others may be stuck. To search all:",
+            file.command("why", "--deep"),
+        )
     for finding in findings:
         out.say()
         finding.print(out)
@@ -142,17 +146,18 @@ class _Examiner:
             self._advise_start(finding, "No process works on the file.")
         return finding
 
-    async def everything(self) -> list[_Finding]:
+    async def everything(self, search: Search) -> list[_Finding]:
         """Print the counts, and return a finding for each cause; those with a command come last."""
         file, out = self.file, self.out
-        ready = await self._ready_examples() if self._can_ask else []
-        answers, (counts, samples) = await asyncio.gather(
-            asyncio.gather(*map(self._ask, ready)), self._read()
+        asked = await search.questions() if self._can_ask else []
+        answers, tasks, counts = await asyncio.gather(
+            asyncio.gather(*map(self._ask, asked)), search.stored(), file.counts()
         )
-        tasks = {task.id: task for sample in samples for task in sample}
-        is_partial = any(len(sample) == SAMPLE for sample in samples)
         findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
-        causes = _by_cause(tasks)
+        causes, is_partial = by_cause(tasks), search.is_sampled
+        left_out = len(causes[MOST_CAUSES:]) + sum(one.is_stuck for one in findings)
+        findings = sorted(findings, key=lambda one: not one.is_stuck)[:MOST_CAUSES]
+        left_out -= sum(one.is_stuck for one in findings)
         for alike in causes[:MOST_CAUSES]:
             with suppress(TaskNotFoundError):
                 findings.append(await self._cause(alike, list(tasks.values()), is_partial=is_partial))
@@ -164,45 +169,16 @@ class _Examiner:
         out.say(f"{describe_counts(counts, file.noun)}. {describe_consumer(self.consumer).capitalize()}.")
         if is_partial:
             out.say(f"The numbers below count only the newest {SAMPLE} of each status.", "dim")
-        if len(causes) > MOST_CAUSES:
-            out.say(f"These are {MOST_CAUSES} of {len(causes):,} causes.", "dim")
+        if left_out:
+            out.say(f"Not shown: {describe_count(left_out, 'more cause')}.", "dim")
         if self.consumer and not self._can_ask:
             out.say(_TOO_OLD)
-        elif not any(finding.is_stuck for finding in findings):
+        elif search.is_complete and not file.unreadable and not any(finding.is_stuck for finding in findings):
             out.say("Nothing is stuck.", "green")
         if details := next(filter(None, (finding.details for finding in findings)), None):
             out.say("To read an error, for example:")
             out.command(details)
         return sorted(findings, key=lambda finding: (finding.is_stuck, finding.command is not None))
-
-    async def _read(self) -> tuple[dict[TaskStatus, int], list[list[StoredTask]]]:
-        samples = [await self.file.page(held=True, newest_first=True, limit=SAMPLE)]
-        for status in (
-            TaskStatus.FAILED,
-            TaskStatus.CANCELLED,
-            TaskStatus.RETRY_SCHEDULED,
-            TaskStatus.RUNNING,
-            TaskStatus.PENDING,
-        ):
-            page = await self.file.page([status], newest_first=True, limit=SAMPLE)
-            samples.append([task for task in page if _kind_of(task) not in ("ready", "running")])
-        # A root cause is older than the tasks that it ended, which may fill the sample.
-        causes = await self.file.storage.get_many(
-            {cause for one in samples for cause in map(cause_id, one) if cause}
-        )
-        samples.append([task for task in causes.values() if state_of(task) in ("failed", "cancelled")])
-        return await self.file.counts(), samples
-
-    async def _ready_examples(self) -> list[StoredTask]:
-        """Return a ready task of each type, the oldest if possible: gates and limits apply to types."""
-        examples: dict[str, StoredTask] = {}
-        for newest_first in (False, True):
-            for task in await self.file.page(
-                [TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED], newest_first=newest_first
-            ):
-                if _kind_of(task) == "ready":
-                    examples.setdefault(task.type, task)
-        return list(examples.values())[:MOST_CAUSES]
 
     async def _ask(self, task: StoredTask) -> _Finding | None:
         try:
@@ -219,7 +195,7 @@ class _Examiner:
         self, alike: Sequence[StoredTask], tasks: Sequence[StoredTask], *, is_partial: bool
     ) -> _Finding:
         """Explain the first of several tasks with the same cause, with a command for all."""
-        first, ids, kind = alike[0], {task.id for task in alike}, _kind_of(alike[0])
+        first, ids, kind = alike[0], {task.id for task in alike}, kind_of(alike[0])
         finding = await self._finding(first, await self._stored(first))
         ended = [name_of(task) for task in reversed(tasks) if cause_id(task) in ids]
         finding.count = len(alike)
@@ -313,9 +289,9 @@ class _Examiner:
         while level:
             held += [one.id for one in level if state_of(one) == "held"]
             needed = {id_ for one in level if one.status is TaskStatus.WAITING for id_ in one.depends_on}
-            ids = sorted(needed - seen)[: SAMPLE - len(seen)]
+            ids = heapq.nsmallest(SAMPLE - len(seen), needed - seen)
             seen.update(ids)
-            level = sorted((await self.file.storage.get_many(ids)).values(), key=order_of)
+            level = sorted((await self.file.storage.get_many(ids)).values(), key=order_key)
         return held
 
     async def _advise_without_retries(self, finding: _Finding) -> None:
@@ -342,38 +318,3 @@ class _Examiner:
 
 def _kinds(told: Explanation) -> set[ReasonKind]:
     return {reason.kind for reason in told.reasons}
-
-
-def _kind_of(task: StoredTask) -> str:
-    """Return a task's state, told apart by what mends it."""
-    state = state_of(task)
-    if cause_id(task):
-        return "ended by a dependency"
-    if (
-        state == "cancelled"
-        and task.last_failure
-        and task.last_failure.error_type == TaskExpiredError.__name__
-    ):
-        return "expired"
-    if state == "running" and task.hand_off_reference is not None:
-        return "handed off"
-    if state in ("pending", "retrying") and not (
-        task.next_attempt_at and task.next_attempt_at > datetime.now(UTC)
-    ):
-        return "ready"
-    return "scheduled" if state == "pending" else state
-
-
-def _by_cause(tasks: Mapping[str, StoredTask]) -> list[list[StoredTask]]:
-    """Return the root causes, those that need help first; more than a few of one kind and type are one cause."""
-    kinds: dict[tuple[str, str], list[StoredTask]] = defaultdict(list)
-    for task in sorted(tasks.values(), key=order_of):
-        cause = tasks.get(cause_id(task) or "")
-        if cause is None or not cause.status.is_terminal:
-            kinds[_kind_of(task), task.type].append(task)
-    causes = []
-    for key in sorted(
-        kinds, key=lambda key: key[0] not in ("held", "parked", "failed", "expired", "ended by a dependency")
-    ):
-        causes += [kinds[key]] if len(kinds[key]) > MOST_NAMED else [[task] for task in kinds[key]]
-    return causes

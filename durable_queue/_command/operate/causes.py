@@ -1,0 +1,130 @@
+"""The search of `why` without TASK: which tasks of a file to explain, found with a bounded number of reads."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from datetime import UTC, datetime
+
+import attrs
+
+from durable_queue import StorageError, StoredTask, TaskExpiredError, TaskStatus
+from durable_queue._command.operate.output import MOST_NAMED, cause_id, state_of
+from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue._ordering import order_key
+
+SAMPLE = 500
+"""How many tasks of each status are counted."""
+
+MOST_SEARCHED = 3000
+"""How many tasks of each status are searched for further causes."""
+
+_MOST_TYPES = 100
+
+
+@attrs.define
+class Search:
+    """Reads the tasks that may be stuck.
+
+    Attributes:
+        is_deep: whether to search without bounds.
+        is_sampled: whether tasks were left out, so that counts are too low.
+        is_complete: whether no cause can have been missed.
+    """
+
+    _file: QueueFile
+    is_deep: bool
+    is_sampled: bool = False
+    is_complete: bool = True
+
+    async def stored(self) -> dict[str, StoredTask]:
+        """Return, by id, the tasks whose state the file explains."""
+        found = await self._newest(*TaskStatus, held=True)
+        for status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
+            page = await self._newest(status)
+            found += page + await self._older_examples(page)
+        for status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.RUNNING, TaskStatus.PENDING):
+            found += await self._newest(status)
+        # A root cause is older than the tasks that it ended, which may fill the sample.
+        roots = await self._file.storage.get_many(set(filter(None, map(cause_id, found))))
+        found += [task for task in roots.values() if state_of(task) in ("failed", "cancelled")]
+        return {task.id: task for task in found}
+
+    async def questions(self) -> list[StoredTask]:
+        """Return the tasks to ask the consumer about: a running one, and a ready one of each type."""
+        file, now = self._file, datetime.now(UTC)
+        try:
+            types = sorted(await file.storage.get_ready_types(now))
+            if len(types) > _MOST_TYPES and not self.is_deep:
+                types, self.is_complete = types[:_MOST_TYPES], False
+            ready = [task for one in types for task in await file.storage.get_ready(now, 1, types=[one])]
+        except StorageError as error:
+            if error.kind != "denied":
+                raise
+            # Tasks have come due since the last claim, and only a writer can add them to the index.
+            ready = []
+            for status in (TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED):
+                page = await file.page([status], newest_first=True, limit=SAMPLE)
+                ready += [one for one in page + await self._older_examples(page) if kind_of(one) == "ready"]
+        running = [one for one in await file.page([TaskStatus.RUNNING]) if kind_of(one) == "running"]
+        return [*running[:1], *{one.type: one for one in ready if file.group in (None, one.group)}.values()]
+
+    async def _newest(self, *statuses: TaskStatus, held: bool = False) -> list[StoredTask]:
+        page = await self._file.page(statuses, held=held, newest_first=True, limit=SAMPLE)
+        found = [task for task in page if kind_of(task) not in ("ready", "running")]
+        self.is_sampled |= bool(found) and len(page) == SAMPLE
+        return found
+
+    async def _older_examples(self, page: list[StoredTask]) -> list[StoredTask]:
+        """Return one task for each cause that occurs only after the first page of a status."""
+        seen, examples, count = set(map(_cause_key, page)), [], len(page)
+        while len(page) == SAMPLE:
+            if count >= MOST_SEARCHED and not self.is_deep:
+                self.is_complete = False
+                break
+            page = await self._file.page([page[-1].status], newest_first=True, limit=SAMPLE, after=page[-1])
+            count += len(page)
+            for task in page:
+                if (key := _cause_key(task)) not in seen:
+                    seen.add(key)
+                    examples.append(task)
+        return examples
+
+
+def _cause_key(task: StoredTask) -> tuple[str, str, str | None]:
+    return kind_of(task), task.type, cause_id(task)
+
+
+def kind_of(task: StoredTask) -> str:
+    """Return a task's state, told apart by what mends it."""
+    state = state_of(task)
+    if cause_id(task):
+        return "ended by a dependency"
+    if (
+        state == "cancelled"
+        and task.last_failure
+        and task.last_failure.error_type == TaskExpiredError.__name__
+    ):
+        return "expired"
+    if state == "running" and task.hand_off_reference is not None:
+        return "handed off"
+    if state in ("pending", "retrying") and not (
+        task.next_attempt_at and task.next_attempt_at > datetime.now(UTC)
+    ):
+        return "ready"
+    return "scheduled" if state == "pending" else state
+
+
+def by_cause(tasks: Mapping[str, StoredTask]) -> list[list[StoredTask]]:
+    """Return the root causes, those that need help first; more than a few of one kind and type are one cause."""
+    kinds: dict[tuple[str, str], list[StoredTask]] = defaultdict(list)
+    for task in sorted(tasks.values(), key=order_key):
+        cause = tasks.get(cause_id(task) or "")
+        if cause is None or not cause.status.is_terminal:
+            kinds[kind_of(task), task.type].append(task)
+    causes = []
+    for key in sorted(
+        kinds, key=lambda key: key[0] not in ("held", "parked", "failed", "expired", "ended by a dependency")
+    ):
+        causes += [kinds[key]] if len(kinds[key]) > MOST_NAMED else [[task] for task in kinds[key]]
+    return causes
