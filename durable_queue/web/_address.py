@@ -15,8 +15,8 @@ import attrs
 from starlette.exceptions import HTTPException
 
 from durable_queue._checks import check_name
-from durable_queue.tasks import StoredTask, TaskStatus
-from durable_queue.web._selection import VERBS, Selection, Verb
+from durable_queue.tasks import StoredTask
+from durable_queue.web._selection import STATES, VERBS, Selection, Verb
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ class Query:
 
     def selection(self) -> Selection:
         """Return the filters."""
-        status = self._choice("status", {one.value: one for one in TaskStatus}) if "status" in self else None
+        status = self._choice("status", STATES) if "status" in self else None
         return Selection(status, self.optional("type"), self.optional("group"), self.optional("name"))
 
     def place(self, name: str) -> StoredTask:

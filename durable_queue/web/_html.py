@@ -42,7 +42,7 @@ def environment() -> jinja2.Environment:
         relative=_relative,
         short_id=_display.short_id,
         time=_display.describe_time,
-        word=lambda status: "retry scheduled" if status is TaskStatus.RETRY_SCHEDULED else status.value,
+        word=lambda status: "retry scheduled" if status is TaskStatus.RETRY_SCHEDULED else str(status),
     )
     return templates
 

@@ -62,7 +62,7 @@ class Pages:
             damage = str(error)
         is_whole = after is None and len(tasks) <= PAGE_SIZE
         counts = await self._get_counts(queue, selection.group)
-        present = {status for status, count in counts.items() if count and selection.status in (None, status)}
+        present = {status for status in selection.statuses if counts[status]}
         verbs = [
             verb
             for verb in VERBS.values()

@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from datetime import datetime
+from typing import Literal, TypeAlias
 
 import attrs
 
 from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskStateError
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+
+State: TypeAlias = TaskStatus | Literal["held"]
+STATES: dict[str, State] = {**{status.value: status for status in TaskStatus}, "held": "held"}
 
 _BATCH = 500
 
@@ -67,10 +71,17 @@ VERBS = {verb.name: verb for verb in (RETRY, HOLD, RELEASE, CANCEL)}
 class Selection:
     """The filters of a list; None selects everything."""
 
-    status: TaskStatus | None = None
+    status: State | None = None
     type: str | None = None
     group: str | None = None
     name: str | None = None
+
+    @property
+    def statuses(self) -> frozenset[TaskStatus]:
+        """The statuses that a matching task can have."""
+        if isinstance(self.status, TaskStatus):
+            return frozenset({self.status})
+        return ACTIVE_STATUSES if self.status == "held" else frozenset(TaskStatus)
 
     async def page(
         self,
@@ -83,11 +94,11 @@ class Selection:
     ) -> list[StoredTask]:
         """Return matching tasks, newest first."""
         return await queue.get_tasks(
-            status=[status for status in among if self.status in (None, status)],
+            status=self.statuses.intersection(among),
             type=self.type,
             group=self.group,
             name=self.name,
-            only_held=only_held,
+            only_held=only_held or self.status == "held",
             newest_first=True,
             limit=limit,
             after=after,

@@ -168,3 +168,17 @@ def test_a_task_is_found_by_the_short_id_that_the_list_shows(queue, mount):
     assert client.get(name=task[-8:]).headers["Location"] == f"./task?id={task}"
     queue.enqueue(Work(), name=task[-8:])
     assert client.get(name=task[-8:]).names == [task[-8:]]
+
+
+def test_held_tasks_are_listed_and_changed_apart_from_the_others(queue, mount):
+    held, free = (queue.enqueue(Work(), name=name) for name in ("held", "free"))
+    queue.hold(held)
+    client = mount(queue, allow_changes=True)
+
+    page = client.get(*client.get().find('id="held"[^>]*href="([^"]*)'))
+    assert page.names == ["held"]
+    assert client.get(*page.find('class="pending" href="([^"]*)')).names == ["free", "held"]
+    confirmation = client.get(*page.find('id="all-cancel"[^>]*href="([^"]*)'))
+    assert "the status held" in confirmation.text
+    client.post(*confirmation.actions)
+    assert [queue.get_task(one).status for one in (held, free)] == [TaskStatus.CANCELLED, TaskStatus.PENDING]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import TaskStatus
+from durable_queue import StorageError, TaskStatus
 from tests.operate.support import DEADLINE, Mail, nightly, states, store, store_earlier_release, task
 
 
@@ -136,3 +136,13 @@ def test_a_file_is_not_migrated_under_an_older_consumer(cli):
     assert Path("q.db").read_bytes() == before
     assert "now has the format" in cli("retry q.db failed").err
     assert states()["failed"] == "pending"
+
+
+def test_a_failed_compaction_tells_that_the_tasks_are_deleted(cli, monkeypatch):
+    async def compact(storage):
+        raise StorageError("the disk is full")
+
+    monkeypatch.setattr("durable_queue_sqlite.SqliteQueueStorage.compact", compact)
+    store(task("old", "completed"))
+    told = cli("purge q.db --older-than 1d --compact")
+    assert (told.status, "deleted 1 task" in told.err, states()) == (2, True, {})

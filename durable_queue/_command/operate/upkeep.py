@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from durable_queue import TaskStatus
+from durable_queue import DurableQueueError, TaskStatus
 from durable_queue._command.operate.output import Output, describe_consumer, describe_counts
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._display import describe_count, describe_duration
@@ -90,7 +90,13 @@ async def purge(file: QueueFile, options: Namespace, out: Output) -> int:
         async with file.writing() as (queue, storage):
             deleted = await queue.purge(statuses=statuses, older_than=options.older_than)
             if options.compact:
-                saved = await storage.compact()
+                try:
+                    saved = await storage.compact()
+                except DurableQueueError as error:
+                    error.add_note(
+                        f"Only --compact failed; purge deleted {describe_count(deleted, file.noun)}."
+                    )
+                    raise
                 size = file.database.stat().st_size
                 sizes = {"bytesBefore": size + saved, "bytesAfter": size}
     kept = {
