@@ -101,6 +101,9 @@ async def release(step: Step, task_id: str | None, group: str | None) -> int:
     tasks = await _select(step, task_id, group)
     count = 0
     for task in tasks:
+        if task.held and task.status in REOPENABLE:
+            # It has ended while it was held, and would be held again after a retry.
+            step.put(changed(task, held=False))
         # A run without a time would start at once: `schedule` has to plan it first.
         if task.held and not task.status.is_terminal and task.hold_reason != "unplanned":
             step.put(transitions.end_hold(task, step.now))

@@ -67,3 +67,12 @@ async def test_held_tasks_and_the_way_to_reopen_one_are_data(queue):
     await queue.cancel("c_%")
     assert [task.id for task in await queue.get_tasks(only_held=True)] == ["ab1"]
     assert await queue.get_tasks(only_held=True, name="other") == []
+
+
+async def test_a_release_also_frees_a_task_that_has_ended_while_held(queue):
+    """S14.7: or its retry would wait for a second release."""
+    await queue.retry("b1")
+    await queue.hold(group="g")
+    await queue.cancel("b1")
+    assert await queue.release(group="g") == 0
+    assert not (await queue.get_task(await queue.retry("b1"))).held
