@@ -16,7 +16,7 @@ import attrs
 from durable_queue import TaskContext
 from durable_queue._command.job_values import ENVIRONMENT_PREFIX, quoted
 from durable_queue._command.jobfile import Job
-from durable_queue._command.leftovers import TASK_VARIABLE
+from durable_queue._command.leftovers import TASK_VARIABLE, owner_environment
 from durable_queue._command.logs import describe_begin, open_log, write_mark
 from durable_queue._command.process import NotStartedError, Processes, describe_status
 from durable_queue._command.start_errors import describe_script_error
@@ -67,7 +67,7 @@ class JobRunner:
         self._processes = processes
         self._say = say
         # Python buffers output to a file, so a log would lag behind, and lose its end when the job is killed.
-        self._inherited = {"PYTHONUNBUFFERED": "1", **os.environ}
+        self._inherited = {"PYTHONUNBUFFERED": "1", **os.environ, **owner_environment()}
 
     async def __call__(self, task: ShellJob, context: TaskContext) -> None:
         """Run a job's program once.

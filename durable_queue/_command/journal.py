@@ -87,10 +87,11 @@ class Journal:
         return records
 
     def write(self, group: str, record: Record) -> None:
-        """Store the record of a group durably."""
+        """Store the record of a group durably, instead of any other of the same jobs file."""
         records = self.read()
         if records.get(group) == record:
             return
+        records = {key: other for key, other in records.items() if other.place != record.place}
         draft = Path(f"{self.path}.new")
         with open(draft, "w", encoding="ascii", opener=open_private) as file:
             file.write(json.dumps(cattrs.unstructure(records | {group: record}, dict[str, Record])))

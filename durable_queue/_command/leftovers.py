@@ -15,6 +15,7 @@ from durable_queue._command.job_values import ENVIRONMENT_PREFIX
 TASK_VARIABLE = f"{ENVIRONMENT_PREFIX}TASK"
 """The variable that every process of a job inherits; its value is the id of the job's task."""
 
+_OWNER_VARIABLE = f"{ENVIRONMENT_PREFIX}OWNER"
 _PROC = Path("/proc")
 _LOOK_INTERVAL = 0.05
 
@@ -47,6 +48,28 @@ if sys.platform != "win32":
             ended, status = os.wait()
         code = os.waitstatus_to_exitcode(status)
         return code if code >= 0 else 128 - code
+
+
+def owner_environment() -> dict[str, str]:
+    """Return the variable that keeps other commands from ending the jobs of this process while it lives."""
+    return {_OWNER_VARIABLE: _identity(str(os.getpid()))}
+
+
+def _identity(pid: str) -> str:
+    """Return the id and the start time of a process, because ids are reused; empty if it has ended."""
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        state, *fields = (_PROC / pid / "stat").read_bytes().rpartition(b")")[2].split()
+        if state not in (b"Z", b"X"):
+            return f"{pid}:{int(fields[18])}"
+    return ""
+
+
+def _has_other_owner(variables: list[bytes]) -> bool:
+    # A copy of a database has the same task ids as the original, whose run may still be going on.
+    prefix = f"{_OWNER_VARIABLE}=".encode()
+    owner = next((os.fsdecode(one.removeprefix(prefix)) for one in variables if one.startswith(prefix)), "")
+    pid = owner.partition(":")[0]
+    return pid.isdigit() and pid != str(os.getpid()) and _identity(pid) == owner
 
 
 async def end_leftovers(
@@ -91,12 +114,12 @@ def _processes(wanted: dict[bytes, str]) -> dict[int, str]:
     found = {}
     for folder in _PROC.glob("[0-9]*"):
         try:
-            environment = (folder / "environ").read_bytes()
+            variables = (folder / "environ").read_bytes().split(b"\0")
         except OSError:
             # The process has exited, or belongs to another user.
             continue
-        for variable in environment.split(b"\0"):
-            if variable in wanted and int(folder.name) != os.getpid():
+        for variable in variables:
+            if variable in wanted and int(folder.name) != os.getpid() and not _has_other_owner(variables):
                 found[int(folder.name)] = wanted[variable]
     return found
 

@@ -40,6 +40,10 @@ def open_log(path: Path) -> IO[bytes]:
     Raises:
         OSError: it cannot be opened.
     """
+    with suppress(FileNotFoundError):
+        return open(path, "ab", buffering=0, opener=open_private)
+    # The folder may have been deleted during the run, to free space.
+    path.parent.mkdir(mode=0o700, exist_ok=True)
     return open(path, "ab", buffering=0, opener=open_private)
 
 

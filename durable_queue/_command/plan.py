@@ -20,7 +20,14 @@ from durable_queue import DependencyFailurePolicy, DurableQueue, StoredTask, Tas
 from durable_queue._command.job_values import suggestion
 from durable_queue._command.jobfile import Job, JobFile
 from durable_queue._command.journal import Entry, Journal, Record
-from durable_queue._command.stored_run import database_of, job_name, newest_of_each_run, place_of
+from durable_queue._command.stored_run import (
+    database_of,
+    is_intact,
+    job_name,
+    newest_of_each_run,
+    payload_of,
+    place_of,
+)
 from durable_queue.tasks import ACTIVE_STATUSES
 
 
@@ -75,6 +82,8 @@ async def find_run(queue: DurableQueue, file: JobFile, database: Path) -> Run:
     group = next((group for group, record in records.items() if record.place == place), None)
     if group is None:
         group = await _search(queue, file, database, records)
+    elif not await queue.get_tasks(group=group, limit=1):
+        group = await _search_restored(queue, file, database, records) or group
     if group is None:
         return Run.new(file, database)
     records[group].place = place
@@ -89,6 +98,7 @@ async def read_run(queue: DurableQueue, group: str, record: Record) -> Run:
     """Read the tasks of a group, and update its record from them."""
     tasks = {task.id: task for task in await queue.get_tasks(group=group)}
     discarded = set(record.discarded)
+    _rewind(record, {task_id: task for task_id, task in tasks.items() if task_id not in discarded})
     latest = max((entry.revision for entry in record.jobs.values()), default=0)
     for task in tasks.values():
         name = job_name(task)
@@ -98,7 +108,7 @@ async def read_run(queue: DurableQueue, group: str, record: Record) -> Run:
         if entry is not None and entry.id == task.id:
             entry.status = task.status
             continue
-        payload = task.payload
+        payload = payload_of(task)
         revision = payload.get("revision", 0)
         if entry is None or entry.id not in tasks or entry.revision < revision:
             digests = payload.get("work", ""), payload.get("settings", "")
@@ -112,6 +122,42 @@ async def read_run(queue: DurableQueue, group: str, record: Record) -> Run:
     return Run(group, record, tasks)
 
 
+def _rewind(record: Record, tasks: Mapping[str, StoredTask]) -> None:
+    """Forget the jobs that were stored after the database was copied, if it is older than the record."""
+    missing = {name: entry for name, entry in record.jobs.items() if entry.id not in tasks}
+
+    def is_behind(task: StoredTask) -> bool:
+        name = job_name(task) or ""
+        if name in missing:
+            return bool(payload_of(task).get("revision", 0) < missing[name].revision)
+        entry = record.jobs.get(name)
+        is_done = entry is not None and entry.id == task.id and entry.status is TaskStatus.COMPLETED
+        return is_done and task.status is not TaskStatus.COMPLETED
+
+    if missing and any(map(is_behind, tasks.values())):
+        newest = max(map(payload_of, tasks.values()), key=lambda payload: payload.get("revision", 0))
+        record.text = newest.get("text", record.text)
+        for name, entry in missing.items():
+            if entry.revision > newest.get("revision", 0):
+                del record.jobs[name]
+
+
+async def _search_restored(
+    queue: DurableQueue, file: JobFile, database: Path, records: dict[str, Record]
+) -> str | None:
+    """Return the group of the file's run if the journal is that of another database; `records` gains the run."""
+    stored: dict[str, Record] = {}
+    group = await _search(queue, file, database, stored)
+    if group is None or group in records:
+        return None
+    # Release 0.1.0 kept earlier runs of a file, which remain when the latest one is purged.
+    is_here = stored[group].place == place_of(file.path, database)
+    if not is_here and not await queue.get_tasks(group=group, status=ACTIVE_STATUSES, limit=1):
+        return None
+    records[group] = stored[group]
+    return group
+
+
 async def _search(
     queue: DurableQueue, file: JobFile, database: Path, records: dict[str, Record]
 ) -> str | None:
@@ -119,7 +165,7 @@ async def _search(
     paths = {group: database.parent / record.place for group, record in records.items()}
     async for task in newest_of_each_run(queue):
         if task.group and task.group not in records:
-            payload = task.payload
+            payload = payload_of(task)
             place = payload.get("place", "")
             text = payload.get("text") or digest(task.group, task.group.rpartition(":")[2])
             records[task.group] = Record(place, text)
@@ -209,12 +255,11 @@ class Plan:
         self._adopt_completed(is_allowed=retry or again)
         self.actions: dict[str, Action] = {}
         self.reasons: dict[str, str] = {}
-        for name in graphlib.TopologicalSorter(
-            {job.name: job.needs for job in file.jobs.values()}
-        ).static_order():
-            is_chosen = name in chosen
-            self.actions[name] = self._decide(file.jobs[name], is_chosen=is_chosen, retry=retry and is_chosen)
-        self.to_run = [name for name in selected if self.actions[name] is not Action.KEEP]
+        self.to_run = self._decide_all(retry=retry)
+        if again and not self.to_run:
+            # The only unfinished jobs were removed from the file, so there is nothing to resume.
+            self.starts_over = True
+            self.to_run = self._decide_all(retry=retry)
         for name in self.to_run:
             self._check_needs(file.jobs[name])
 
@@ -243,6 +288,13 @@ class Plan:
             )
         _adopt(self.run, self.file, unknown)
 
+    def _decide_all(self, *, retry: bool) -> list[str]:
+        jobs, chosen = self.file.jobs, set(self.selected)
+        for name in graphlib.TopologicalSorter({job.name: job.needs for job in jobs.values()}).static_order():
+            is_chosen = name in chosen
+            self.actions[name] = self._decide(jobs[name], is_chosen=is_chosen, retry=retry and is_chosen)
+        return [name for name in self.selected if self.actions[name] is not Action.KEEP]
+
     def _decide(self, job: Job, *, is_chosen: bool, retry: bool) -> Action:
         reason = self._change(job)
         if reason is None and self.starts_over and is_chosen:
@@ -255,7 +307,11 @@ class Plan:
                 return Action.KEEP
             # The queue may count a purged dependency as failed, so that takes a new task.
             task = self.run.task_of(job.name)
-            if task is not None and all(need in self.run.tasks for need in task.depends_on):
+            if (
+                task is not None
+                and is_intact(task)
+                and all(need in self.run.tasks for need in task.depends_on)
+            ):
                 return Action.RETRY
             reason = f"{status}; with --retry"
         self.reasons[job.name] = reason

@@ -8,7 +8,7 @@ import queue
 import re
 import sys
 import threading
-from typing import Self
+from typing import Self, TextIO
 
 from durable_queue._command.terminal import ERASE_LINE, Terminal
 from durable_queue._display import visible
@@ -64,7 +64,7 @@ class Printer:
             try:
                 print("".join([erase, *rows, progress]), end="", flush=True)
             except (OSError, ValueError):
-                _silence()
+                _silence(sys.stdout)
 
 
 def _rows(line: str, terminal: Terminal) -> list[str]:
@@ -85,9 +85,18 @@ def make_encodable() -> None:
             stream.reconfigure(errors="backslashreplace")
 
 
-def _silence() -> None:
+def print_errors(*lines: str) -> None:
+    """Print lines to standard error, or drop them if it is closed or full."""
+    try:
+        for line in lines if sys.stderr else ():
+            print(*Terminal.of(sys.stderr).wrap(visible(line), "  "), sep="\n", file=sys.stderr)
+    except (OSError, ValueError):
+        _silence(sys.stderr)
+
+
+def _silence(stream: TextIO) -> None:
     # The interpreter's flush at exit would fail too, and change the exit status.
     with contextlib.suppress(OSError, ValueError):
         null = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(null, sys.stdout.fileno())
+        os.dup2(null, stream.fileno())
         os.close(null)

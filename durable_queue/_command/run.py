@@ -30,17 +30,17 @@ from durable_queue import (
 )
 from durable_queue._command.attempt import JobRunner
 from durable_queue._command.jobfile import JobFile, JobFileError, is_stream, read_job_file
-from durable_queue._command.journal import Journal
+from durable_queue._command.journal import Journal, Record
 from durable_queue._command.leftovers import end_leftovers, run_below
 from durable_queue._command.logs import log_name
 from durable_queue._command.plan import Plan, RefusedError, Run, find_run, read_run, select
-from durable_queue._command.printer import Printer, make_encodable
+from durable_queue._command.printer import Printer, make_encodable, print_errors
 from durable_queue._command.process import Processes
 from durable_queue._command.report import Report, describe_plan, describe_progress, stamped
 from durable_queue._command.store import RunStore, release_others
-from durable_queue._command.stored_run import database_of, job_name, log_folder
-from durable_queue._command.terminal import Terminal, command_line
-from durable_queue._display import describe_count, describe_duration, visible
+from durable_queue._command.stored_run import database_of, job_name, log_folder, payload_of
+from durable_queue._command.terminal import command_line
+from durable_queue._display import describe_count, describe_duration
 from durable_queue.limits import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
 from durable_queue.tasks import ACTIVE_STATUSES
@@ -53,6 +53,7 @@ STOP_GRACE = timedelta(seconds=2)
 """How long running jobs may go on after the first signal."""
 
 _POLL_SECONDS = 0.5
+_LOST_SECONDS = 30
 _MOST_HOLDS_SHOWN = 20
 _OUTCOMES = {
     TaskCompleted: TaskStatus.COMPLETED,
@@ -100,7 +101,7 @@ def run_file(
             # A job's `cwd` may be the folder that is made for the database.
             is_first = database.parent.is_dir() and not database.exists()
         file = read_job_file(path, first_run=is_first)
-        _print_errors(*file.warnings)
+        print_errors(*file.warnings)
         selected = select(file, jobs)
         with Printer() as printer, _refusing_errors(database):
             call = _Call(file, database, selected, slots or _processors(), printer, retry=retry, again=again)
@@ -109,15 +110,20 @@ def run_file(
             with call.signals:
                 return asyncio.run(call.main())
     except JobFileError as error:
-        _print_errors(*error.problems)
+        print_errors(*error.problems)
     except RefusedError as error:
-        _print_errors(f"durable-queue run: error: {error}")
+        print_errors(f"durable-queue run: error: {error}")
     return REFUSED
 
 
-def _print_errors(*lines: str) -> None:
-    for line in lines:
-        print(*Terminal.of(sys.stderr).wrap(visible(line), "  "), sep="\n", file=sys.stderr)
+def _has_content(path: Path) -> bool:
+    return path.exists() and path.stat().st_size > 0
+
+
+def _inode(path: Path) -> int | None:
+    with suppress(OSError):
+        return path.stat().st_ino
+    return None
 
 
 def _checked_database(path: Path, database: Path | None) -> Path:
@@ -176,14 +182,14 @@ class _Call:
 
     async def print_plan(self) -> int:
         run = Run.new(self._file, self._database)
-        if self._database.exists() and self._database.stat().st_size:
+        if _has_content(self._database):
             async with self._open(ReadOnlySqliteStorage(self._database)) as queue:
                 run = await find_run(queue, self._file, self._database)
                 await self._refuse_others(queue, run)
         try:
             plan = self._plan(run)
         except RefusedError as error:
-            _print_errors(str(error))
+            print_errors(str(error))
             plan = None
         with_retry = Plan(self._file, run, self._selected, retry=not self._again, again=self._again)
         self._printer.print(*describe_plan(plan, with_retry))
@@ -191,7 +197,10 @@ class _Call:
 
     async def main(self) -> int:
         self._database.parent.mkdir(parents=True, exist_ok=True)
-        if not self._database.exists():
+        if not _has_content(self._database):
+            with suppress(OSError):
+                for record in self._journal.read().values():
+                    await self._end_leftovers(record)
             self._journal.path.unlink(missing_ok=True)
         async with self._open(SqliteQueueStorage(self._database, shared=None)) as queue:
             return await self._run(queue)
@@ -230,7 +239,7 @@ class _Call:
         if plan.to_run:
             log_folder(self._database).mkdir(mode=0o700, exist_ok=True)
             self._print_begin(plan, before)
-        await self._end_leftovers(run)
+        await self._end_leftovers(run.record)
         run = await store.apply(plan)
         if not plan.to_run:
             return self._print_finished(plan)
@@ -272,15 +281,15 @@ class _Call:
                 counts = await queue.counts(group=task.group)
                 left = sum(counts[status] for status in ACTIVE_STATUSES)
                 raise RefusedError(
-                    f"{self._database}: holds an unfinished run of {task.payload['file']} "
+                    f"{self._database}: holds an unfinished run of {payload_of(task)['file']} "
                     f"({left} of {describe_count(sum(counts.values()), 'job')} left); "
                     "finish that one first or name another database with --db"
                 )
 
-    async def _end_leftovers(self, run: Run) -> None:
+    async def _end_leftovers(self, record: Record) -> None:
         # Cancelled jobs count too: an operator may have cancelled one after the kill.
         ended = (TaskStatus.COMPLETED, TaskStatus.FAILED)
-        names = {entry.id: name for name, entry in run.record.jobs.items() if entry.status not in ended}
+        names = {entry.id: name for name, entry in record.jobs.items() if entry.status not in ended}
         for task_id in await end_leftovers(names) if names else ():
             self._say("cleaned", f"{names[task_id]}: ended what its interrupted attempt had left running")
 
@@ -291,12 +300,13 @@ class _Call:
         with queue.subscribe(*_SHOWN, buffer=2 * len(run.tasks) + 1000) as events:
             follower = asyncio.create_task(self._follow(events, run))
             stop = asyncio.create_task(self.signals.wait())
+            guard = asyncio.create_task(self._guard(self._database.resolve(), _inode(self._database)))
             if self.signals.received is None:
                 await queue.resume()
             poller = asyncio.create_task(self._poll(queue, run))
-            done, _ = await asyncio.wait({follower, poller, stop}, return_when=asyncio.FIRST_COMPLETED)
-            poller.cancel()
-            stop.cancel()
+            done, _ = await asyncio.wait({follower, poller, guard, stop}, return_when=asyncio.FIRST_COMPLETED)
+            for task in (poller, guard, stop):
+                task.cancel()
             self._printer.show_progress("")
             if done == {stop}:
                 await self._stop(queue, stop.result())
@@ -304,6 +314,17 @@ class _Call:
             await queue.close()
             await asyncio.gather(follower, *done)
         self._printer.print(*self._report.flush())
+
+    async def _guard(self, path: Path, inode: int | None) -> None:
+        """Raise once the database is gone and no job runs; the queue would wait for the file without end."""
+        lost = 0.0
+        while lost <= _LOST_SECONDS or self._processes.count:
+            await asyncio.sleep(_POLL_SECONDS)
+            lost = 0.0 if _inode(path) == inode else lost + _POLL_SECONDS
+        raise RefusedError(
+            f"{self._database}: was moved, replaced or deleted during the run; "
+            "run the command again, with the new path if it was moved"
+        )
 
     async def _follow(self, events: AsyncIterator[QueueEvent], run: Run) -> None:
         """Print the events and record the outcomes, until the stream ends."""

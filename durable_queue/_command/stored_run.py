@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
-from durable_queue import DurableQueue, StoredTask
+from durable_queue import DurableQueue, PayloadError, StoredTask
 from durable_queue._command.logs import log_name
 
 JOB_TYPE = "shell-job"
@@ -25,6 +27,33 @@ def job_name(task: StoredTask) -> str | None:
     # Tasks of release 0.1.0 have the name only in the payload.
     name = task.name or task.payload.get("name")
     return name if isinstance(name, str) else None
+
+
+def is_intact(task: StoredTask) -> bool:
+    """Return whether the payload of a job's task has the form that `run` stores."""
+    with suppress(PayloadError):
+        payload = task.payload
+        required = {"name", "file", "text"} if "revision" in payload else {"name", "file"}
+        texts = (payload.get(key, "") for key in ("name", "file", "place", "text", "work", "settings"))
+        return (
+            required <= payload.keys()
+            and isinstance(payload.get("revision", 0), int)
+            and all(isinstance(text, str) for text in texts)
+        )
+    return False
+
+
+def payload_of(task: StoredTask) -> dict[str, Any]:
+    """Return the payload of a job's task.
+
+    Raises:
+        PayloadError: it is damaged.
+    """
+    if not is_intact(task):
+        raise PayloadError(
+            f'the task "{task.name or task.id}" is damaged; restore the database, or delete it to run all jobs'
+        )
+    return task.payload
 
 
 def log_folder(database: Path) -> Path:
