@@ -28,7 +28,7 @@ A task does not run, or has failed? This prints the cause and the command that m
 _EPILOG = """\
 FILE is a queue's database, in use or not, or a jobs file. 'durable-queue COMMAND --help' tells more.
 
-Exit status: 0 done; 1 something is not well; 2 cannot be done; 3 another process works on the file."""
+Exit status: 0 done; 1 something is not well; 2 cannot be done; 3 another process works on the file (run: 2)."""
 
 _RUN_EPILOG = """\
 A jobs file:

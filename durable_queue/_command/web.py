@@ -26,7 +26,7 @@ def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool) -> int
         from durable_queue.web._app import Dashboard  # noqa: PLC0415
         from durable_queue.web._token import TokenGuard  # noqa: PLC0415
     except ImportError:
-        return _fail('web needs an extra; install it with: pip install "durable-queue[web]"')
+        return _fail('web needs an extra; in a clone of durable-queue, run: pip install ".[web]"')
     queue_file = QueueFile(file)
     try:
         queue_file.require()

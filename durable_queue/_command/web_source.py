@@ -8,9 +8,10 @@ import time
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
-from durable_queue import DurableQueue, PayloadError, StoredTask
+from durable_queue import DurableQueue, PayloadError, StoredTask, TaskFailure
+from durable_queue._command.operate.output import is_job_failure
 from durable_queue._command.operate.queue_file import QueueFile
-from durable_queue._command.stored_run import job_name
+from durable_queue._command.stored_run import job_name, log_path
 from durable_queue.web._source import Source, T, Work
 from durable_queue_sqlite import ReadOnlySqliteStorage
 
@@ -59,6 +60,13 @@ class FileSource(Source):
         with suppress(PayloadError):
             return task.name or job_name(task)
         return None
+
+    def error_of(self, task: StoredTask, failure: TaskFailure) -> str:
+        return failure.error if self.name_of(task) and is_job_failure(task, failure) else failure.error_type
+
+    def log_of(self, task: StoredTask) -> str | None:
+        has_log = task.attempts and self.name_of(task) and job_name(task)
+        return str(log_path(self._path, task)) if has_log else None
 
     async def close(self) -> None:
         """Close the storage that was kept, if any."""

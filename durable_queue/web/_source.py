@@ -9,7 +9,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from durable_queue.blocking import BlockingQueue
 from durable_queue.queue import DurableQueue
-from durable_queue.tasks import StoredTask
+from durable_queue.tasks import StoredTask, TaskFailure
 
 T = TypeVar("T")
 Work: TypeAlias = Callable[[DurableQueue], Coroutine[Any, Any, T]]
@@ -37,6 +37,14 @@ class Source(ABC):
     def name_of(self, task: StoredTask) -> str | None:
         """Return the name to show for a task, if it has one."""
         return task.name
+
+    def error_of(self, task: StoredTask, failure: TaskFailure) -> str:  # noqa: ARG002
+        """Return what every visitor may see of a failure."""
+        return failure.error_type
+
+    def log_of(self, task: StoredTask) -> str | None:  # noqa: ARG002
+        """Return the path of a task's log, if it has one."""
+        return None
 
 
 class QueueSource(Source):

@@ -90,4 +90,14 @@ import durable_queue.web
     first, *_, last = done.stderr.splitlines()
     assert done.stdout == "2\n"
     assert last.startswith("ImportError")
-    assert all(line.endswith('pip install "durable-queue[web]"') for line in (first, last))
+    assert all(line.endswith('pip install ".[web]"') for line in (first, last))
+
+
+def test_a_failed_job_has_its_exit_status_and_its_log(tmp_path, web):
+    jobs = tmp_path / "n.toml"
+    jobs.write_text('[[job]]\nname = "pack"\nrun = "exit 7"\n')
+    main(["run", str(jobs)])
+    client = web(jobs)
+    page = client.get(*client.get().find('class="title" href="([^"]*)'))
+    assert "Attempt 1: exit status 7" in page.text
+    assert "pack.log" in page.text

@@ -146,3 +146,43 @@ def test_a_failed_compaction_tells_that_the_tasks_are_deleted(cli, monkeypatch):
     store(task("old", "completed"))
     told = cli("purge q.db --older-than 1d --compact")
     assert (told.status, "deleted 1 task" in told.err, states()) == (2, True, {})
+
+
+def test_retry_names_the_holds_that_remain(cli):
+    store(
+        task("a", "failed", held=True), task("b", held=True), task("it", "cancelled", needs="ab", cause="a")
+    )
+    assert "It also needs the release of b." in cli("why q.db it").out
+    told = cli("retry q.db a")
+    assert ("will run" in told.out, told.advice) == (False, "release q.db a b")
+    cli(told.advice)
+    assert states() == {"a": "pending", "b": "pending", "it": "waiting"}
+
+
+@pytest.mark.parametrize(
+    ("chosen", "advice"), [("--all", "watch q.db"), ("--group g", "watch q.db --group=g")]
+)
+def test_a_change_to_many_is_followed_as_a_whole(cli, service, chosen, advice):
+    store(task("a", held=True, group="g"), task("b", held=True, group="g"))
+    service.register(Mail, lambda mail, context: None)
+    service.start()
+    assert cli("watch q.db --once").out.endswith("0 of 2   2 held\n")
+    assert cli(f"release q.db {chosen}").advice == advice
+
+
+def test_cancel_does_not_call_an_interrupted_task_running(cli, service):
+    store(task("a", "running"))
+    assert (
+        cli("cancel q.db a").lines[-1]
+        == "cancelled 0 tasks; 1 was interrupted and will end at the next start"
+    )
+    service.register(Mail, lambda mail, context: None)
+    service.start()
+    assert service.wait("id-a", timeout=DEADLINE).status is TaskStatus.CANCELLED
+
+
+@pytest.mark.parametrize("chosen", ["a", "--group g"])
+def test_a_task_that_failed_while_held_can_be_released(cli, chosen):
+    store(task("a", "failed", held=True, group="g"))
+    told = cli(f"release q.db {chosen}")
+    assert (told.status, "can run" in told.out, states()) == (0, False, {"a": "failed"})

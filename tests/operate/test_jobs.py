@@ -90,3 +90,28 @@ def test_follow_waits_for_the_log_and_ends_with_the_job(cli, path, monkeypatch):
     monkeypatch.setattr(log, "_wait", write_meanwhile)
     monkeypatch.setattr(log, "_POLL_SECONDS", 0)
     assert cli("log q.db up -f").lines == ["café", "last"]
+
+
+def test_purged_jobs_do_not_run_again_even_from_a_backup(cli):
+    Path("n.toml").write_text(JOBS)
+    Path("network").touch()
+    cli("run n.toml")
+    Path("network").unlink()
+    Path("n.queue.db-runs").unlink()
+    refused = cli("purge n.toml --older-than 0")
+    assert (refused.status, refused.err.endswith("durable-queue run n.toml\n")) == (2, True)
+    cli("run n.toml")
+    assert cli("purge n.toml --older-than 0").lines == ["deleted 2 completed jobs"]
+    assert "copy.db-runs" in cli("backup n.toml copy.db").out
+    assert cli("run n.toml --db copy.db").status == 0
+
+
+def test_watch_points_to_why_once_while_nothing_can_run(cli, monkeypatch):
+    store(task("a"))
+    statuses = [0, 0, 4]
+
+    async def refresh(file):
+        execute(f"UPDATE tasks SET status = {statuses.pop(0)}")
+
+    monkeypatch.setattr("durable_queue._command.operate.QueueFile.refresh", refresh)
+    assert cli("watch q.db --every 1ms").err.count("durable-queue why q.db") == 1

@@ -260,3 +260,11 @@ def test_web_refuses_a_file_as_the_other_commands_do(cli, folder, name):
     (folder / "new.toml").touch()
     refusal = cli(f"list {name}")
     assert (refusal.status, cli(f"web {name}")) == (2, refusal)
+
+
+def test_an_unreadable_payload_stops_neither_show_nor_export(cli):
+    store(*nightly())
+    execute("""UPDATE payloads SET text = '{' WHERE "row" = 1""")
+    assert cli("show q.db dump").status == 0
+    result = cli("export q.db")
+    assert (result.status, len(result.objects), "id-dump" in result.err) == (1, 2, True)

@@ -1,9 +1,10 @@
-"""The search of `why` without TASK: which tasks of a file to explain, found with a bounded number of reads."""
+"""Searches for the tasks that are stuck or keep others from running, with a bounded number of reads."""
 
 from __future__ import annotations
 
+import heapq
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 
 import attrs
@@ -89,6 +90,20 @@ class Search:
                     seen.add(key)
                     examples.append(task)
         return examples
+
+
+async def held_among(file: QueueFile, tasks: Sequence[StoredTask]) -> list[str]:
+    """Return the ids of the held tasks among these and the nearest `SAMPLE` that they need."""
+    held: list[str] = []
+    seen, level = {task.id for task in tasks}, tasks
+    while level:
+        held += [one.id for one in level if state_of(one) == "held"]
+        blocked = [one for one in level if one.status is TaskStatus.WAITING or cause_id(one)]
+        needed = {id_ for one in blocked for id_ in one.depends_on}
+        ids = heapq.nsmallest(SAMPLE + len(tasks) - len(seen), needed - seen)
+        seen.update(ids)
+        level = sorted((await file.storage.get_many(ids)).values(), key=order_key)
+    return held
 
 
 def _cause_key(task: StoredTask) -> tuple[str, str, str | None]:

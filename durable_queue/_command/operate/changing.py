@@ -12,6 +12,7 @@ from functools import partial
 from typing import TypeVar
 
 from durable_queue import DurableQueue, Preview, StoredTask, TaskNotFoundError, TaskStateError, TaskStatus
+from durable_queue._command.operate.causes import held_among
 from durable_queue._command.operate.output import Output, cause_id, name_of, related_ids, state_of, warn
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.stored_run import job_name
@@ -43,6 +44,7 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
         message = await _with_names(file, task_id, error)
         raise CommandError(f"{message}. Nothing was changed. See:", await file.command_on("why", [task_id]))
     before = await file.storage.get_many(preview.changes)
+    is_consumed = await file.queue.consumer() is not None
     if planned and not options.dry_run:
         async with file.writing() as (queue, _):
             refused |= (await _call_each(partial(queue.retry, dependents=not options.alone), planned))[1]
@@ -52,8 +54,12 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
         out.say("nothing to retry")
     elif options.dry_run:
         out.say(f"would retry {count}")
+    elif held := await held_among(file, changed):
+        which = f"the first {_MOST_ROWS}" if len(held) > _MOST_ROWS else "it" if len(held) == 1 else "them"
+        out.say(f"retried {count}; still held: {describe_count(len(held), file.noun)}. To release {which}:")
+        out.command(await file.command_on("release", held[:_MOST_ROWS]))
     else:
-        await _say_what_follows(file, out, f"{count} will run", changed)
+        await _say_what_follows(file, options, out, f"{count} will run", changed, is_consumed=is_consumed)
     return await _warn_of(file, refused)
 
 
@@ -78,6 +84,7 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
 
     ids, refused = await call(preview)
     before = await file.storage.get_many({*preview.changes, *ids})
+    is_consumed = await file.queue.consumer() is not None
     if not options.dry_run and any(not task.status.is_terminal for task in before.values()):
         async with file.writing() as (queue, _):
             refused = (await call(queue))[1]
@@ -87,7 +94,11 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
     after = [preview.changes.get(one) or task for one, task in before.items() if one not in refused]
     if running := sum(task.status is TaskStatus.RUNNING for task in after):
         are, were = ("is", "was") if running == 1 else ("are", "were")
-        text += f"; {running:,} {are} running and {'would be' if options.dry_run else were} asked to stop"
+        if not is_consumed and not any(task.hand_off_reference for task in after):
+            will = "would" if options.dry_run else "will"
+            text += f"; {running:,} {were} interrupted and {will} end at the next start"
+        else:
+            text += f"; {running:,} {are} running and {'would be' if options.dry_run else were} asked to stop"
     out.say(text)
     return await _warn_of(file, refused)
 
@@ -111,18 +122,23 @@ async def hold_or_release(file: QueueFile, options: Namespace, out: Output) -> i
     preview = file.queue.preview()
     count, refused = await call(preview, 1)
     before = await file.storage.get_many(preview.changes)
-    if count and not options.dry_run:
+    is_consumed = await file.queue.consumer() is not None
+    if preview.changes and not options.dry_run:
         async with file.writing() as (queue, _):
             count, refused = await call(queue, _BATCH)
     changed = await _report(file, options, out, preview, before=before, without=refused)
     done = "held" if is_hold else "released"
     text = f"{f'would {options.command}' if options.dry_run else done} {describe_count(count, file.noun)}"
-    if changed and not (is_hold or options.dry_run):
-        await _say_what_follows(file, out, f"{text}, which can run", changed)
+    if changed and not (is_hold or options.dry_run or any(one.status.is_terminal for one in changed)):
+        await _say_what_follows(
+            file, options, out, f"{text}, which can run", changed, is_consumed=is_consumed
+        )
     else:
         out.say(text)
     ended = {
-        one.id: TaskStateError(f"{name_of(one)} has ended already") for one in tasks if one.status.is_terminal
+        one.id: TaskStateError(f"{name_of(one)} has ended already")
+        for one in tasks
+        if one.status.is_terminal and one.id not in preview.changes
     }
     return await _warn_of(file, {**refused, **ended})
 
@@ -212,9 +228,19 @@ async def _report(
     return changed
 
 
-async def _say_what_follows(file: QueueFile, out: Output, text: str, changed: Sequence[StoredTask]) -> None:
-    if await file.queue.consumer() is not None:
-        text, command = f"{text}; follow with:", await file.command_on("watch", [changed[-1].id])
+async def _say_what_follows(
+    file: QueueFile,
+    options: Namespace,
+    out: Output,
+    text: str,
+    changed: Sequence[StoredTask],
+    *,
+    is_consumed: bool,
+) -> None:
+    if is_consumed:
+        last = [changed[-1].id] if len(options.tasks) == 1 else []
+        group = [f"--group={options.group}"] if options.group else []
+        text, command = f"{text}; follow with:", await file.command_on("watch", last, *group)
     elif run := file.run_command(changed[0]):
         text, command = f"{text} with:", run
     else:

@@ -10,7 +10,7 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
-from durable_queue import StoredTask, TaskStatus
+from durable_queue import CorruptRecordError, PayloadError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import (
     STATUSES,
     Output,
@@ -138,7 +138,8 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
             ("idempotency key", task.idempotency_key or ""),
             ("hand-off reference", task.hand_off_reference or ""),
         ]
-    out.record(out.task_json(task) | {"neededBy": dependents})
+    if out.is_json:
+        out.record(out.task_json(task) | {"neededBy": dependents})
     out.table([row for row in rows if row[1]], status=1)
     if out.shows_payloads and task.last_failure is not None:
         for line in (task.last_failure.stack_trace or "").splitlines():
@@ -169,10 +170,13 @@ async def export(file: QueueFile, options: Namespace, out: Output) -> int:
         writer.writerow(_COLUMNS + _PAYLOAD_COLUMNS if out.shows_payloads else _COLUMNS)
     async with file.storage.snapshot():
         async for task in file.walk():
-            if is_csv:
-                writer.writerow(map(_cell, _csv_row(task, with_payload=out.shows_payloads)))
-            else:
-                print(json.dumps(out.task_json(task)))
+            try:
+                if is_csv:
+                    writer.writerow(map(_cell, _csv_row(task, with_payload=out.shows_payloads)))
+                else:
+                    print(json.dumps(out.task_json(task)))
+            except (CorruptRecordError, PayloadError) as error:
+                file.unreadable.add(f"{task.id}: {error}")
     return 0
 
 

@@ -87,8 +87,7 @@ class Output:
         failure = failure or task.last_failure
         if failure is None:
             return ""
-        # This text is written by `run`, not by an application.
-        if failure.error_type == "JobFailedError" and job_name(task):
+        if is_job_failure(task, failure):
             return failure.error
         return (
             f"{failure.error_type}: {failure.error}"
@@ -195,6 +194,11 @@ def state_of(task: StoredTask) -> str:
     if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
         return "held" if task.hold_reason == "requested" else "parked"
     return _WORDS[task.status]
+
+
+def is_job_failure(task: StoredTask, failure: TaskFailure) -> bool:
+    """Return whether `run` wrote the text of a failure, which is then not confidential."""
+    return failure.error_type == "JobFailedError" and job_name(task) is not None
 
 
 def cause_id(task: StoredTask) -> str | None:

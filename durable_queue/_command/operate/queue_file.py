@@ -10,7 +10,14 @@ from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
-from durable_queue import DurableQueue, QueueInUseError, StorageError, StoredTask, TaskStatus
+from durable_queue import (
+    CorruptRecordError,
+    DurableQueue,
+    QueueInUseError,
+    StorageError,
+    StoredTask,
+    TaskStatus,
+)
 from durable_queue._command.operate.output import name_of, state_of, warn
 from durable_queue._command.stored_run import current_group, database_of, job_name, stored_place
 from durable_queue._command.terminal import command_line
@@ -69,7 +76,11 @@ class QueueFile:
         self.require()
         await self.storage.__aenter__()
         if self.is_jobs_file and self.group is None:
-            self.group = await current_group(self.queue, self.path)
+            try:
+                self.group = await current_group(self.queue, self.path)
+            except CorruptRecordError as error:
+                error.add_note(f"To see the other jobs, give {self.database} as FILE.")
+                raise
 
     async def refresh(self) -> None:
         """Make the next reads show the present state, also of a file that is read from a copy."""

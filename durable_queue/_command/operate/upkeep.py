@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from durable_queue import DurableQueueError, TaskStatus
+from durable_queue._command.journal import Journal
 from durable_queue._command.operate.output import Output, describe_consumer, describe_counts
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._display import describe_count, describe_duration
@@ -71,18 +72,31 @@ async def backup(file: QueueFile, options: Namespace, out: Output) -> int:
         raise CommandError(f"{target} is a folder; name the copy, such as {target / file.database.name}")
     if target.exists() and any(one.exists() and target.samefile(one) for one in (file.path, file.database)):
         raise CommandError(f"{target} is the original; give the copy another name")
-    if target.exists() and not options.replace:
-        raise CommandError(f"{target} exists; --replace overwrites it")
+    runs, runs_copy = Journal(file.database).path, Journal(target).path
+    for path in (target, runs_copy):
+        if path.exists() and not options.replace:
+            raise CommandError(f"{path} exists; --replace overwrites it")
     await file.storage.backup(target.absolute(), replace=options.replace)
     size = target.stat().st_size
     out.record({"file": str(file.database), "copy": str(target), "bytes": size})
     out.say(f"copied {file.database} to {target} ({_megabytes(size)})")
+    if runs.exists():
+        runs_copy.touch(0o600)
+        runs_copy.write_bytes(runs.read_bytes())
+        out.say(f"copied the outcomes of jobs to {runs_copy.name}; keep both files together")
+    else:
+        runs_copy.unlink(missing_ok=True)
     return 0
 
 
 async def purge(file: QueueFile, options: Namespace, out: Output) -> int:
     """Delete old tasks that have ended, and tell which statuses were not chosen."""
     statuses = [TaskStatus(word) for word in dict.fromkeys(options.status or ["completed"])]
+    newest, runs = await file.page(newest_first=True, limit=1), Journal(file.database).path
+    if newest and not runs.exists() and (run := file.run_command(newest[0])):
+        raise CommandError(
+            f"purged jobs would run again, because {runs.name} is missing. This writes it:", run
+        )
     counts, sizes = await file.queue.counts(), {}
     if options.dry_run:
         deleted = await file.queue.preview().purge(statuses=statuses, older_than=options.older_than)

@@ -20,6 +20,7 @@ from durable_queue._command.operate.output import (
     related_ids,
     state_of,
     table_lines,
+    warn,
 )
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.terminal import Terminal, cut
@@ -48,12 +49,22 @@ class _Frame:
     def ended(self) -> int:
         return sum(self.counts[status] for status in TERMINAL_STATUSES)
 
+    @property
+    def held(self) -> int:
+        return sum(task.held and not task.status.is_terminal for task in self.tasks)
+
+    @property
+    def is_stalled(self) -> bool:
+        return self.consumer is None or bool(self.held and not self.counts[TaskStatus.RUNNING])
+
     def summary(self, left: timedelta | None) -> list[str]:
         shown = (TaskStatus.RUNNING, TaskStatus.FAILED, TaskStatus.CANCELLED)
         parts = [
             f"{self.ended:,} of {self.total:,}",
             *(f"{self.counts[one]:,} {one}" for one in shown if self.counts[one]),
         ]
+        if self.held:
+            parts.append(f"{self.held} held" if self.held < _ROWS else f"{self.held} or more held")
         if self.consumer is None and self.ended < self.total:
             parts.append(describe_consumer(None))
         elif left:
@@ -69,14 +80,16 @@ async def watch(file: QueueFile, options: Namespace, out: Output) -> int:
     task = None if options.task is None else await file.find(options.task)
     history: deque[tuple[float, int]] = deque(maxlen=_RATE_FRAMES)
     progress: Mapping[str, ProgressReport] = {}
-    drawn, began = 0, time.process_time()
+    drawn, began, has_warned = 0, time.process_time(), False
     while True:
         frame = await _read(file, task)
         unfinished = frame.total - frame.ended
         history.append((time.monotonic(), unfinished))
         # By how fast the backlog shrinks: tasks may be enqueued and purged meanwhile.
         seconds, shrunk = history[-1][0] - history[0][0], history[0][1] - unfinished
-        left = timedelta(seconds=seconds * unfinished / shrunk) if shrunk > 0 else None
+        left = (
+            timedelta(seconds=seconds * unfinished / shrunk) if shrunk > 0 and not frame.is_stalled else None
+        )
         if out.terminal.can_redraw and not out.is_json:
             lines = _lines(frame, left, progress, out)
             print(f"\r\x1b[{drawn}A\x1b[J" if drawn else "", "\n".join(lines), sep="")
@@ -86,6 +99,9 @@ async def watch(file: QueueFile, options: Namespace, out: Output) -> int:
         sys.stdout.flush()
         if options.once or not (unfinished or options.forever):
             return int(bool(frame.counts[TaskStatus.FAILED] or (task and frame.counts[TaskStatus.CANCELLED])))
+        if unfinished and frame.is_stalled and not has_warned:
+            warn("nothing is running. For the cause and the remedy:", file.command("why"))
+            drawn, has_warned = 0, True
         default = max(1, _PAUSE_FACTOR * (time.process_time() - began))
         until = time.monotonic() + (options.every.total_seconds() if options.every else default)
         can_ask = drawn and frame.counts[TaskStatus.RUNNING] and frame.consumer and frame.consumer.pid

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import heapq
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Sequence
@@ -20,7 +19,7 @@ from durable_queue import (
     TaskStateError,
     TaskStatus,
 )
-from durable_queue._command.operate.causes import SAMPLE, Search, by_cause, kind_of
+from durable_queue._command.operate.causes import SAMPLE, Search, by_cause, held_among, kind_of
 from durable_queue._command.operate.output import (
     Output,
     cause_id,
@@ -34,7 +33,6 @@ from durable_queue._command.operate.output import (
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.stored_run import job_name
 from durable_queue._display import describe_count, mentioned_ids, sentence
-from durable_queue._ordering import order_key
 from durable_queue.tasks import ACTIVE_STATUSES
 
 MOST_CAUSES = 10
@@ -67,6 +65,7 @@ class _Finding:
     cause_id: str | None = None
     is_stuck: bool = False
     command: str | None = None
+    purpose: str = ""
     details: str | None = None
     heading: str = ""
     count: int = 1
@@ -95,7 +94,7 @@ class _Finding:
         if self.command is None:
             out.say(self.text)
         else:
-            out.say(f"{self.text.removesuffix('.')}:")
+            out.say(f"{self.text} {self.purpose}:" if self.purpose else f"{self.text.removesuffix('.')}:")
             out.command(self.command)
 
 
@@ -211,15 +210,12 @@ class _Examiner:
         if len(alike) > 1 and finding.command is not None:
             verb, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
             if kind in ("held", "failed") and first.type.isprintable():
-                finding.add(f"For all {kind} {self.file.noun}s of this type.")
+                finding.purpose = f"To {verb} all {kind} {self.file.noun}s of this type"
                 finding.command = self.file.command(verb, option, f"--type={first.type}")
             else:
                 named = [task.id for task in alike[:_MOST_ARGUMENTS]]
-                finding.add(
-                    f"For {len(named)} of them."
-                    if is_partial or len(named) < len(alike)
-                    else "For all of them."
-                )
+                amount = len(named) if is_partial or len(named) < len(alike) else "all"
+                finding.purpose = f"To {verb} {amount} of them"
                 finding.command = await self.file.command_on(verb, named)
         return finding
 
@@ -254,8 +250,13 @@ class _Examiner:
         finding = await self._described(task, told)
         if told.status is TaskStatus.COMPLETED:
             return finding
+        held = await held_among(self.file, [task])
         if told.status.is_terminal:
             finding.is_stuck = True
+            if held and told.retries:
+                names = some_of(list((await self.file.names(held)).values()))
+                finding.add(f"It also needs the release of {names}.")
+                finding.purpose = "To retry it first"
             if told.retries:
                 finding.command = await self.file.command_on("retry", told.retries)
             else:
@@ -270,29 +271,16 @@ class _Examiner:
             )
         for text in advice:
             finding.add(text)
-        held = await self._held_among(task)
         finding.is_stuck = bool(advice or held or not told.can_run)
         if held:
             is_named = held == [root.task_id] or (held == [task.id] and told.cause is None)
             names = "it" if is_named else some_of(list((await self.file.names(held)).values()))
-            finding.add(f"To release {names}.")
+            finding.purpose = f"To release {names}"
             finding.command = await self.file.command_on("release", held)
         elif ReasonKind.RETRY in _kinds(root) and not advice:
-            finding.add("To start that attempt now.")
+            finding.purpose = "To start that attempt now"
             finding.command = await self.file.command_on("retry", [root.task_id])
         return finding
-
-    async def _held_among(self, task: StoredTask) -> list[str]:
-        """Return the ids of the held tasks among a task and the nearest `SAMPLE` that it waits for."""
-        held: list[str] = []
-        seen, level = {task.id}, [task]
-        while level:
-            held += [one.id for one in level if state_of(one) == "held"]
-            needed = {id_ for one in level if one.status is TaskStatus.WAITING for id_ in one.depends_on}
-            ids = heapq.nsmallest(SAMPLE - len(seen), needed - seen)
-            seen.update(ids)
-            level = sorted((await self.file.storage.get_many(ids)).values(), key=order_key)
-        return held
 
     async def _advise_without_retries(self, finding: _Finding) -> None:
         """Advise on a task that needs more retries than an explanation names, or that cannot be retried."""
@@ -313,7 +301,8 @@ class _Examiner:
     def _advise_start(self, finding: _Finding, reason: str) -> None:
         finding.is_stuck = True
         finding.command = self.file.run_command(finding.task)
-        finding.add(f"{reason} {'To go on.' if finding.command else _START}")
+        finding.purpose = "To go on"
+        finding.add(reason if finding.command else f"{reason} {_START}")
 
 
 def _kinds(told: Explanation) -> set[ReasonKind]:
