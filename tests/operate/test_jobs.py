@@ -1,5 +1,6 @@
 """The commands on the run of a jobs file, and `log`."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -115,3 +116,12 @@ def test_watch_points_to_why_once_while_nothing_can_run(cli, monkeypatch):
 
     monkeypatch.setattr("durable_queue._command.operate.QueueFile.refresh", refresh)
     assert cli("watch q.db --every 1ms").err.count("durable-queue why q.db") == 1
+
+
+def test_why_tells_that_an_edited_job_needs_no_retry(cli):
+    Path("n.toml").write_text(JOBS)
+    cli("run n.toml")
+    assert "edited" not in cli("why n.toml").out
+    Path("n.toml").write_text(JOBS.replace("open('network')", "pass"))
+    os.utime("n.toml", (Path("n.toml").stat().st_mtime + 60,) * 2)
+    assert "a job that was edited runs with the next run" in cli("why n.toml").out

@@ -8,6 +8,7 @@ import re
 import unicodedata
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
+from datetime import datetime
 from pathlib import Path
 
 from durable_queue import (
@@ -202,6 +203,10 @@ class QueueFile:
         """Return what to call each of these tasks; a deleted one has its short id."""
         tasks = await self.storage.get_many(ids)
         return {one: name_of(tasks[one]) if one in tasks else visible(short_id(one)) for one in ids}
+
+    def is_edited_since(self, instant: datetime) -> bool:
+        """Return whether FILE is a jobs file that was modified after an instant."""
+        return self.is_jobs_file and self.path.exists() and self.path.stat().st_mtime > instant.timestamp()
 
     def command(self, verb: str, *words: str) -> str:
         """Return a command line for this file."""

@@ -253,6 +253,11 @@ class _Examiner:
         held = await held_among(self.file, [task])
         if told.status.is_terminal:
             finding.is_stuck = True
+            if told.retries and self.file.is_edited_since(task.updated_at):
+                finding.add(
+                    f"{self.file.path} has changed since, and a job that was edited runs with the next run."
+                )
+                finding.purpose = "Otherwise"
             if held and told.retries:
                 names = some_of(list((await self.file.names(held)).values()))
                 finding.add(f"It also needs the release of {names}.")
