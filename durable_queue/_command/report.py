@@ -196,7 +196,7 @@ def _note(plan: Plan, name: str) -> str:
     task = plan.run.task_of(name)
     if task is None:
         return f"{plan.run.record.jobs[name].status}, purged"
-    ended = f"{task.status} {describe_time(task.updated_at)}"
+    ended = f"{plan.run.record.jobs[name].status} {describe_time(task.updated_at)}"
     if plan.actions[name] is Action.KEEP:
         return ended
     if task.held and task.id not in plan.run.record.own_holds:

@@ -39,7 +39,7 @@ from durable_queue._command.process import Processes
 from durable_queue._command.report import Report, describe_plan, describe_progress, stamped
 from durable_queue._command.store import RunStore, release_others
 from durable_queue._command.stored_run import database_of, job_name, log_folder, payload_of
-from durable_queue._command.terminal import command_line
+from durable_queue._command.terminal import Terminal, command_line
 from durable_queue._display import describe_count, describe_duration
 from durable_queue.limits import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
@@ -186,6 +186,10 @@ class _Call:
             async with self._open(ReadOnlySqliteStorage(self._database)) as queue:
                 run = await find_run(queue, self._file, self._database)
                 await self._refuse_others(queue, run)
+        for name, entry in run.record.jobs.items():
+            # The start of the queue carries out this request.
+            if entry.status is TaskStatus.RUNNING and (task := run.task_of(name)) and task.cancel_requested:
+                entry.status = TaskStatus.CANCELLED
         try:
             plan = self._plan(run)
         except RefusedError as error:
@@ -427,6 +431,8 @@ class _Call:
             self._printer.print("stopped; the same command goes on with what is left")
             if self.signals.received is not None:
                 return exit_status(self.signals.received)
+        elif took is not None and TaskStatus.FAILED in statuses and Terminal.of(sys.stdout).width:
+            self._printer.print("edit a job and run again, or add --retry")
         return 0 if statuses == {TaskStatus.COMPLETED} else NOT_COMPLETED
 
     def _statuses(self, run: Run) -> set[TaskStatus]:

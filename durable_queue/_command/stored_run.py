@@ -96,9 +96,9 @@ async def newest_of_each_run(queue: DurableQueue) -> AsyncIterator[StoredTask]:
 
 def place_of(file: Path, database: Path) -> str:
     """Return the path of a jobs file from the folder of its database, which stays the same when both move."""
-    # The path of a pipe differs from call to call.
+    # The path of a pipe differs from call to call, and its jobs run in the current folder.
     if str(file) in ("-", "/dev/stdin") or file.parent in (Path("/dev/fd"), Path("/proc/self/fd")):
-        return "-"
+        file = Path("-")
     path = Path(os.path.normcase(file.absolute().parent.resolve() / file.name))
     start = Path(os.path.normcase(database.absolute().parent.resolve()))
     return storable(Path(os.path.relpath(path, start)).as_posix() if path.drive == start.drive else path)

@@ -80,4 +80,8 @@ def test_a_narrow_terminal_gets_colour_progress_and_wrapped_lines(bench):
     rows = [re.sub(r".*\r\x1b\[K|\x1b\[\d+m", "", row) for row in output.split("\r\n")]
     assert max(map(len, rows)) <= 40
     assert not any(" done" in row for row in rows)
-    assert rows[-2:] == ["  log: jobs.queue.db-logs/encode.log", ""]
+    assert rows[-3:] == [
+        "  log: jobs.queue.db-logs/encode.log",
+        "edit a job and run again, or add --retry",
+        "",
+    ]

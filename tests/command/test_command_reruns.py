@@ -240,3 +240,14 @@ def test_a_run_of_the_earlier_release(bench, release, text, expected, retried):
     bench.write(CHAIN, step("d"), name="moved/jobs.toml")
     assert "--retry keeps the completed jobs" in bench.run(file="moved/jobs.toml").refusal()
     assert bench.ran("--retry", file="moved/jobs.toml") == (0, retried)
+
+
+def test_the_same_input_in_another_folder_is_other_work(bench):
+    """Jobs from standard input run in the current folder."""
+    for bench.folder in [bench.folder / name for name in ("x", "y", "x")]:
+        bench.folder.mkdir(exist_ok=True)
+        running = bench.start("--db", "../run.db", file="-")
+        running.process.stdin.write(step("a"))
+        running.process.stdin.close()
+
+        assert (running.end().status, bench.read("starts")) == (0, ["a"])

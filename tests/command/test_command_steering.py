@@ -92,3 +92,13 @@ def test_a_purge_during_the_run_repeats_nothing(bench, then):
 
     assert running.end().status == (-9 if then == STOP else 0)
     assert bench.ran() == (0, "c" if then == STOP else "")
+
+
+def test_a_plan_knows_of_a_cancel_after_a_kill(bench):
+    bench.write(step("a", then=STOP), step("b", "a"))
+    bench.start().end()
+    bench.steer("cancel", "a")
+
+    assert bench.run("--plan").lines[-1] == "2 of 2 jobs would run with --retry, none without."
+    assert bench.ran() == (1, "")
+    assert bench.ran("--retry") == (0, "a b")
