@@ -80,7 +80,7 @@ def _matching(index: str, key: str) -> Mapping[bool, str]:
 
 
 MATCHING_BY_HOLD: Final = _matching(
-    "by_hold", "task.held = 1 AND task.status < 4 AND task.name IS ifnull(?, task.name)"
+    "by_hold_in_order", "task.held = 1 AND task.status < 4 AND task.name IS ifnull(?, task.name)"
 )
 MATCHING_BY_NAME: Final = _matching("by_task_name", "task.name = ?")
 MATCHING_BY_TYPE: Final = _matching("by_task_type", "task.type = ?")

@@ -118,6 +118,7 @@ _REQUESTS_AND_NAMES: Final = (
     'CREATE INDEX consumer_requests_open ON consumer_requests ("row") WHERE state < 2',
     "ALTER TABLE tasks ADD COLUMN name TEXT",
     "CREATE INDEX by_task_name ON tasks (name, created_at, sequence) WHERE name IS NOT NULL",
+    "CREATE INDEX by_hold_in_order ON tasks (created_at, sequence) WHERE held = 1 AND status < 4",
     "CREATE INDEX by_task_type ON tasks (type, created_at, sequence)",
 )
 

@@ -50,7 +50,6 @@ SORTED_IN_MEMORY = {
     "GET_JUDGEABLE",
     "GET_READY_OF_TYPES",
     "GET_WAITING_DEPENDENTS",
-    "MATCHING_BY_HOLD",
 }
 """Statements that sort what they found, because all of it is the answer or it is a few per type."""
 
