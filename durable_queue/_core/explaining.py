@@ -10,7 +10,7 @@ import attrs
 
 from durable_queue._core import sentences
 from durable_queue._core.claims import ReadyCache
-from durable_queue._core.dependencies import read_facts
+from durable_queue._core.dependencies import Fact, read_facts
 from durable_queue._core.failures import is_dependency_failure, is_own
 from durable_queue._core.requests import REOPENABLE, retries_for
 from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
@@ -25,6 +25,9 @@ MAX_DEPTH = 100
 
 MAX_COMPARED = 100
 """How many unfinished dependencies of one task are compared to find the slowest."""
+
+MAX_COUNTED = 10_000
+"""Up to how many dependencies of one task are all read, to count the unfinished ones."""
 
 MAX_RETRIES = 10
 """How many calls of `retry` an explanation names at most."""
@@ -241,10 +244,10 @@ async def _find_bottleneck(step: Step, task: StoredTask) -> tuple[ExplanationRea
     count: int | None = None
     current = task
     while current.status is TaskStatus.WAITING and len(path) < MAX_DEPTH:
-        facts = await read_facts(step, current.depends_on)
-        active = [task_id for task_id in current.depends_on if facts[task_id].is_active]
+        facts, active = await _some_active(step, current.depends_on)
         readable = [task_id for task_id in active if facts[task_id].is_readable]
-        count = len(active) if count is None else count
+        if current is task and len(task.depends_on) <= MAX_COUNTED:
+            count = len(active)
         if active and not readable:
             return ExplanationReason(
                 kind=ReasonKind.DEPENDENCY, count=count, task_ids=(*path, active[0])
@@ -258,6 +261,16 @@ async def _find_bottleneck(step: Step, task: StoredTask) -> tuple[ExplanationRea
     return ExplanationReason(
         kind=ReasonKind.DEPENDENCY, count=count, task_ids=tuple(path)
     ), current if path else None
+
+
+async def _some_active(step: Step, ids: Sequence[str]) -> tuple[dict[str, Fact], list[str]]:
+    """Return the facts and ids of unfinished tasks; of very many only the last, which are likely to run last."""
+    for end in range(len(ids), 0, -MAX_COUNTED):
+        part = ids[max(0, end - MAX_COUNTED) : end]
+        facts = await read_facts(step, part)
+        if active := [task_id for task_id in part if facts[task_id].is_active]:
+            return facts, active
+    return {}, []
 
 
 def _slowness(task: StoredTask) -> tuple[bool, bool, datetime, bool]:

@@ -147,6 +147,8 @@ def _dependency_phrase(reason: ExplanationReason, cause: Cause | None) -> str:
     if not reason.task_ids:
         return "waits for other tasks"
     among = f"{reason.count} tasks, among them " if (reason.count or 0) > 1 else ""
+    if reason.count is None:
+        among = "its many dependencies, among them "
     *between, last = reason.task_ids
     end = f"task {last!r}, whose record cannot be read" if cause is None else _cause_phrase(cause)
     if not between:

@@ -76,3 +76,13 @@ async def test_a_release_also_frees_a_task_that_has_ended_while_held(queue):
     await queue.cancel("b1")
     assert await queue.release(group="g") == 0
     assert not (await queue.get_task(await queue.retry("b1"))).held
+
+
+async def test_a_very_wide_join_is_explained_without_a_count(make_queue, monkeypatch):
+    monkeypatch.setattr("durable_queue._core.explaining.MAX_COUNTED", 2)
+    queue = make_queue(work=succeed)
+    ids = await queue.enqueue_all([Work()] * 5)
+    join = await queue.enqueue(Work(), depends_on=ids)
+    await queue.hold(ids[0])
+    await run_all(queue)
+    assert f"its many dependencies, among them task {ids[0]!r}" in str(await queue.explain(join))
