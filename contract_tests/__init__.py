@@ -49,6 +49,7 @@ from contract_tests._paging import PagingArea  # noqa: E402
 from contract_tests._queries import QueriesArea  # noqa: E402
 from contract_tests._readiness import ReadinessArea  # noqa: E402
 from contract_tests._records import RecordsArea  # noqa: E402
+from contract_tests._steps import StepsArea
 from contract_tests._unreadable import UnreadableArea  # noqa: E402
 from contract_tests._walk import WalkArea  # noqa: E402
 
@@ -70,6 +71,7 @@ class QueueStorageContract(
     AheadArea,
     ReadinessArea,
     MatchingArea,
+    StepsArea,
     PagingArea,
     QueriesArea,
     RecordsArea,

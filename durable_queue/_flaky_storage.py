@@ -18,7 +18,7 @@ from durable_queue.tasks import StoredTask, TaskStatus
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
-WRITES = frozenset({"save", "update", "delete", "apply"})
+WRITES = frozenset({"save", "update", "delete", "apply", "save_steps", "forget_steps"})
 """The operations of a storage that change it, for `FlakyStorage`."""
 
 
@@ -175,6 +175,11 @@ class FlakyStorage(QueueStorage):
     def reads_ahead(self) -> bool:
         """Whether the inner storage supports `read_ahead`."""
         return self.inner.reads_ahead
+
+    @property
+    def has_steps(self) -> bool:
+        """See `QueueStorage.has_steps`."""
+        return self.inner.has_steps
 
     @property
     def has_markers(self) -> bool:

@@ -5,20 +5,59 @@ For a SQLite file, use `durable_queue_sqlite.SqliteEffects`.
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from datetime import timedelta
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import cattrs
 
+from durable_queue._json import JsonText
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import EffectDoneError, TaskNotFoundError, TaskStateError
 from durable_queue.memory import Marker, MemoryQueueStorage
 from durable_queue.serialization import encode_result, make_converter
-from durable_queue.tasks import TaskStatus, effect_key
+from durable_queue.storage import StoredStep
+from durable_queue.tasks import StoredTask, TaskStatus, effect_key
 
 if TYPE_CHECKING:
     from durable_queue._engine.context import TaskContext
+
+
+class RunningStep:
+    """A step whose function is being called; an effect that is marked meanwhile is that of the step (S20.3).
+
+    Attributes:
+        task: its task.
+        name: its name.
+        is_marked: whether its result may have been stored with an effect.
+    """
+
+    def __init__(self, task: StoredTask, name: str) -> None:
+        self.task, self.name, self.is_marked = task, name, False
+
+    def stored(self, result_text: JsonText | None) -> StoredStep:
+        """Return the record for a result."""
+        return StoredStep(self.task.id, self.task.created_at, self.name, result_text or JsonText("null"))
+
+    def note_marker(self, *, is_new: bool) -> None:
+        """Record a marker; raise if the step was stored already, so that the transaction is rolled back."""
+        was_marked, self.is_marked = self.is_marked, True
+        if was_marked and not is_new:
+            raise TaskStateError(
+                f"the step {self.name!r} has marked its effect already; make two steps of it"
+            )
+        if not is_new:
+            raise EffectDoneError(self.task.id)
+
+
+running_step: ContextVar[RunningStep | None] = ContextVar("durable_queue_step", default=None)
+
+
+def step_of(context: TaskContext) -> RunningStep | None:
+    """Return the step of this task that the caller is in, or None."""
+    step = running_step.get()
+    return step if step is not None and step.task.id == context.task_id else None
 
 
 class MemoryEffects:
@@ -41,6 +80,7 @@ class MemoryEffects:
     ) -> None:
         self._tasks = storage._tasks  # noqa: SLF001 - markers are part of the storage
         self._markers = storage._markers  # noqa: SLF001 - as above
+        self._save_step = storage._save_step  # noqa: SLF001 - as above
         self._clock = clock or SystemQueueClock()
         self._converter = converter or usual_converter()
 
@@ -50,6 +90,9 @@ class MemoryEffects:
         task = self._tasks.get(context.task_id)
         if task is None:
             raise TaskNotFoundError(context.task_id)
+        if step := step_of(context):
+            step.note_marker(is_new=self._save_step(step.stored(text)))
+            return result
         key = (task.type, context.idempotency_key)
         if key in self._markers:
             raise second_marker(context, self._markers[key].task_id, self._markers[key].result_text)

@@ -95,6 +95,19 @@ class TaskRetryScheduled(TaskEvent):
 
 
 @attrs.frozen(kw_only=True)
+class TaskPostponed(TaskEvent):
+    """A handler returned after postponing its task.
+
+    Attributes:
+        next_attempt_at: when it runs again.
+        duration: how long the attempt took.
+    """
+
+    next_attempt_at: datetime
+    duration: timedelta | None = None
+
+
+@attrs.frozen(kw_only=True)
 class TaskCompleted(TaskEvent):
     """A task completed.
 

@@ -270,6 +270,8 @@ class ReasonKind(Enum):
     SCHEDULED = "scheduled"
     RETRY = "retry"
     """It waits for its next attempt."""
+    POSTPONED = "postponed"
+    """Its handler has asked to be called again later."""
     EXPIRED = "expired"
     """It has not started in time."""
     NO_HANDLER = "noHandler"
@@ -332,6 +334,7 @@ class Explanation:
             none or it is no longer stored.
         sentence: the explanation as text, without payload, keys and groups.
         retries: the ids to `retry` in order, with their dependents, to reopen a task that has ended; else empty.
+        steps: the names of its remembered steps, in the order in which they were stored.
     """
 
     task_id: str
@@ -343,6 +346,7 @@ class Explanation:
     cause: Explanation | None
     sentence: str
     retries: tuple[str, ...] = ()
+    steps: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         return self.sentence

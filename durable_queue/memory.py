@@ -22,7 +22,16 @@ from durable_queue._json import JsonText
 from durable_queue._ordering import can_expire, order_key, ready_since
 from durable_queue.clock import check_instant
 from durable_queue.errors import TaskAlreadyExistsError, TaskNotFoundError
-from durable_queue.storage import Change, Delete, QueueStorage, ReadyHead, Save, Survey, check_limit
+from durable_queue.storage import (
+    Change,
+    Delete,
+    QueueStorage,
+    ReadyHead,
+    Save,
+    StoredStep,
+    Survey,
+    check_limit,
+)
 from durable_queue.tasks import (
     ACTIVE_STATUSES,
     CLAIMABLE_STATUSES,
@@ -81,6 +90,7 @@ class MemoryQueueStorage(QueueStorage):
     def __init__(self) -> None:
         self._tasks: dict[str, StoredTask] = {}
         self._markers: dict[tuple[str, str], Marker] = {}
+        self._steps: dict[tuple[str, datetime], dict[str, JsonText]] = {}
         self._sequences = SortedList()
         self._by_status = {status: SortedList() for status in TaskStatus}  # rows: `order_key`
         self._by_expiry = SortedList()  # rows: (expires_at, id)
@@ -293,6 +303,39 @@ class MemoryQueueStorage(QueueStorage):
         found = {task.id: self._markers.get((task.type, effect_key(task))) for task in tasks}
         return {task_id: marker.result_text for task_id, marker in found.items() if marker is not None}
 
+    @property
+    def has_steps(self) -> bool:
+        """Whether any step is stored."""
+        return bool(self._steps)
+
+    async def get_step_names(self, task: StoredTask) -> list[str]:
+        """Return the names of the steps of a task, in the order in which they were stored."""
+        return list(self._steps.get((task.id, task.created_at), ()))
+
+    async def get_step(self, task: StoredTask, name: str) -> JsonText | None:
+        """Return the result of a step, or None."""
+        return self._steps.get((task.id, task.created_at), {}).get(name)
+
+    async def save_steps(self, steps: Sequence[StoredStep]) -> None:
+        """Store the steps that are new, of tasks that may still run."""
+        for step in steps:
+            self._save_step(step)
+
+    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
+        """Apply changes, and delete the steps of some tasks."""
+        await self.apply(changes)
+        for task in filter(None, map(self._tasks.get, task_ids)):
+            self._steps.pop((task.id, task.created_at), None)
+
+    def _save_step(self, step: StoredStep) -> bool:
+        task = self._tasks.get(step.task_id)
+        if task is None or task.created_at != step.created_at or task.status is TaskStatus.COMPLETED:
+            return False
+        results = self._steps.setdefault((task.id, task.created_at), {})
+        if is_new := step.name not in results:
+            results[step.name] = step.result_text
+        return is_new
+
     def _records(self, rows: Iterable[tuple[Any, ...]]) -> list[StoredTask]:
         return [self._tasks[_row_id(row)] for row in rows]
 
@@ -314,6 +357,8 @@ class MemoryQueueStorage(QueueStorage):
         )
         if old is not None:
             self._index(old, add=False, links=relink)
+            if self._steps and (new is None or new.status is TaskStatus.COMPLETED):
+                self._steps.pop((task_id, old.created_at), None)
         if new is None:
             self._tasks.pop(task_id, None)
         else:

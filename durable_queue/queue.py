@@ -49,8 +49,9 @@ from durable_queue._engine.handoffs import HandOffs
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.lifecycle import Lifecycle
 from durable_queue._engine.queries import Queries, Retention, Status
-from durable_queue._engine.registry import ErrorGates, Migrate, RegisterOptions, Registry
+from durable_queue._engine.registry import ErrorGates, Migrate, RegisterOptions, Registry, RunIn, TaskType
 from durable_queue._engine.subscriptions import Listeners, Subscription
+from durable_queue._engine.threads import call_in
 from durable_queue._engine.waits import Waits
 from durable_queue._engine.worker import Worker
 from durable_queue.clock import QueueClock, SystemQueueClock, TimerHandle
@@ -193,7 +194,7 @@ class DurableQueue:
             random_fraction=random_fraction or random.random,
         )
         self._ledger = ledger = Ledger(storage, clock, worker, faults, listeners)
-        worker.wake = ledger.wake
+        worker.wake, worker.start_runners = ledger.wake, self._start_runners
         self._status = status = Status()
         self._queries = Queries(storage, clock, ledger, worker, faults, status=status)
         self._hand_offs = HandOffs(ledger, worker)
@@ -242,6 +243,7 @@ class DurableQueue:
         version: int = 1,
         migrate: Migrate | None = None,
         replace: bool = False,
+        run_in: RunIn = "thread",
     ) -> None:
         """Register a task class with its handler and options.
 
@@ -268,6 +270,8 @@ class DurableQueue:
                 raises, the task fails. Without it older payloads are decoded as they are.
             replace: whether this class, handler and options take the place of those that are registered with the same
                 type name, as when a cell of a notebook is run again. Running tasks keep the old ones.
+            run_in: where a plain function runs: in a "thread", in a "process" of a pool, or on the cluster of a
+                `durable_queue.dask.DaskRunner`.
 
         Raises:
             DuplicateTaskTypeError: the type name is registered already and `replace` is false, or the class is
@@ -294,8 +298,11 @@ class DurableQueue:
             version=version,
             migrate=migrate,
             replace=replace,
-            accept=self._worker.flow.add_type,
+            run_in=run_in,
+            accept=self._accept,
         )
+        if self._worker.is_started and self._worker.loop is not None:
+            call_in(self._worker.loop, self._start_runners)
         # Parked tasks may be of this type.
         self._worker.wakeups.has_chores = True
         self._worker.claim_again()
@@ -776,16 +783,22 @@ class DurableQueue:
         return await self._call(verbs.CancelGroup(group))
 
     async def retry(
-        self, task_id: str, *, retry_policy: RetryPolicy | None = None, dependents: bool = False
+        self,
+        task_id: str,
+        *,
+        retry_policy: RetryPolicy | None = None,
+        dependents: bool = False,
+        fresh: bool = False,
     ) -> str:
         """Reopen a failed or cancelled task under the same id, with its attempts reset.
 
-        The next attempt of a task that is scheduled for a retry starts at once instead of at its time.
+        The next attempt of a task that is postponed or scheduled for a retry starts at once.
 
         Args:
             task_id: the id of the task.
             retry_policy: a new policy; the task's own by default.
             dependents: whether to also reopen the dependents that ended because of it, at any depth.
+            fresh: whether to forget its steps, so that their functions are called again.
 
         Returns:
             The id.
@@ -798,7 +811,7 @@ class DurableQueue:
         """
         check_name(task_id, "task_id")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
-        return await self._call(verbs.Retry(task_id, retry_policy, bool(dependents)))
+        return await self._call(verbs.Retry(task_id, retry_policy, bool(dependents), bool(fresh)))
 
     async def retry_group(
         self,
@@ -1241,6 +1254,15 @@ class DurableQueue:
                 f"{verb} was called from inside a handler of the same queue, which it would wait for; "
                 "enqueue a task that depends on the other one, or call it from outside"
             )
+
+    def _accept(self, task_type: TaskType) -> None:
+        if task_type.runner is not None:
+            task_type.runner.check(self, task_type)
+        self._worker.flow.add_type(task_type)
+
+    def _start_runners(self) -> None:
+        for runner in self._registry.runners if self._worker.is_started else ():
+            runner.start(self)
 
     def _type_names(self, types: Collection[str | type]) -> list[str]:
         check_kind(types, Collection, "types", "a list of classes or type names")

@@ -32,6 +32,8 @@ from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask,
 PAGE_SIZE = 100
 """How many records the defaults ask for at a time."""
 
+_NO_STEPS = "this storage keeps no steps; use SQLite or memory, or make the steps a chain of tasks"
+
 
 @attrs.frozen
 class Save:
@@ -94,6 +96,16 @@ class TaskFilter(NamedTuple):
             and self.name in (None, task.name)
             and (not self.only_held or (task.held and not task.status.is_terminal))
         )
+
+
+@attrs.frozen
+class StoredStep:
+    """The result of a `TaskContext.step`; it belongs to the task with this id and `created_at`."""
+
+    task_id: str
+    created_at: datetime
+    name: str
+    result_text: JsonText = attrs.field(repr=False)
 
 
 class QueueStorage(ABC):
@@ -433,6 +445,31 @@ class QueueStorage(ABC):
         A marker stands for a type and an idempotency key, which is the task's id where none was given.
         """
         return {}
+
+    @property
+    def has_steps(self) -> bool:
+        """Whether any step may be stored. Default: no, and the four methods for steps raise NotImplementedError.
+
+        A storage with steps is `atomic`, keeps `started_at`, and deletes the steps of a task in the write that
+        completes or deletes it.
+        """
+        return False
+
+    async def get_step_names(self, task: StoredTask) -> list[str]:
+        """Return the names of the steps of a task, in the order in which they were stored."""
+        raise NotImplementedError(_NO_STEPS)
+
+    async def get_step(self, task: StoredTask, name: str) -> JsonText | None:
+        """Return the result of a step, or None if it is not stored."""
+        raise NotImplementedError(_NO_STEPS)
+
+    async def save_steps(self, steps: Sequence[StoredStep]) -> None:
+        """Store steps in one commit, except those that are stored already or whose task is completed or gone."""
+        raise NotImplementedError(_NO_STEPS)
+
+    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
+        """Do what `apply` does, and delete the steps of some tasks in the same transaction."""
+        raise NotImplementedError(_NO_STEPS)
 
     async def get_held_ids(self, error_type: str) -> Collection[str]:
         """Return the ids of the active held records whose last failure is of a type, each once, in any order.

@@ -33,7 +33,7 @@ class TaskStatus(Enum):
     RUNNING = "running"
     """Claimed: its handler is running, or has handed it off."""
     RETRY_SCHEDULED = "retryScheduled"
-    """An attempt failed; the next one has a time."""
+    """An attempt failed, or postponed the task; the next one has a time."""
     COMPLETED = "completed"
     FAILED = "failed"
     CANCELLED = "cancelled"
@@ -265,6 +265,11 @@ class StoredTask:
     def result(self) -> Any:
         """The result, decoded afresh; None if there is none."""
         return None if self.result_text is None else _json.decode(self.result_text)
+
+    @property
+    def is_postponed(self) -> bool:
+        """Whether it waits after `TaskContext.postpone`, and not after a failure."""
+        return self.status is TaskStatus.RETRY_SCHEDULED and not self.attempts
 
     @property
     def hold_reason(self) -> Literal["requested", "parked", "unplanned"] | None:

@@ -195,6 +195,11 @@ class Connection:
         return self._session.has_markers
 
     @property
+    def has_steps(self) -> bool:
+        """Whether any step may be stored; only the consumer knows that there is none."""
+        return self._session.has_steps or not self._session.claim.is_consuming
+
+    @property
     def _is_alive(self) -> bool:
         thread = self._session.thread
         return thread is not None and thread.is_alive()

@@ -293,6 +293,10 @@ FROM tasks AS task CROSS JOIN completion_markers AS marker
 WHERE task.id = ?
 """
 
+STEP_NAMES: Final = 'SELECT "row", name FROM remembered_steps WHERE task_id = ? AND created_at = ?'
+
+GET_STEP: Final = "SELECT result FROM remembered_steps WHERE task_id = ? AND created_at = ? AND name = ?"
+
 SURVEY: Final = """
 SELECT
     (SELECT count(*) FROM tasks INDEXED BY by_readiness WHERE stage = 1),

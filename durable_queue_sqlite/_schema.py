@@ -122,7 +122,20 @@ _REQUESTS_AND_NAMES: Final = (
     "CREATE INDEX by_task_type ON tasks (type, created_at, sequence)",
 )
 
-MIGRATIONS: Final[tuple[Sequence[str], ...]] = (_FIRST, _MARKERS, _STARTED_AT, _REQUESTS_AND_NAMES)
+_STEPS: Final = (
+    """
+    CREATE TABLE remembered_steps (
+        task_id TEXT NOT NULL,
+        created_at INTEGER NOT NULL,
+        name TEXT NOT NULL,
+        result TEXT NOT NULL,
+        "row" INTEGER PRIMARY KEY,
+        UNIQUE (task_id, created_at, name)
+    ) STRICT
+    """,
+)
+
+MIGRATIONS: Final[tuple[Sequence[str], ...]] = (_FIRST, _MARKERS, _STARTED_AT, _REQUESTS_AND_NAMES, _STEPS)
 """The statements that lead from each version to the next; append only.
 
 A migration adds tables, nullable columns and indexes, because an older consumer may still have the file open.
@@ -140,7 +153,7 @@ _ADD_MIGRATION: Final = "INSERT INTO migrations VALUES (?)"
 
 _PREFIX: Final = "durable_queue_"
 _NAMES: Final = re.compile(
-    r"\b(?=(?:tasks|payloads|results|edges|migrations)\b|completion_markers|consumer_requests|by_)"
+    r"\b(?=(?:tasks|payloads|results|edges|migrations)\b|completion_markers|consumer_requests|remembered_steps|by_)"
 )
 """Where a name of a table or an index begins."""
 

@@ -50,6 +50,7 @@ class Session:
         last_own_row: the last row number given out as of the last own write.
         cache: the rows that can be updated without a SELECT.
         has_markers: whether any effect is marked as done, as of the last own write.
+        has_steps: whether any step may be stored, likewise.
         claim: the right to consume, held or not.
         has_other_writers: whether others have written since it was opened.
         is_cancelled: says whether the caller of the operation under way was cancelled.
@@ -68,7 +69,7 @@ class Session:
         self.is_new_consumer = False
         self.last_own_row = 0
         self.cache = RowCache()
-        self.has_markers = False
+        self.has_markers = self.has_steps = False
         self.claim = ConsumerClaim(path)
         self.has_other_writers = False
         self.is_repeating = False
@@ -369,8 +370,8 @@ class Session:
         return self.last_own_row
 
     def refresh_markers(self) -> None:
-        """Update `has_markers`; only other connections write markers."""
-        self.has_markers = bool(self.fetch(sql.HAS_MARKERS)[0][0])
+        """Update `has_markers` and `has_steps` with what other connections have written."""
+        self.has_markers, self.has_steps = map(bool, self.fetch(sql.HAS_MARKERS)[0])
 
     def data_version(self) -> int:
         """Return a number that changes when another connection commits."""

@@ -176,7 +176,7 @@ TAKE_WRITE_LOCK: Final = "DELETE FROM completion_markers WHERE 0"
 
 COUNT_SHADOWS: Final = """
 SELECT count(*) FROM temp.sqlite_master
-WHERE lower(name) IN ('tasks', 'payloads', 'results', 'edges', 'completion_markers')
+WHERE lower(name) IN ('tasks', 'payloads', 'results', 'edges', 'completion_markers', 'remembered_steps')
 """
 """Tables of a connection that hide those of the file."""
 
@@ -185,7 +185,17 @@ ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO durable_queue"
 RELEASE_SAVEPOINT: Final = "RELEASE durable_queue"
 
 
-HAS_MARKERS: Final = "SELECT EXISTS (SELECT 1 FROM completion_markers)"
+HAS_MARKERS: Final = (
+    "SELECT EXISTS (SELECT 1 FROM completion_markers), EXISTS (SELECT 1 FROM remembered_steps NOT INDEXED)"
+)
+
+ADD_STEP: Final = """
+INSERT INTO remembered_steps (name, result, task_id, created_at)
+SELECT ?, ?, id, created_at FROM tasks WHERE id = ? AND created_at = ? AND status <> 4
+ON CONFLICT DO NOTHING
+"""
+
+DELETE_STEPS: Final = "DELETE FROM remembered_steps WHERE task_id IN (SELECT value FROM json_each(?))"
 
 ADD_MARKER: Final = """
 INSERT INTO completion_markers (type, idempotency_key, task_id, made_at, result)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import chain
 
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError
 from durable_queue.mailbox import Request
 from durable_queue.storage import Change, Delete, Save
-from durable_queue.tasks import ACTIVE_STATUSES, StoredTask
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._reading import as_json, get
 from durable_queue_sqlite._row_cache import MOST_ROWS, NOTHING, Known
@@ -18,7 +18,11 @@ from durable_queue_sqlite._session import Session
 
 
 def apply(
-    session: Session, changes: Sequence[Change], answers: Sequence[Request] = (), equal_is_saved: bool = True
+    session: Session,
+    changes: Sequence[Change],
+    answers: Sequence[Request] = (),
+    forgotten: Collection[str] = (),
+    equal_is_saved: bool = True,
 ) -> None:
     """Write all changes in one transaction, or none.
 
@@ -26,6 +30,7 @@ def apply(
         session: the open database.
         changes: the changes, in order.
         answers: requests that replace the stored ones.
+        forgotten: the ids of tasks whose steps are deleted.
         equal_is_saved: whether a `Save` that finds an equal record counts as done.
 
     Raises:
@@ -34,11 +39,13 @@ def apply(
     """
 
     def write() -> int:
+        if forgotten:
+            session.database.execute(sql.DELETE_STEPS, (as_json(forgotten),))
         for request in answers:
             session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
         return _Writer(session).apply(changes, equal_is_saved or session.is_repeating)
 
-    if changes or answers:
+    if changes or answers or forgotten:
         # Assigned after the commit: a row number that was rolled back may go to another connection.
         session.last_own_row = session.write(
             write,
@@ -74,7 +81,10 @@ class _Writer:
         updated: list[tuple[Known, StoredTask]] = []
         opened: list[str] = []
         closed: list[str] = []
-        for task_id, task in self._fold(changes, known, equal_is_saved).items():
+        final = self._fold(changes, known, equal_is_saved)
+        if self._session.has_steps:
+            self._delete_steps(final)
+        for task_id, task in final.items():
             old = known[task_id]
             if task is not None:
                 (updated if old.row else inserted).append((old, task))
@@ -218,6 +228,12 @@ class _Writer:
             self._database.execute(sql.DELETE_RESULTS, (as_json(without_result),))
         if without_edges:
             self._database.execute(sql.DELETE_EDGES, (as_json(without_edges),))
+
+    def _delete_steps(self, final: Mapping[str, StoredTask | None]) -> None:
+        if ids := [
+            task_id for task_id, task in final.items() if task is None or task.status is TaskStatus.COMPLETED
+        ]:
+            self._database.execute(sql.DELETE_STEPS, (as_json(ids),))
 
     def _insert_edges(self) -> None:
         self._database.execute(sql.INSERT_EDGES, (as_json(self._edges),))

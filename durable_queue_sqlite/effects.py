@@ -5,16 +5,17 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Awaitable
 from datetime import timedelta
+from functools import partial
 from typing import Any, Generic, overload
 
 import aiosqlite
 import cattrs
 
 from durable_queue import QueueClock, SystemQueueClock, TaskContext, TaskNotFoundError
-from durable_queue.effects import note_marker, second_marker, usual_converter
+from durable_queue.effects import RunningStep, note_marker, second_marker, step_of, usual_converter
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import to_micros
-from durable_queue_sqlite import _queries
+from durable_queue_sqlite import _queries, _reading, _steps
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._guest import ConnectionT_co, Guest
 from durable_queue_sqlite._session import Session
@@ -60,6 +61,8 @@ class SqliteEffects(Generic[ConnectionT_co]):
     def done(self, context: TaskContext, result: Any = None) -> Any:
         """Mark the effect of a running task as done, in the transaction that is open.
 
+        Inside the function of a `context.step` it marks that step instead, with this result.
+
         Args:
             context: what the handler was given.
             result: what the handler will return; the task has it as its result also when it is skipped.
@@ -88,7 +91,15 @@ class SqliteEffects(Generic[ConnectionT_co]):
             note_marker(context)
             return result
 
-        return self._guest.run("done", mark)
+        def mark_step(step: RunningStep, session: Session) -> Any:
+            is_new = _steps.insert(session, step.stored(text))
+            if not is_new and _reading.get(session, context.task_id) is None:
+                raise TaskNotFoundError(context.task_id)
+            step.note_marker(is_new=is_new)
+            return result
+
+        step = step_of(context)
+        return self._guest.run("done", mark if step is None else partial(mark_step, step))
 
     @overload
     def purge(self: SqliteEffects[sqlite3.Connection], *, older_than: timedelta) -> int: ...

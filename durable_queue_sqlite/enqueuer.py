@@ -11,7 +11,7 @@ import aiosqlite
 from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
 from durable_queue.serialization import Task
 from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
-from durable_queue_sqlite import _queries, _reading, _writing
+from durable_queue_sqlite import _queries, _reading, _steps, _writing
 from durable_queue_sqlite._guest import ConnectionT_co, Guest
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite.storage import SqliteQueueStorage
@@ -133,6 +133,8 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 class _Lookups:
     """What the open transaction sees; see `durable_queue.submission.Lookups`."""
 
+    has_steps = True
+
     def __init__(self, session: Session) -> None:
         self._session = session
 
@@ -152,3 +154,6 @@ class _Lookups:
     async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
         rows = self._session.fetch(_queries.GET_WAITING_DEPENDENTS, (_reading.as_json(ids),))
         return self._session.records(rows)
+
+    async def get_step_names(self, task: StoredTask) -> list[str]:
+        return _steps.names(self._session, task)

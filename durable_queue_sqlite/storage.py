@@ -21,13 +21,14 @@ from durable_queue.storage import (
     QueueStorage,
     ReadyHead,
     Save,
+    StoredStep,
     Survey,
     TaskFilter,
     Update,
     check_limit,
 )
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key, from_micros, to_micros
-from durable_queue_sqlite import _maintenance, _queries, _reading, _rows, _writing
+from durable_queue_sqlite import _maintenance, _queries, _reading, _rows, _steps, _writing
 from durable_queue_sqlite._connection import Connection
 from durable_queue_sqlite._mailbox import SqliteMailbox, ask_to_compact
 from durable_queue_sqlite._maintenance import Backup, Checkpointer
@@ -374,6 +375,27 @@ class SqliteQueueStorage(QueueStorage):
         wanted = _reading.as_json([(task.id, task.type, effect_key(task)) for task in tasks])
         rows = await self._run("get_markers", Session.fetch, _queries.GET_MARKERS, (wanted,))
         return {task_id: None if result is None else JsonText(result) for task_id, result in rows}
+
+    @property
+    def has_steps(self) -> bool:
+        """Whether any step may be stored."""
+        return self._connection is not None and self._connection.has_steps
+
+    async def get_step_names(self, task: StoredTask) -> list[str]:
+        """Return the names of the steps of a task, in the order in which they were stored."""
+        return await self._run("get_step_names", _steps.names, task)
+
+    async def get_step(self, task: StoredTask, name: str) -> JsonText | None:
+        """Return the result of a step, or None."""
+        return await self._run("get_step", _steps.result, task, name)
+
+    async def save_steps(self, steps: Sequence[StoredStep]) -> None:
+        """Store the steps that are new, of tasks that may still run, in one transaction."""
+        await self._consume("save_steps", _steps.save, list(steps))
+
+    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
+        """Carry out changes and delete the steps of some tasks in one transaction."""
+        await self._consume("forget_steps", _writing.apply, list(changes), answers.get(), list(task_ids))
 
     async def get_held_ids(self, error_type: str) -> Collection[str]:
         """Return the ids of the active held records with a failure of this type."""

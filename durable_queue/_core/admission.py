@@ -97,7 +97,10 @@ async def admit(
         record = freeze(copy)
         if (key := record.deduplication_key) is not None:
             if key not in id_by_key and (holder := await find_holder(step, key, overdue)):
-                if holder.status is TaskStatus.RUNNING and not draft.deduplicate_running:
+                # With remembered steps, a task does not redo its work either (S20.5).
+                if not draft.deduplicate_running and (
+                    holder.status is TaskStatus.RUNNING or await step.step_names(holder)
+                ):
                     record = changed(record, depends_on=(*record.depends_on, holder.id))
                 else:
                     id_by_key[key] = holder.id

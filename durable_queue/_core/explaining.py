@@ -83,6 +83,10 @@ async def explain(step: Step, task_id: str, situation: Situation) -> Explanation
     """
     task = await step.require(task_id)
     explained = await _explain(step, task, situation)
+    if names := tuple(await step.step_names(task)):
+        explained = attrs.evolve(
+            explained, steps=names, sentence=f"{explained} {sentences.about_steps(names)}"
+        )
     if task.status not in REOPENABLE:
         return explained
     retries = await retries_for(step, task, MAX_RETRIES)
@@ -214,7 +218,11 @@ def _task_reasons(task: StoredTask, situation: Situation) -> list[ExplanationRea
     if task.next_attempt_at is not None and task.next_attempt_at > situation.now:
         is_retry = task.status is TaskStatus.RETRY_SCHEDULED
         kind = ReasonKind.RETRY if is_retry else ReasonKind.SCHEDULED
-        reasons.append(ExplanationReason(kind=kind, until=task.next_attempt_at))
+        reasons.append(
+            ExplanationReason(
+                kind=ReasonKind.POSTPONED if task.is_postponed else kind, until=task.next_attempt_at
+            )
+        )
     return reasons
 
 

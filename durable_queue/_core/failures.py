@@ -23,9 +23,11 @@ from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
 _FRAMES_KEPT = 40
 
-# `Attempt._run` directly followed by `TaskType.decode` or `encode_result`. Stored tracebacks depend on these names.
+# `Attempt._run` or `Steps._remember`, directly followed by `TaskType.decode` or `encode_result`.
+# Stored tracebacks depend on these names.
 _PAYLOAD_TRACE = re.compile(
-    r", in _run\n(?:    .*\n)*  File \".*(?:registry|serialization)\.py\", line \d+, in (?:decode|encode_result)\n"
+    r", in (?:_run|_remember)\n(?:    .*\n)*"
+    r"  File \".*(?:registry|serialization)\.py\", line \d+, in (?:decode|encode_result)\n"
 )
 
 

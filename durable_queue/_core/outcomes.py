@@ -14,7 +14,7 @@ from durable_queue._core.step import Step
 from durable_queue._core.transitions import changed
 from durable_queue._json import JsonText
 from durable_queue.clock import LONGEST_WAIT, later
-from durable_queue.events import QueueEvent, TaskHandedOff, TaskRetryScheduled
+from durable_queue.events import QueueEvent, TaskHandedOff, TaskPostponed, TaskRetryScheduled
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
 TEXT_LIMIT = 1_000
@@ -66,6 +66,14 @@ class HandedOff:
     deadline: datetime | None = None
 
 
+@attrs.frozen(kw_only=True)
+class Postponed:
+    """The handler returned after asking to be called again later."""
+
+    until: datetime
+    duration: timedelta
+
+
 @attrs.frozen
 class PutBack:
     """The attempt was taken back and does not count (S7.5).
@@ -103,7 +111,7 @@ class Interrupted:
     most: int | None = 3
 
 
-Outcome: TypeAlias = Completed | Failed | HandedOff | PutBack | Deferred | Interrupted
+Outcome: TypeAlias = Completed | Failed | HandedOff | Postponed | PutBack | Deferred | Interrupted
 
 
 def conclude(
@@ -142,6 +150,10 @@ def conclude(
             record, keep_failures = _put_back(task, at, outcome.failure, task.expires_at), 0
         case PutBack():
             record, event = _put_back(task, at, None, None if outcome.has_started else task.expires_at), None
+        case Postponed() if task.cancel_requested:
+            record = transitions.cancel(task, at)
+        case Postponed(duration=duration):
+            record, event = transitions.postpone(task, outcome.until, at), TaskPostponed
         case HandedOff():
             record, event = transitions.hand_off(task, outcome.reference, outcome.deadline, at), TaskHandedOff
             if task.cancel_requested:

@@ -1,7 +1,4 @@
-"""Repair stored tasks after a crash or a stop (S7.1), a clock that ran ahead, or the work of another program.
-
-And of those that a clock that was ahead has put off (S12.5).
-"""
+"""Repair stored tasks after a crash or a stop (S7.1), a clock that ran ahead, or the work of another program."""
 
 from __future__ import annotations
 
@@ -77,9 +74,7 @@ async def note_stopped(step: Step, ids: Collection[str]) -> None:
             step.put(changed(task, last_failure=stopped_failure(task, at=step.now), updated_at=step.now))
 
 
-async def replan_batch(
-    step: Step, after: StoredTask | None, factories: Mapping[str, TaskFactory]
-) -> StoredTask | None:
+async def replan_batch(step: Step, after: StoredTask | None, factories: Mapping[str, TaskFactory]) -> Page:
     """Correct times set by a clock that ran ahead: the schedules first, then a page of retries (S12.5).
 
     Args:
@@ -88,7 +83,7 @@ async def replan_batch(
         factories: the task factories by schedule name.
 
     Returns:
-        Where this batch ended; None at the end of the walk.
+        The page of retries, as it was.
     """
     if after is None:
         await replan_runs(step, factories)
@@ -105,7 +100,7 @@ async def replan_batch(
             at = later(step.now, max(timedelta(0), due - failure.failed_at))
             failure = attrs.evolve(failure, failed_at=step.now)
             step.put(changed(task, next_attempt_at=at, last_failure=failure, updated_at=step.now))
-    return page.last
+    return page
 
 
 async def review(step: Step, ids: Collection[str], can_run: Callable[[StoredTask], bool]) -> list[StoredTask]:

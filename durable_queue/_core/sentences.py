@@ -31,6 +31,7 @@ _MEMBER_LABELS = {
     ReasonKind.RETRY: "waiting for a retry",
     ReasonKind.EXPIRED: "too late to start",
     ReasonKind.NO_HANDLER: "without a handler",
+    ReasonKind.POSTPONED: "postponed",
     ReasonKind.LIMIT: "waiting for others of their type",
     ReasonKind.RATE: "waiting for a rate limit",
     ReasonKind.GATE: "waiting for a gate",
@@ -60,6 +61,12 @@ def about_task(task: StoredTask, reasons: Sequence[ExplanationReason], cause: Ca
     if can_expire(task) and task.expires_at is not None and reasons[0].kind is not ReasonKind.EXPIRED:
         parts.append(f"It will be cancelled unless it starts by {_time(task.expires_at)}.")
     return " ".join(parts)
+
+
+def about_steps(names: Sequence[str]) -> str:
+    """Return the sentence about the remembered steps of a task."""
+    latest = ", ".join(map(repr, names[-5:]))
+    return f"It will not repeat {_count(len(names), 'step')}{', the latest' if len(names) > 5 else ''}: {latest}."
 
 
 def about_group(
@@ -112,6 +119,8 @@ def _reason_phrase(task: StoredTask, reason: ExplanationReason, cause: Cause | N
             return f"is parked: {reason.name}"
         case ReasonKind.SCHEDULED:
             return f"is scheduled for {until}"
+        case ReasonKind.POSTPONED:
+            return f"was postponed by its handler until {until}"
         case ReasonKind.RETRY:
             return f"waits until {until} for attempt {task.attempts + 1} of {_max_attempts(task)}{_after_error(task)}"
         case ReasonKind.EXPIRED:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import types
-from collections.abc import Collection, Generator, Iterable
+from collections.abc import Collection, Generator, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple, TypeAlias
@@ -65,11 +65,13 @@ class Step:
         by_dependency: for an id, the changed records that depend on it.
         used_runs: the planned runs that the step starts or ends, until `scheduling.plan_next_runs` replaces them.
         requests: the requests that the step answers or advances, by id.
+        forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
     """
 
     __slots__ = (
         "_by_key",
         "by_dependency",
+        "forgotten",
         "journal",
         "new",
         "now",
@@ -87,6 +89,7 @@ class Step:
         self.journal: list[Entry] = []
         self.used_runs: list[tuple[ScheduleRule, StoredTask]] = []
         self.requests: dict[str, Request] = {}
+        self.forgotten: tuple[str, ...] = ()
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
         self.by_dependency: dict[str, list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
@@ -135,7 +138,7 @@ class Step:
         """Drop the changes of tasks since the journal had this length: those of a call that has raised."""
         if len(self.journal) > mark:
             kept = self.only(self.journal[:mark])
-            kept.requests = self.requests
+            kept.requests, kept.forgotten = self.requests, self.forgotten
             for name in self.__slots__:
                 setattr(self, name, getattr(kept, name))
 
@@ -241,11 +244,22 @@ class Step:
         first = await self.storage.find_active_by_deduplication_key(key)
         stored = [] if first is None else [first]
         # The lookups of an application's transaction need not have this method; see `submission.Lookups`.
-        if first is not None and first.attempts and hasattr(self.storage, "get_waiting_dependents_of"):
+        if (
+            first is not None
+            and (first.attempts or await self.step_names(first))
+            and hasattr(self.storage, "get_waiting_dependents_of")
+        ):
             stored += await self.storage.get_waiting_dependents_of([first.id])
         found = self._overlay(stored, self._by_key.get(key, ()))
         active = (task for task in found if task.deduplication_key == key and not task.status.is_terminal)
         return sorted(active, key=order_key)
+
+    async def step_names(self, task: StoredTask) -> Sequence[str]:
+        """Return the names under which `context.step` has stored results for a task."""
+        # The lookups of an application's transaction need not know of them.
+        if task.started_at is None or not getattr(self.storage, "has_steps", False):
+            return ()
+        return await self.storage.get_step_names(task)
 
     def _changed_dependents(self, ids: Iterable[str]) -> list[str]:
         return [dependent for task_id in ids for dependent in self.by_dependency.get(task_id, ())]

@@ -29,6 +29,7 @@ MOVES: dict[str, tuple[frozenset[TaskStatus], frozenset[TaskStatus]]] = {
     "complete": (frozenset({RUNNING}), frozenset({COMPLETED})),
     "fail": (frozenset({RUNNING, WAITING}), frozenset({FAILED})),
     "schedule_retry": (frozenset({RUNNING}), frozenset({RETRY_SCHEDULED})),
+    "postpone": (frozenset({RUNNING}), frozenset({RETRY_SCHEDULED})),
     "cancel": (frozenset({WAITING, PENDING, RETRY_SCHEDULED, RUNNING}), frozenset({CANCELLED})),
     "expire": (frozenset({WAITING, PENDING, RETRY_SCHEDULED}), frozenset({CANCELLED})),
     "request_cancel": (frozenset({RUNNING}), frozenset({RUNNING})),
@@ -66,6 +67,20 @@ def fail(task: StoredTask, failure: TaskFailure, now: datetime) -> StoredTask:
 def schedule_retry(task: StoredTask, failure: TaskFailure, due: datetime, now: datetime) -> StoredTask:
     """Give a running task another attempt at a later time."""
     return _move("schedule_retry", task, RETRY_SCHEDULED, now, last_failure=failure, next_attempt_at=due)
+
+
+def postpone(task: StoredTask, due: datetime, now: datetime) -> StoredTask:
+    """Let a running task begin anew at a later time; it has started, so it no longer expires (S20.6)."""
+    return _move(
+        "postpone",
+        task,
+        RETRY_SCHEDULED,
+        now,
+        attempts=0,
+        interruptions=0,
+        next_attempt_at=due,
+        expires_at=None,
+    )
 
 
 def cancel(task: StoredTask, now: datetime, failure: TaskFailure | None = None) -> StoredTask:

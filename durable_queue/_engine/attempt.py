@@ -13,19 +13,15 @@ from enum import Enum
 from functools import partial
 from typing import Any, TypeAlias
 
-import attrs
-
 from durable_queue._core.failures import failure_of, is_all, leaves_of, no_handler, place_of
-from durable_queue._core.outcomes import Completed, Deferred, Failed, HandedOff, Outcome, PutBack
+from durable_queue._core.outcomes import Completed, Deferred, Failed, HandedOff, Outcome, Postponed, PutBack
 from durable_queue._core.step import Step
 from durable_queue._core.transitions import changed
-from durable_queue._engine.context import ProgressBoard, TaskContext, current_context
-from durable_queue._engine.faults import Faults
-from durable_queue._engine.flow import Flow
+from durable_queue._engine.context import Services, TaskContext, current_context
 from durable_queue._engine.registry import TaskType
-from durable_queue._engine.threads import HandlerThreads, Process, ThreadedExit
+from durable_queue._engine.threads import Process, ThreadedExit
 from durable_queue._json import JsonText
-from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.clock import TimerHandle
 from durable_queue.errors import (
     EffectDoneError,
     HandOffError,
@@ -36,7 +32,6 @@ from durable_queue.errors import (
     UnknownTaskTypeError,
 )
 from durable_queue.serialization import encode_result
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
 Report: TypeAlias = Callable[[Step], Outcome]
@@ -52,19 +47,6 @@ class Stopped(Enum):
     TIMEOUT = "timeout"
     FORCE = "force"
     GRACE = "grace"
-
-
-@attrs.frozen
-class Services:
-    """What all attempts of one worker share."""
-
-    storage: QueueStorage
-    clock: QueueClock
-    faults: Faults
-    flow: Flow
-    progress: ProgressBoard
-    threads: HandlerThreads
-    on_end: Callable[[Attempt], None]
 
 
 class _CancelMessage(str):  # noqa: SLOT000 - it has to take weak references
@@ -100,9 +82,16 @@ class Attempt:
     _jitter = 0.5
     _cancellation: weakref.ref[_CancelMessage] | None = None
 
-    def __init__(self, task: StoredTask, task_type: TaskType | None, services: Services) -> None:
+    def __init__(
+        self,
+        task: StoredTask,
+        task_type: TaskType | None,
+        services: Services,
+        on_end: Callable[[Attempt], None],
+    ) -> None:
+        self._on_end = on_end
         self.task = task
-        self.context = TaskContext(task, services.storage, services.progress)
+        self.context = TaskContext(task, services)
         self._type = task_type
         self._services = services
         self._clock = services.clock
@@ -115,6 +104,11 @@ class Attempt:
     def is_running(self) -> bool:
         """Whether the handler has not ended yet."""
         return not (self.context._returned or self._runner.done())
+
+    @property
+    def has_threads(self) -> bool:
+        """Whether the handler or one of its steps runs in a thread."""
+        return self.is_in_thread or (self.context._steps is not None and self.context._steps.threads > 0)
 
     @property
     def hand_off(self) -> tuple[str, datetime | None] | None:
@@ -131,7 +125,15 @@ class Attempt:
         current_context.set(self.context)
         process = Process.current
         try:
-            self.outcome = await self._run()
+            try:
+                outcome = await self._run()
+            finally:
+                if (steps := self.context._steps) is not None and not process.is_parent:
+                    await steps.finish(is_stopped=self._stopped is not None)
+                    if steps.unstorable is not None:
+                        self._in_handler = False
+                        raise steps.unstorable
+            self.outcome = outcome
         except BaseException as error:
             process.exit_child(error)
             if not isinstance(error, Exception):
@@ -152,7 +154,11 @@ class Attempt:
         if self._start is not None and self._start.is_late:
             return PutBack(has_started=False)
         self._in_handler = True
-        if task_type.is_plain:
+        if task_type.runner is not None:
+            value = await task_type.runner.run(
+                task_type, self.task, instance, context, self._on_handler_start
+            )
+        elif task_type.is_plain:
             self.is_in_thread = True
             call = partial(task_type.handler, instance, context)
             value = await self._services.threads.run(call, self._on_handler_start)
@@ -165,6 +171,8 @@ class Attempt:
             value = await self._await_unless_stopped(value)
         if context._hand_off is not None:
             return HandedOff(reference=context._hand_off[0], deadline=context._hand_off[1])
+        if context._postponed_until is not None:
+            return Postponed(until=context._postponed_until, duration=self._elapsed())
         if value is None and task_type.is_plain:
             context._check_finished()
         self._in_handler = False
@@ -191,7 +199,7 @@ class Attempt:
                 self.outcome = self._outcome_of(error)
         finally:
             # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
-            self._services.on_end(self)
+            self._on_end(self)
 
     async def _find_marker(self) -> Completed | None:
         """Return the outcome of a task whose effect is marked as done, waiting out a failing storage (S17.2)."""
@@ -301,6 +309,8 @@ class Attempt:
 
     def abort(self) -> None:
         """Cancel the handler unconditionally, as the exit of the program would."""
+        if self.context._steps is not None:
+            self.context._steps.abort()
         self._runner.cancel()
 
     def conclusion(

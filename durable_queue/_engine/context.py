@@ -1,37 +1,64 @@
-"""The context that a handler receives, and the progress reports of running tasks."""
+"""The context that a handler receives."""
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
-import math
-from collections.abc import Callable, Collection, Coroutine
-from datetime import datetime, timedelta
+from collections.abc import Callable, Coroutine
+from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
-from typing import Any, NamedTuple, TypeVar
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from durable_queue._checks import check_name, storable
-from durable_queue._core.step import Step
-from durable_queue._engine.threads import Process, Returned, call_in, is_in
-from durable_queue.clock import QueueClock, TimerHandle, check_instant
-from durable_queue.errors import HandOffError, QueueStateError, TaskCancelledError
-from durable_queue.events import QueueEvent, TaskProgress
-from durable_queue.health import ProgressReport
+import attrs
+import cattrs
+
+from durable_queue._checks import check_delay, check_name, is_generator_function
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.flow import Flow
+from durable_queue._engine.progress import ProgressBoard, Subject
+from durable_queue._engine.threads import HandlerThreads, Process, Returned, is_in
+from durable_queue.clock import QueueClock, check_instant, later
+from durable_queue.errors import HandOffError, QueueStateError, TaskCancelledError, TaskStateError
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key
 
+if TYPE_CHECKING:
+    from durable_queue._engine.remembered import Steps, StepStore
+
 T = TypeVar("T")
+P = ParamSpec("P")
 
-PROGRESS_INTERVAL = 0.25
-"""The minimum number of seconds between two progress events of one attempt."""
+SHORTEST_POSTPONEMENT = timedelta(seconds=1)
+"""A postponement uses up no attempt, so only this keeps it from being a busy loop."""
 
-MESSAGE_LIMIT = 1_000
-"""How many characters of a progress message are kept."""
 
 current_context: contextvars.ContextVar[TaskContext | None] = contextvars.ContextVar(
     "durable_queue_current", default=None
 )
 """The context of the handler that runs here, or that has started this task or thread (S7.7)."""
+
+
+@attrs.define
+class Services:
+    """What all attempts of one worker share."""
+
+    storage: QueueStorage
+    clock: QueueClock
+    faults: Faults
+    flow: Flow
+    progress: ProgressBoard
+    converter: cattrs.Converter
+    is_started: Callable[[], bool]
+    threads: HandlerThreads = attrs.Factory(HandlerThreads)
+    _step_store: StepStore | None = None
+
+    def steps_of(self, task: StoredTask) -> Steps:
+        """Return the steps of a new attempt."""
+        from durable_queue._engine.remembered import Steps, StepStore  # noqa: PLC0415 - most programs have no steps
+
+        self._step_store = self._step_store or StepStore(self.storage, self.faults, self.is_started)
+        return Steps(task, self._step_store, self.threads, self.converter)
 
 
 class TaskContext:
@@ -47,16 +74,19 @@ class TaskContext:
         deduplication_key: the key given at enqueue, or None.
     """
 
-    def __init__(self, task: StoredTask, storage: QueueStorage, progress: ProgressBoard) -> None:
+    _steps: Steps | None = None
+    _postponed_until: datetime | None = None
+
+    def __init__(self, task: StoredTask, services: Services) -> None:
         self.task_id = task.id
         self.attempt = task.attempts
         self.max_attempts = task.retry_policy.max_attempts
         self.idempotency_key = effect_key(task)
         self.deduplication_key = task.deduplication_key
         self._process = Process.current
-        self._storage = storage
+        self._services = services
         self._task = task
-        self._progress = progress
+        self._progress = services.progress
         self._loop = asyncio.get_running_loop()
         self._cancellation_requested = task.cancel_requested
         self._has_seen_request = False
@@ -107,7 +137,7 @@ class TaskContext:
             The reference.
 
         Raises:
-            HandOffError: the attempt is handed off already, or has ended.
+            HandOffError: the attempt is handed off or postponed already, or has ended.
             ValueError: the reference is invalid, or the deadline is naive.
         """
         if self._returned:
@@ -116,11 +146,75 @@ class TaskContext:
             )
         if self._hand_off is not None:
             raise HandOffError(f"task {self.task_id!r} is handed off already")
+        if self._postponed_until is not None:
+            raise HandOffError(
+                f"task {self.task_id!r} is postponed; an attempt postpones or hands off, not both"
+            )
         if reference is None:
             reference = f"{self.task_id}:{self.attempt}"
         check_name(reference, "reference")
         self._hand_off = (reference, None if deadline is None else check_instant(deadline, "deadline"))
         return reference
+
+    async def step(self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Call a function once for this task, store its result, and return that as a JSON value.
+
+        A later attempt gets the stored result without a call. A crash between the function's effect and the write
+        repeats the call: pass `step_key` to other services. A step that raises is not stored.
+
+        Args:
+            name: identifies the step in every attempt; `DurableQueue.explain` shows it.
+            function: a coroutine function, or a plain one, which runs in a thread.
+            args: its arguments; they are neither stored nor compared.
+            kwargs: its keyword arguments.
+
+        Raises:
+            ValueError: the name is invalid, or was used before in this attempt.
+            PayloadError: the result cannot be stored as JSON; the task fails without a retry.
+            NotImplementedError: the storage keeps no steps; the function is not called.
+            TaskStateError: the attempt has ended.
+        """
+        check_name(name, "the name of a step")
+        if not callable(function) or is_generator_function(function):
+            raise TypeError("a step takes a function that returns, and its arguments: step(name, send, mail)")
+        self._check_running("have a step")
+        if not is_in(self._loop):
+            raise QueueStateError(
+                "a step runs in the queue's event loop; write context.call(context.step(...))"
+            )
+        self._steps = self._steps or self._services.steps_of(self._task)
+        return await self._steps.run(name, partial(function, *args, **kwargs))
+
+    def step_key(self, name: str) -> str:
+        """Return an idempotency key for a step: 32 hex digits made from the type, `idempotency_key` and the name."""
+        parts = (self._task.type, self.idempotency_key, check_name(name, "the name of a step"))
+        return blake2b("\0".join(parts).encode(), digest_size=16).hexdigest()
+
+    def postpone(self, *, delay: timedelta | None = None, until: datetime | None = None) -> None:
+        """Have the task run again later, once the handler returns; until then it holds no slot.
+
+        The count of attempts starts anew and the return value is dropped. If the handler raises, this is void.
+
+        Args:
+            delay: how long from now, at least a second.
+            until: or an aware datetime; one that is less than a second ahead means in a second.
+
+        Raises:
+            ValueError: not exactly one of them is given, or it is out of range.
+            HandOffError: the attempt is handed off.
+            TaskStateError: the attempt has ended.
+        """
+        self._check_running("be postponed")
+        if self._hand_off is not None:
+            raise HandOffError(
+                f"task {self.task_id!r} is handed off; an attempt postpones or hands off, not both"
+            )
+        if (delay is None) is (until is None):
+            raise ValueError("give delay= or until=, one of them")
+        if delay is not None and check_delay(delay, "delay") < SHORTEST_POSTPONEMENT:
+            raise ValueError("delay must be at least a second; for less, wait in the handler")
+        earliest = later(self._services.clock.now().astimezone(UTC), delay or SHORTEST_POSTPONEMENT)
+        self._postponed_until = earliest if until is None else max(earliest, check_instant(until, "until"))
 
     def report_progress(self, fraction: float, message: str | None = None) -> None:
         """Report the progress of the attempt; safe to call from any thread.
@@ -150,7 +244,7 @@ class TaskContext:
         One that is no longer stored is absent.
         """
         ids = self._task.depends_on
-        stored = await self._storage.get_many(ids) if ids else {}
+        stored = await self._services.storage.get_many(ids) if ids else {}
         return [stored[task_id] for task_id in ids if task_id in stored]
 
     async def dependency_results(self) -> dict[str, Any]:
@@ -191,6 +285,11 @@ class TaskContext:
         value: T = answer.result().value
         return value
 
+    def _check_running(self, what: str) -> None:
+        self._process.check()
+        if self._returned:
+            raise TaskStateError(f"the attempt of task {self.task_id!r} has ended; it cannot {what} any more")
+
     def _check_finished(self) -> None:
         """Raise if a handler has returned None after seeing the request to stop (S5.10)."""
         if self._has_seen_request and not self._has_marked:
@@ -209,181 +308,3 @@ def calling_task(progress: ProgressBoard) -> str | None:
     if context is None or context._returned or context._progress is not progress:  # noqa: SLF001 - same module
         return None
     return context.task_id
-
-
-class Subject(NamedTuple):
-    """The attempt that a report is about."""
-
-    task_id: str
-    task_type: str
-    attempt: int
-
-
-class ProgressBoard:
-    """Keeps the latest progress of each running task, and publishes it as throttled events (S15.1).
-
-    Args:
-        clock: the time.
-        emit: publishes an event.
-        running: returns the ids of the tasks that hold a slot.
-    """
-
-    def __init__(
-        self,
-        clock: QueueClock,
-        emit: Callable[[QueueEvent], object],
-        running: Callable[[], Collection[str]],
-    ) -> None:
-        # Handler threads insert entries, so iterate only over a copy.
-        self.entries: dict[str, _Entry] = {}
-        self._clock = clock
-        self._emit = emit
-        self._running = running
-
-    def find(self, task_id: str) -> ProgressReport | None:
-        """Return the last report about a task, or None."""
-        entry = self.entries.get(task_id)
-        return None if entry is None else entry.latest
-
-    def latest(self) -> dict[str, ProgressReport]:
-        """Return the last report about each task."""
-        return {task_id: entry.latest for task_id, entry in self.entries.copy().items()}
-
-    def find_hand_off(self, task_id: str) -> tuple[Subject, str] | None:
-        """Return the attempt and reference of a hand-off that has reported progress before, or None."""
-        entry = self.entries.get(task_id)
-        return None if entry is None or entry.reference is None else (entry.subject, entry.reference)
-
-    def make_report(self, fraction: float, message: str | None) -> ProgressReport:
-        """Return a validated report with the current time.
-
-        Raises:
-            TypeError: an argument has the wrong type.
-            ValueError: `fraction` is not from 0 to 1.
-        """
-        return ProgressReport(
-            fraction=_check_fraction(fraction), message=_check_message(message), at=self._clock.now()
-        )
-
-    def report(
-        self,
-        subject: Subject,
-        latest: ProgressReport,
-        *,
-        loop: asyncio.AbstractEventLoop,
-        reference: str | None = None,
-    ) -> None:
-        """Record a report; safe to call from any thread.
-
-        Args:
-            subject: the attempt.
-            latest: the result of `make_report`.
-            loop: the queue's event loop.
-            reference: the reference of the hand-off, when outside work reports.
-        """
-        entry = self.entries.get(subject.task_id)
-        if entry is None or entry.subject.attempt < subject.attempt:
-            entry = self.entries[subject.task_id] = _Entry(subject, latest)
-        elif entry.subject.attempt > subject.attempt:
-            return
-        entry.latest = latest
-        entry.reference = reference or entry.reference
-        # Checked after `latest` is set, so that a concurrent `_publish` cannot lose the report.
-        if entry.is_pending:
-            return
-        entry.is_pending = True
-        call_in(loop, self._publish_when_due, entry)
-
-    def observe(self, step: Step) -> None:
-        """Publish the pending reports of the tasks in a stored step, and drop the attempts that have ended."""
-        for task_id, task in step.records.items():
-            entry = self.entries.get(task_id)
-            if entry is None:
-                continue
-            if entry.is_pending:
-                self._publish(entry)
-            if (
-                task is None
-                or task.status is not TaskStatus.RUNNING
-                or task.attempts != entry.subject.attempt
-            ):
-                self._drop(entry)
-
-    def clear(self) -> None:
-        """Drop all reports when the queue stops."""
-        for entry in list(self.entries.values()):
-            self._drop(entry)
-
-    def _publish_when_due(self, entry: _Entry) -> None:
-        if entry.reference is None and entry.subject.task_id not in self._running():
-            # A thread that outlived its handler reported after the attempt had ended.
-            self._drop(entry)
-            return
-        wait = entry.published_at + PROGRESS_INTERVAL - self._clock.monotonic()
-        if wait > 0:
-            entry.timer = self._clock.call_later(timedelta(seconds=wait), partial(self._publish, entry))
-        else:
-            self._publish(entry)
-
-    def _publish(self, entry: _Entry) -> None:
-        entry.disarm()
-        entry.published_at = self._clock.monotonic()
-        entry.is_pending = False
-        latest = entry.latest
-        self._emit(
-            TaskProgress(
-                task_id=entry.subject.task_id,
-                task_type=entry.subject.task_type,
-                at=latest.at,
-                fraction=latest.fraction,
-                message=latest.message,
-            )
-        )
-
-    def _drop(self, entry: _Entry) -> None:
-        entry.disarm()
-        if self.entries.get(entry.subject.task_id) is entry:
-            del self.entries[entry.subject.task_id]
-
-
-class _Entry:
-    """The progress of one attempt.
-
-    Attributes:
-        subject: the attempt.
-        latest: the last report.
-        reference: that of its hand-off, once outside work has reported.
-        is_pending: whether the last report has not been published yet.
-        published_at: when the last event was sent, on the monotonic clock.
-        timer: publishes the pending report.
-    """
-
-    def __init__(self, subject: Subject, latest: ProgressReport) -> None:
-        self.subject = subject
-        self.latest = latest
-        self.reference: str | None = None
-        self.is_pending = False
-        self.published_at = -math.inf
-        self.timer: TimerHandle | None = None
-
-    def disarm(self) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
-
-
-def _check_fraction(value: float) -> float:
-    if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise TypeError(f"fraction must be a number from 0 to 1, not {type(value).__name__}")
-    if not 0 <= value <= 1:
-        raise ValueError(f"fraction must be from 0 to 1, not {value}")
-    return float(value)
-
-
-def _check_message(text: str | None) -> str | None:
-    if text is None:
-        return None
-    if not isinstance(text, str):
-        raise TypeError(f"message must be a string, not {type(text).__name__}")
-    # Often the output of another program: a strange or long line must not fail the task.
-    return storable(text, MESSAGE_LIMIT)

@@ -13,9 +13,9 @@ from typing import Any, TypeVar, cast, get_args
 import cattrs
 
 from durable_queue._core.step import Step
-from durable_queue._engine.context import PROGRESS_INTERVAL
 from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.ledger import Caller, Ledger
+from durable_queue._engine.progress import PROGRESS_INTERVAL
 from durable_queue._engine.verbs import VERBS, Engine, Progress, Question, Verb
 from durable_queue._error_json import error_from_json, error_to_json
 from durable_queue.errors import (

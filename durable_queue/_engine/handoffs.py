@@ -11,8 +11,9 @@ from durable_queue._core.outcomes import Outcome, conclude
 from durable_queue._core.requests import find_reported
 from durable_queue._core.step import Step
 from durable_queue._engine.attempt import Attempt
-from durable_queue._engine.context import Subject, calling_task
+from durable_queue._engine.context import calling_task
 from durable_queue._engine.ledger import Caller, Ledger
+from durable_queue._engine.progress import Subject
 from durable_queue._engine.worker import Worker
 from durable_queue.errors import HandOffError
 from durable_queue.tasks import StoredTask

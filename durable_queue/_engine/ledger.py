@@ -1,4 +1,4 @@
-"""The only place that writes: one step at a time, decided, stored, then published.
+"""The only place that writes tasks: one step at a time, decided, stored, then published.
 
 While a write is under way, outcomes and public calls collect, and the next step takes them together. So batches grow
 with the load, and a lone task does not wait. Steps run in the ledger's own asyncio task: cancelling a caller ends its
@@ -275,7 +275,9 @@ class Ledger:
         if step.records or step.requests:
             try:
                 await (
-                    self._apply_with_answers(step) if step.requests else self._storage.apply(step.changes())
+                    self._apply_with_more(step)
+                    if step.requests or step.forgotten
+                    else self._storage.apply(step.changes())
                 )
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 if not await self._recover(step, batch, decided, error):
@@ -290,10 +292,13 @@ class Ledger:
             if not call.future.done():
                 call.future.set_result(call.answer)
 
-    async def _apply_with_answers(self, step: Step) -> None:
+    async def _apply_with_more(self, step: Step) -> None:
         token = answers.set(list(step.requests.values()))
         try:
-            await self._storage.apply(step.changes())
+            if step.forgotten:
+                await self._storage.forget_steps(step.forgotten, step.changes())
+            else:
+                await self._storage.apply(step.changes())
         finally:
             answers.reset(token)
         if self._faults.is_failing and not self._worker.retries.parts:

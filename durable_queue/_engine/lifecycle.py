@@ -256,6 +256,8 @@ class Lifecycle:
             finally:
                 worker.stop()
                 self.dispatcher.stop()
+            for runner in worker.registry.runners:
+                await runner.wait_stopped()
             if any(attempt.is_running for attempt in self._survivors):
                 for attempt in self._survivors:
                     attempt.when_done(partial(self._ledger.exclusive, self._release_unused_claim))
@@ -379,7 +381,7 @@ class Lifecycle:
             # The claim was left over from a stop with survivors, or from an event loop that has ended.
             return
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
-        self._survivors = [attempt for attempt in self._worker.running if attempt.is_in_thread]
+        self._survivors = [attempt for attempt in self._worker.running if attempt.has_threads]
         # For the answer of a stop that is under way.
         self._worker.put_back += self._abort()
         if self.standby is None or self._stopping is not None:

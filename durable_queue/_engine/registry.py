@@ -22,6 +22,7 @@ from durable_queue._checks import (
 )
 from durable_queue._core.failures import leaves_of, no_handler
 from durable_queue._core.outcomes import Interrupted
+from durable_queue._engine.runner import Runner
 from durable_queue._json import JsonText
 from durable_queue.clock import LONGEST_WAIT
 from durable_queue.errors import (
@@ -40,6 +41,8 @@ ErrorGates: TypeAlias = Mapping[type[BaseException], str]
 
 Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
 """Takes a payload and its version and returns the payload of the next version."""
+
+RunIn: TypeAlias = Literal["thread", "process"] | Runner
 
 MAX_VERSION = 10_000
 """The highest payload version. `migrate` runs once per version, so dates are not usable as versions."""
@@ -61,6 +64,7 @@ class RegisterOptions(TypedDict, total=False):
     version: int
     migrate: Migrate | None
     replace: bool
+    run_in: RunIn
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -71,7 +75,8 @@ class TaskType:
         name: the stored type name.
         codec: converts between instances of the class and payloads.
         converter: encodes results.
-        is_plain: whether the handler is a plain function, which runs in a thread.
+        runner: what runs the handler outside this process, or None.
+        is_plain: whether the handler is a plain function, which by default runs in a thread.
         gates: the names of the gates that must be open, from `requires` and `defer_on`.
     """
 
@@ -90,6 +95,7 @@ class TaskType:
     defer_on: ErrorGates = attrs.field(factory=dict)
     version: int = 1
     migrate: Migrate | None = None
+    runner: Runner | None = None
     is_plain: bool = attrs.field(init=False)
     gates: frozenset[str] = attrs.field(init=False)
 
@@ -103,6 +109,10 @@ class TaskType:
                 "without yield"
             )
         self.is_plain = self.handler is not None and not is_coroutine_function(self.handler)
+        if self.runner is not None and not self.is_plain:
+            raise TypeError(
+                "run_in is for plain functions; a coroutine function runs in the queue's event loop"
+            )
         check_kind(self.retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
         check_plain(self.retry_if, "retry_if")
         check_plain(self.retry_delay, "retry_delay")
@@ -198,6 +208,7 @@ class Registry:
         converter: encodes payloads and results.
         types: the types by their stored names.
         registrations: how many there have been; each may let parked tasks run.
+        runners: those of the types, replaced ones included.
     """
 
     def __init__(
@@ -211,6 +222,7 @@ class Registry:
         self.converter = converter or make_converter()
         self.types: dict[str, TaskType] = {}
         self.registrations = 0
+        self.runners: list[Runner] = []
         self._by_class: dict[type, TaskType] = {}
         self._max_interruptions = max_interruptions
         self._on_unknown_type = on_unknown_type
@@ -223,6 +235,7 @@ class Registry:
         *,
         type: str | None = None,
         replace: bool = False,
+        run_in: RunIn = "thread",
         accept: Callable[[TaskType], None] | None = None,
         **options: Any,
     ) -> None:
@@ -237,12 +250,24 @@ class Registry:
                 f"{task_class.__qualname__} is registered already, as {known.name!r}"
             )
         codec: PayloadCodec[Any] = PayloadCodec(self.converter, task_class)
-        task_type = TaskType(name=name, codec=codec, converter=self.converter, handler=handler, **options)
+        runner = self._runner_for(run_in) if handler is not None else None
+        task_type = TaskType(
+            name=name, codec=codec, converter=self.converter, handler=handler, runner=runner, **options
+        )
         if accept is not None:
             accept(task_type)
         # A replaced class stays known: a handler that still runs may enqueue it.
         self.types[name] = self._by_class[task_class] = task_type
         self.registrations += 1
+        if runner is not None and runner not in self.runners:
+            self.runners.append(runner)
+
+    def _runner_for(self, run_in: RunIn) -> Runner | None:
+        if isinstance(run_in, Runner):
+            return run_in
+        if run_in == "thread":
+            return None
+        raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def of(self, task: object) -> TaskType:
         """Return the type of an object that is to be enqueued.

@@ -112,9 +112,13 @@ class Retry(Verb[str], name="retry"):
     task_id: str
     policy: RetryPolicy | None
     dependents: bool
+    fresh: bool = False
 
     async def decide(self, step: Step) -> str:
-        return await requests.reopen(step, self.task_id, retry_policy=self.policy, dependents=self.dependents)
+        await requests.reopen(step, self.task_id, retry_policy=self.policy, dependents=self.dependents)
+        if self.fresh and step.storage.has_steps:
+            step.forgotten += (self.task_id,)
+        return self.task_id
 
 
 class RetryGroup(Verb[int], name="retry_group"):

@@ -17,7 +17,7 @@ from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStat
 from durable_queue.health import DrainResult, ReasonKind, RunState
 from durable_queue.mailbox import PATIENCE, Stopwatch
 from durable_queue.storage import QueueStorage, pages
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 _NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
 
@@ -48,14 +48,15 @@ class Waits:
         status, ledger, worker, began = self._status, self._ledger, self._worker, self._clock.monotonic()
         if status.state is not RunState.RUNNING:
             raise QueueStateError(f"the queue is {status.state.value}; only a started one can be drained")
-        retry_seen_at: int | None = None
+        more_seen_at: int | None = None
 
         def is_over() -> bool:
             if status.state is not RunState.RUNNING:
                 return True
-            if worker.attempts or not (ledger.is_idle and worker.is_idle) or retry_seen_at == ledger.steps:
+            if worker.attempts or not (ledger.is_idle and worker.is_idle) or more_seen_at == ledger.steps:
                 return False
-            due = worker.wakeups.next_due
+            # A postponed task is never waited for, and only the records tell it from others.
+            due = None if worker.wakeups.has_postponed else worker.wakeups.next_due
             waits = (
                 worker.flow.seconds_left(),
                 None if due is None else (due - self._clock.now()).total_seconds(),
@@ -64,9 +65,10 @@ class Waits:
             return all(wait is None or wait > left for wait in waits)
 
         async def has_more() -> bool:
-            nonlocal retry_seen_at
-            retry_seen_at = ledger.steps if await self._has_retry() else None
-            return retry_seen_at is not None or not worker.is_idle
+            nonlocal more_seen_at
+            left = self._left_of(horizon, began) if worker.wakeups.has_postponed else None
+            more_seen_at = ledger.steps if await self._has_scheduled(retries=retries, horizon=left) else None
+            return more_seen_at is not None or not worker.is_idle
 
         while True:
             ledger.wake()
@@ -74,7 +76,9 @@ class Waits:
                 raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
-            if not (retries and await ledger.exclusive(has_more)):
+            if not (
+                (retries or (horizon and worker.wakeups.has_postponed)) and await ledger.exclusive(has_more)
+            ):
                 break
         survey = await ledger.exclusive(lambda: self._storage.survey(self._clock.now()))
         # A task that is ready and has not started waits for a gate or a rate.
@@ -83,13 +87,22 @@ class Waits:
             scheduled=scheduled, waiting=survey.waiting, handed_off=survey.handed_off, held=survey.held
         )
 
-    async def _has_retry(self) -> bool:
-        """Whether a failed task will run again when only time passes."""
-        limits = self._worker.limits()
-        async for page in pages(self._storage, TaskStatus.RETRY_SCHEDULED):
-            for task in page:
-                if not task.held and all(one.kind is not ReasonKind.GATE for one in limits.obstacles(task)):
-                    return True
+    async def _has_scheduled(self, *, retries: bool, horizon: timedelta | None) -> bool:
+        """Whether a task that is not postponed will start within a horizon, or with `retries` a failed one ever."""
+        limits, now = self._worker.limits(), self._clock.now()
+        for status in CLAIMABLE_STATUSES if horizon else [TaskStatus.RETRY_SCHEDULED]:
+            async for page in pages(self._storage, status):
+                for task in page:
+                    if task.held or task.is_postponed:
+                        continue
+                    if horizon and now < (task.next_attempt_at or now) <= now + horizon:
+                        return True
+                    if (
+                        retries
+                        and task.attempts
+                        and all(one.kind is not ReasonKind.GATE for one in limits.obstacles(task))
+                    ):
+                        return True
         return False
 
     def _left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:

@@ -48,6 +48,7 @@ class Wakeups:
         has_chores: whether `Chores.run` may have something to do.
         has_changed: whether the timer has to be armed anew.
         is_poll_due: whether to ask for commits of other processes.
+        has_postponed: whether `next_due` may be the time of a postponed task.
         generation: counts the events after which a read that was under way is out of date.
         next_due: the earliest later start, or None.
         next_expiry: the earliest expiry, or None.
@@ -56,7 +57,7 @@ class Wakeups:
     """
 
     def __init__(self, storage: QueueStorage, clock: QueueClock, wake: Callable[[], object]) -> None:
-        self.may_be_ready = self.has_chores = self.has_changed = self.is_poll_due = False
+        self.may_be_ready = self.has_chores = self.has_changed = self.is_poll_due = self.has_postponed = False
         self.generation = 0
         self.next_due: datetime | None = None
         self.next_expiry: datetime | None = None
@@ -116,6 +117,8 @@ class Wakeups:
                 continue
             if task.status in CLAIMABLE_STATUSES and not task.held:
                 due = task.next_attempt_at
+                if due is not None and task.status is TaskStatus.RETRY_SCHEDULED and not task.attempts:
+                    self.has_postponed = True
                 if due is None:
                     self.may_be_ready = True
                 elif due <= self._clock.now():
@@ -312,7 +315,8 @@ class Chores:
             self.to_review += parked
             self._types_checked = registrations
         if self._is_replanning:
-            self._replan_after = await replan_batch(step, self._replan_after, self.factories)
+            tasks, self._replan_after = await replan_batch(step, self._replan_after, self.factories)
+            wakeups.has_postponed |= any(task.is_postponed for task in tasks)
             self._is_replanning = self._replan_after is not None
         ids += self.to_review[:CHORE_BATCH]
         del self.to_review[:CHORE_BATCH]

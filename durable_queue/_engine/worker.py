@@ -18,14 +18,15 @@ from durable_queue._core.dependencies import settle
 from durable_queue._core.outcomes import PutBack, conclude
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.step import Step
-from durable_queue._engine.attempt import Attempt, Services, Stopped
-from durable_queue._engine.context import ProgressBoard
+from durable_queue._engine.attempt import Attempt, Stopped
+from durable_queue._engine.context import Services
 from durable_queue._engine.faults import Faults, Retries, log_failed, operation_of
 from durable_queue._engine.flow import Flow, StepLimits
 from durable_queue._engine.meter import Meter, SlotTuner
+from durable_queue._engine.progress import ProgressBoard
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.subscriptions import Listeners
-from durable_queue._engine.threads import HandlerThreads, Process, call_in
+from durable_queue._engine.threads import Process, call_in
 from durable_queue._engine.wakeups import Chores, Wakeups
 from durable_queue._ordering import is_eligible, is_expired
 from durable_queue.clock import QueueClock, TimerHandle
@@ -74,9 +75,11 @@ class Worker:
         retries: the parts that were refused alone.
         refresh_at: when `refresh` is due at the latest, on the monotonic clock.
         wake: starts the ledger; set by the queue.
+        start_runners: starts those of the registry; set by the queue.
     """
 
     wake: Callable[[], None]
+    start_runners: Callable[[], None]
 
     def __init__(
         self,
@@ -108,7 +111,7 @@ class Worker:
         self.tuner = None if isinstance(slots, int) else SlotTuner(slots, clock, self.meter, self._set_slots)
         self.progress = ProgressBoard(clock, listeners.emit, self.attempts.keys)
         self._services = Services(
-            storage, clock, faults, self.flow, self.progress, HandlerThreads(), self._attempt_ended
+            storage, clock, faults, self.flow, self.progress, registry.converter, lambda: self.is_started
         )
         self._storage = storage
         self._clock = clock
@@ -128,6 +131,7 @@ class Worker:
         self.loop, self._process = asyncio.get_running_loop(), Process.current
         self.chores.start()
         self.flow.start()
+        self.start_runners()
         self.invalidate()
 
     def stop(self) -> None:
@@ -135,6 +139,8 @@ class Worker:
         self.is_started = self.is_claiming = False
         self.wakeups.stop()
         self.flow.stop()
+        for runner in self.registry.runners:
+            runner.stop()
         if self.tuner is not None:
             self.tuner.stop()
         for collection in (self.cache, self.progress, self._ended, self.parts, self.retries):
@@ -277,7 +283,7 @@ class Worker:
             # A call in the same step may have asked it to stop.
             task = step.records.get(claimed.id) or claimed
             attempt = self.attempts[task.id] = Attempt(
-                task, self.registry.types.get(task.type), self._services
+                task, self.registry.types.get(task.type), self._services, self._attempt_ended
             )
             if self.tuner is not None:
                 self.tuner.started(len(self.attempts))

@@ -122,6 +122,10 @@ def test_what_is_installed_needs_no_test_tool(module):
     [
         ("import durable_queue", ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis", "freezegun"]),
         ("import durable_queue_sqlite", ["cronsim", "zoneinfo", "filelock"]),
+        (
+            "import durable_queue_sqlite",
+            ["durable_queue._engine.remembered", "multiprocessing", "distributed", "starlette"],
+        ),
         ("import durable_queue.testing", ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis"]),
         ("import durable_queue_sqlite", ["pytest", "hypothesis", "freezegun", "contract_tests"]),
         ("import durable_queue.__main__", ["aiosqlite", "sqlite3", "durable_queue_sqlite", "pytest"]),

@@ -33,7 +33,7 @@ DURABLE_QUEUE = {
     *("Explanation", "GroupExplanation", "ExplanationReason", "ReasonKind"),
     *("DeadLetter", "DeadReason", "ReplayResult", "TaskParkedError", "TaskStoppedError"),
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
-    *("Consumer", "Preview", "Task", "TaskEvent", "TaskFailedError"),
+    *("Consumer", "Preview", "TaskPostponed", "Task", "TaskEvent", "TaskFailedError"),
 }
 TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),
@@ -103,7 +103,7 @@ SIGNATURES = {
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "
-        "max_concurrent, rate_limit, requires, defer_on, version, migrate, replace"
+        "max_concurrent, rate_limit, requires, defer_on, version, migrate, replace, run_in"
     ),
     DurableQueue.handler: "task_class, **options",
     DurableQueue.enqueue: "task, **options",
@@ -121,7 +121,7 @@ SIGNATURES = {
     DurableQueue.wait: "task_id, *, timeout",
     DurableQueue.cancel: "task_id, *, force",
     DurableQueue.cancel_group: "group",
-    DurableQueue.retry: "task_id, *, retry_policy, dependents",
+    DurableQueue.retry: "task_id, *, retry_policy, dependents, fresh",
     DurableQueue.retry_group: "group, *, newer_than, retry_policy",
     DurableQueue.dead_letters: "*, limit, after, reason",
     DurableQueue.replay: "task_id, *, reason, dependents",

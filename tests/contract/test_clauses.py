@@ -54,7 +54,7 @@ def test_every_method_is_on_the_page():
     first, second = (
         part.split("\n\n")[0] for part in re.split(r"^\|---\|---\|---\|\n", PAGE, flags=re.MULTILINE)[1:3]
     )
-    attributes = {"atomic", "consumed_by", "has_markers", "consumer_mailbox", "reads_ahead"}
+    attributes = {"atomic", "consumed_by", "has_markers", "has_steps", "consumer_mailbox", "reads_ahead"}
     methods = {name for name in vars(QueueStorage) if not name.startswith("_")} - attributes
 
     assert set(re.findall(r"^\| `(\w+)", first, re.MULTILINE)) == QueueStorage.__abstractmethods__
@@ -89,5 +89,5 @@ def test_every_area_explains_its_failures():
         if any(name.startswith("test_") for name in vars(base))
     }
 
-    assert len(loaders) == 16
+    assert len(loaders) == 17
     assert set(loaders.values()) == {"AssertionRewritingHook"}

@@ -25,7 +25,7 @@ def test_every_method_of_a_storage_is_known():
     methods = {name for name, value in vars(QueueStorage).items() if iscoroutinefunction(value)}
 
     assert methods - {"read_ahead"} == OPERATIONS
-    assert {"save", "update", "delete", "apply"} == WRITES
+    assert {"save", "update", "delete", "apply", "save_steps", "forget_steps"} == WRITES
     assert methods - vars(FlakyStorage).keys() == {"changes_elsewhere"}
 
 
