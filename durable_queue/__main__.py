@@ -243,6 +243,7 @@ class _Commands:
         add("--failed", action="store_true", help="all failed tasks")
         add("--type", metavar="T", type=_name, help="with --failed: only this task type")
         add("--alone", action="store_true", help="leave their dependents as they are")
+        add("--fresh", action="store_true", help="forget their steps, so that these are done again")
         add = on_tasks(
             "cancel", "cancel tasks", "Running ones are asked to stop; dependents follow their policy."
         )

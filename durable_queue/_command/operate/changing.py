@@ -47,7 +47,8 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
     is_consumed = await file.queue.consumer() is not None
     if planned and not options.dry_run:
         async with file.writing() as (queue, _):
-            refused |= (await _call_each(partial(queue.retry, dependents=not options.alone), planned))[1]
+            call = partial(queue.retry, dependents=not options.alone, fresh=options.fresh)
+            refused |= (await _call_each(call, planned))[1]
     changed = await _report(file, options, out, preview, before=before, without=refused)
     count = describe_count(len(changed), file.noun)
     if not changed:

@@ -98,6 +98,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         dependents = sorted(await file.storage.get_dependent_ids([task.id]))
         ids = {*task.depends_on[:_MOST_NEIGHBOURS], *dependents[:_MOST_NEIGHBOURS], *related_ids([task])}
         related = await file.storage.get_many(ids)
+        steps = await file.storage.get_step_names(task)
 
     def neighbours(ids: Sequence[str]) -> str:
         names = [
@@ -127,6 +128,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         ("interruptions", str(task.interruptions or "")),
         ("needs", neighbours(task.depends_on)),
         ("needed by", neighbours(dependents)),
+        ("steps done", some_of(steps, most=_MOST_NEIGHBOURS)),
         *_attempts(task, out),
         ("log", str(log_path(file.database, task)) if job_name(task) and task.attempts else ""),
     ]
@@ -139,7 +141,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
             ("hand-off reference", task.hand_off_reference or ""),
         ]
     if out.is_json:
-        out.record(out.task_json(task) | {"neededBy": dependents})
+        out.record(out.task_json(task) | {"neededBy": dependents, "steps": steps})
     out.table([row for row in rows if row[1]], status=1)
     if out.shows_payloads and task.last_failure is not None:
         for line in (task.last_failure.stack_trace or "").splitlines():

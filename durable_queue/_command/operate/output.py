@@ -118,7 +118,9 @@ class Output:
             return f"needs {some_of(names)}" if is_whole else f"needs {len(task.depends_on):,} in all"
         if task.next_attempt_at is not None and task.next_attempt_at > now:
             due = f"due {describe_time(task.next_attempt_at)}"
-            return f"{due}, after {self.error_of(task)}" if task.last_failure else due
+            return (
+                f"{due}, after {self.error_of(task)}" if task.last_failure and not task.is_postponed else due
+            )
         return "" if task.held else "ready"
 
 
@@ -190,10 +192,10 @@ def name_of(task: StoredTask) -> str:
 
 
 def state_of(task: StoredTask) -> str:
-    """Return the word for a task's status; ``held`` or ``parked`` for one that is kept from starting."""
+    """Return the word for a task's status, or ``held``, ``parked`` or ``postponed``."""
     if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
         return "held" if task.hold_reason == "requested" else "parked"
-    return _WORDS[task.status]
+    return "postponed" if task.is_postponed else _WORDS[task.status]
 
 
 def is_job_failure(task: StoredTask, failure: TaskFailure) -> bool:

@@ -282,8 +282,10 @@ class _Examiner:
             names = "it" if is_named else some_of(list((await self.file.names(held)).values()))
             finding.purpose = f"To release {names}"
             finding.command = await self.file.command_on("release", held)
-        elif ReasonKind.RETRY in _kinds(root) and not advice:
-            finding.purpose = "To start that attempt now"
+        elif _kinds(root) & {ReasonKind.RETRY, ReasonKind.POSTPONED} and not advice:
+            finding.purpose = (
+                "To start that attempt now" if ReasonKind.RETRY in _kinds(root) else "To go on now"
+            )
             finding.command = await self.file.command_on("retry", [root.task_id])
         return finding
 
