@@ -19,6 +19,7 @@ from durable_queue._core.step import Step
 from durable_queue._core.transitions import changed
 from durable_queue._engine.context import Services, TaskContext, current_context
 from durable_queue._engine.registry import TaskType
+from durable_queue._engine.runner import RemoteTraceback
 from durable_queue._engine.threads import Process, ThreadedExit
 from durable_queue._json import JsonText
 from durable_queue.clock import TimerHandle
@@ -236,6 +237,8 @@ class Attempt:
 
     def _outcome_of(self, error: BaseException) -> Outcome:
         self.raised_at = place_of(error) if self._in_handler else None
+        if isinstance(error.__cause__, RemoteTraceback):
+            self.raised_at = error.__cause__.place
         leaf = leaves_of(error)[0]
         if isinstance(leaf, EffectDoneError) and is_all(error, EffectDoneError) and self._in_handler:
             return _skipped(leaf.result_text)

@@ -14,6 +14,14 @@ if TYPE_CHECKING:
     from durable_queue.queue import DurableQueue
 
 
+class RemoteTraceback(Exception):  # noqa: N818 - named as in concurrent.futures
+    """The cause of an error from another process: its traceback there, and the `place` where it was raised."""
+
+    def __init__(self, trace: str, place: str | None) -> None:
+        super().__init__(f"\n{trace.rstrip()}")
+        self.place = place
+
+
 class Runner(ABC):
     """Runs the handlers of some types of one queue. Only the queue calls these methods."""
 
