@@ -18,6 +18,7 @@ from durable_queue._engine.dispatch import Dispatcher
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.queries import Retention, Status
+from durable_queue._engine.runner import Importing
 from durable_queue._engine.standby import Standby, outwait_calls
 from durable_queue._engine.subscriptions import Listeners
 from durable_queue._engine.threads import Process, call_in
@@ -93,6 +94,11 @@ class Lifecycle:
             self.process.check()
         loop = asyncio.get_running_loop()
         if self.loop is None:
+            if Importing.is_under_way:
+                raise QueueStateError(
+                    'importing the handler uses a queue; put that code under `if __name__ == "__main__":`, '
+                    "or move the handler and its task class to a module of their own"
+                )
             self.loop, self.process = loop, Process.current
             self._ledger.leave_loop()
         elif self.loop is not loop:

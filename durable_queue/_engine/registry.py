@@ -267,6 +267,10 @@ class Registry:
             return run_in
         if run_in == "thread":
             return None
+        if run_in == "process":
+            from durable_queue._engine.processes import ProcessRunner  # noqa: PLC0415 - slow to load
+
+            return next((one for one in self.runners if isinstance(one, ProcessRunner)), ProcessRunner())
         raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def of(self, task: object) -> TaskType:

@@ -22,6 +22,12 @@ class RemoteTraceback(Exception):  # noqa: N818 - named as in concurrent.futures
         self.place = place
 
 
+class Importing:
+    """Whether this is a process of a pool that is importing a handler; no queue may be used meanwhile (S21.1)."""
+
+    is_under_way = False
+
+
 class Runner(ABC):
     """Runs the handlers of some types of one queue. Only the queue calls these methods."""
 

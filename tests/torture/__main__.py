@@ -138,6 +138,11 @@ def crowd_of_processes(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.torture.crowd", "--seed", str(stage.seed))
 
 
+def pools_of_processes(stage: Stage) -> bool:
+    """Kill queues whose handlers run in processes, 50 times."""
+    return stage.command(sys.executable, "-m", "tests.torture.pool", "--seed", str(stage.seed))
+
+
 STAGES: dict[str, Callable[[Stage], bool]] = {
     "writes": every_write,
     "recoveries": every_recovery,
@@ -145,6 +150,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "command": jobs_of_the_command,
     "lives": lives_of_queues,
     "crowd": crowd_of_processes,
+    "pool": pools_of_processes,
 }
 
 

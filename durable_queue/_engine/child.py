@@ -1,0 +1,158 @@
+"""The program of a process that runs handlers, one after the other, for `processes.ProcessRunner`.
+
+It receives the description of the main module, then pickled calls, and `CANCEL` during a call. It sends pairs of a
+kind and a value: "started", any number of "progress", then "ended"; or "unloadable" alone.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import pickle
+import signal
+import sys
+import threading
+from contextlib import suppress
+from multiprocessing import spawn
+from typing import Any
+
+from durable_queue import _json
+from durable_queue._engine.process_group import Channel, task_lock
+from durable_queue._engine.remote import RemoteContext, RemoteError
+from durable_queue._engine.runner import Importing
+from durable_queue._engine.threads import Process
+from durable_queue._error_json import text_of
+from durable_queue.effects import usual_converter
+from durable_queue.serialization import encode_result
+from durable_queue.tasks import StoredTask
+
+CANCEL = b""
+MAIN_NAMES = ("__main__", "__mp_main__")
+
+POLL_SECONDS = 0.05
+"""How often progress and a request to cancel are passed on during a call."""
+
+
+class UnpicklableResult:
+    """Replaces a result that cannot reach the queue, where it fails like any value that is not JSON."""
+
+
+class _Context(RemoteContext):
+    def __init__(
+        self, channel: Channel, task: StoredTask, dependencies: list[StoredTask] | RemoteError
+    ) -> None:
+        super().__init__(task)
+        self._channel, self._read = channel, dependencies
+        self._process = Process.current
+        self._lock = threading.RLock()
+        self._unsent: tuple[float, str | None] | None = None
+        self._has_just_sent = False
+
+    async def dependencies(self) -> list[StoredTask]:
+        if isinstance(self._read, RemoteError):
+            raise self._read.rebuild()
+        return list(self._read)
+
+    def _send_progress(self, fraction: float, message: str | None) -> None:
+        self._process.check()
+        with self._lock:
+            self._unsent = (fraction, message)
+            # At once if possible: the handler's next call may hold the GIL for long.
+            if not self._has_just_sent and not self._returned:
+                self._flush()
+
+    def _flush(self) -> None:
+        with self._lock:
+            report, self._unsent = self._unsent, None
+            self._has_just_sent = report is not None
+            if report is not None:
+                self._channel.send(("progress", report))
+
+    def relay(self, ended: threading.Event) -> None:
+        with suppress(EOFError, OSError):
+            while not ended.wait(POLL_SECONDS):
+                self._flush()
+                if self._channel.poll() and self._channel.recv_bytes() == CANCEL:
+                    self._cancellation_requested = True
+            self._flush()
+
+
+class _Loader(pickle.Unpickler):
+    """Imports the program's main module only for a call that refers to it."""
+
+    def __init__(self, call: bytes, main_module: dict[str, Any]) -> None:
+        super().__init__(io.BytesIO(call))
+        self._main_module = main_module
+
+    def find_class(self, module: str, name: str) -> Any:
+        if module in MAIN_NAMES and self._main_module:
+            spawn.prepare(self._main_module)
+            self._main_module.clear()
+        return super().find_class(module, name)
+
+
+def main() -> None:
+    """Serve calls until the other end of an inherited pipe is closed."""
+    handle = int(sys.argv[1])
+    with Channel(handle) as channel, suppress(EOFError, OSError):
+        if sys.platform == "win32":
+            os.set_handle_inheritable(handle, False)
+        else:
+            os.set_inheritable(handle, False)
+            os.register_at_fork(after_in_child=channel.close)
+            # A service manager signals every process of the service, but the grace is the queue's to end.
+            # Not SIG_IGN, which the handler's subprocesses would inherit.
+            signal.signal(signal.SIGTERM, lambda *_: None)
+            os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+        sys.argv[:], main_module = channel.recv()
+        while True:
+            _serve(channel, main_module)
+
+
+def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
+    call, process = channel.recv_bytes(), Process.current
+    if call == CANCEL:
+        # For a call that has ended meanwhile.
+        return
+    try:
+        handler, task, record, dependencies, lock_name = _load(call, main_module)
+    except ImportError as error:
+        channel.send(("unloadable", RemoteError(error)))
+        return
+    context, ended = _Context(channel, record, dependencies), threading.Event()
+    relay = threading.Thread(target=context.relay, args=(ended,), name="durable_queue relay", daemon=True)
+    with task_lock(lock_name):
+        channel.send(("started", None))
+        relay.start()
+        value = context.run_handler(handler, task)
+    if process.is_parent:
+        process.exit_child(value.rebuild() if isinstance(value, RemoteError) else None)
+    ended.set()
+    relay.join()
+    for stream in sys.stdout, sys.stderr:
+        with suppress(Exception):
+            stream.flush()
+    channel.send_bytes(_pickle_outcome(value))
+
+
+def _load(call: bytes, main_module: dict[str, Any]) -> Any:
+    Importing.is_under_way = True
+    try:
+        return _Loader(call, main_module).load()
+    except BaseException as error:
+        raise ImportError(
+            f"a new process could not import the handler or its task class: {type(error).__name__}: {text_of(error)}"
+            + ("; define both at the top level of a module" if isinstance(error, AttributeError) else "")
+        ) from error
+    finally:
+        Importing.is_under_way = False
+
+
+def _pickle_outcome(value: object) -> bytes:
+    with suppress(Exception):
+        return pickle.dumps(("ended", value))
+    with suppress(Exception):
+        # Some values can be stored but not pickled, such as a defaultdict with a lambda.
+        if text := encode_result(usual_converter(), value):
+            return pickle.dumps(("ended", _json.decode(text)))
+    return pickle.dumps(("ended", UnpicklableResult()))

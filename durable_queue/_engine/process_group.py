@@ -1,0 +1,136 @@
+"""What the operating system does for `run_in="process"`: processes that end with their parent, and a lock per task."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from hashlib import blake2b
+from pathlib import Path
+
+if sys.platform == "win32":
+    import ctypes
+    import msvcrt
+    from multiprocessing.connection import PipeConnection
+
+    Channel = PipeConnection
+
+    class ProcessGroup:
+        """A job object, whose processes Windows kills when this process ends."""
+
+        def __init__(self, _python: str) -> None:
+            self._kernel = ctypes.WinDLL("kernel32", use_last_error=True)
+            self._kernel.CreateJobObjectW.restype = ctypes.c_void_p
+            self._job = ctypes.c_void_p(self._kernel.CreateJobObjectW(None, None))
+            # A JOBOBJECT_EXTENDED_LIMIT_INFORMATION (class 9) with LimitFlags = JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE.
+            limits = (ctypes.c_uint32 * (36 if sys.maxsize > 2**32 else 28))(0, 0, 0, 0, 0x2000)
+            if not self._kernel.SetInformationJobObject(self._job, 9, limits, ctypes.sizeof(limits)):
+                raise ctypes.WinError(ctypes.get_last_error())
+
+        def spawn(self, command: list[str], handle: int) -> subprocess.Popen[bytes]:
+            """Start a member that inherits a handle."""
+            os.set_handle_inheritable(handle, True)
+            process = subprocess.Popen(  # noqa: S603 - this interpreter
+                command,
+                stdin=subprocess.DEVNULL,
+                startupinfo=subprocess.STARTUPINFO(lpAttributeList={"handle_list": [handle]}),
+                creationflags=subprocess.CREATE_NEW_PROCESS_GROUP,
+            )
+            if not self._kernel.AssignProcessToJobObject(
+                self._job, ctypes.c_void_p(vars(process)["_handle"])
+            ):
+                with process:
+                    process.kill()
+                raise ctypes.WinError(ctypes.get_last_error())
+            return process
+
+        def kill(self) -> None:
+            """Kill all members."""
+            self._kernel.TerminateJobObject(self._job, 1)
+
+        def close(self) -> None:
+            """Release a group that has been killed."""
+            self._kernel.CloseHandle(self._job)
+
+    def _lock(stack: ExitStack, offset: int) -> None:
+        file = os.open(Path(tempfile.gettempdir(), "durable-queue.lock"), os.O_RDWR | os.O_CREAT)
+        stack.callback(os.close, file)
+        os.lseek(file, offset >> 16, os.SEEK_SET)
+        while True:
+            with suppress(PermissionError):
+                msvcrt.locking(file, msvcrt.LK_NBLCK, 1)
+                stack.callback(msvcrt.locking, file, msvcrt.LK_UNLCK, 1)
+                return
+            threading.Event().wait(0.01)
+
+else:
+    import fcntl
+    from multiprocessing.connection import Connection
+
+    Channel = Connection
+
+    # The parent's id is checked too, because a fork of the parent keeps the pipe open.
+    _WATCHDOG = """# durable_queue watchdog
+import os, select, signal, sys
+for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
+    signal.signal(number, signal.SIG_IGN)
+while os.getppid() == int(sys.argv[1]) and not select.select([0], [], [], 0.25)[0]:
+    pass
+os.killpg(0, signal.SIGKILL)
+"""
+
+    class ProcessGroup:
+        """A process group, led by a watchdog that kills it when this process ends.
+
+        A thread in the member could not act while C code holds the GIL. PR_SET_PDEATHSIG exists only on Linux, and
+        does not reach the member's own children.
+        """
+
+        def __init__(self, python: str) -> None:
+            self._watchdog = subprocess.Popen(  # noqa: S603 - this interpreter
+                [python, "-SP", "-c", _WATCHDOG, str(os.getpid())], stdin=subprocess.PIPE, process_group=0
+            )
+
+        def spawn(self, command: list[str], handle: int) -> subprocess.Popen[bytes]:
+            """Start a member that inherits a descriptor."""
+            return subprocess.Popen(  # noqa: S603 - this interpreter
+                command, stdin=subprocess.DEVNULL, pass_fds=[handle], process_group=self._watchdog.pid
+            )
+
+        def kill(self) -> None:
+            """Kill all members. The group's id cannot be reused before `close`."""
+            # macOS refuses a group of zombies.
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._watchdog.pid, signal.SIGKILL)
+
+        def close(self) -> None:
+            """Release a group that has been killed."""
+            self._watchdog.communicate()
+
+    def _lock(stack: ExitStack, offset: int) -> None:
+        path = Path(tempfile.gettempdir(), f"durable-queue-{os.geteuid()}.lock")
+        file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        stack.callback(os.close, file)
+        # Another user's file would let that user block every task.
+        if os.fstat(file).st_uid == os.geteuid():
+            # Cleaners of the folder delete by age.
+            os.utime(file)
+            fcntl.lockf(file, fcntl.LOCK_EX, 1, offset)
+
+
+@contextmanager
+def task_lock(name: str) -> Iterator[None]:
+    """Wait until no other process of this user is in a block with this name (S21.3).
+
+    The consumer claim ends with the queue's process, a moment before its children do. The lock is one byte of an
+    empty temporary file, so it serves every storage; without a writable temporary folder there is none.
+    """
+    with ExitStack() as stack:
+        with suppress(OSError):
+            _lock(stack, int.from_bytes(blake2b(name.encode(), digest_size=7).digest()))
+        yield

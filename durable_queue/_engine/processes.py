@@ -1,0 +1,299 @@
+"""The pool behind `run_in="process"` (S21).
+
+It is not a library's, because loky and the standard pools cannot kill one call and keep the others, and neither they
+nor pebble end a busy process and its children when the parent is killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import pickle
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from multiprocessing import Pipe, spawn
+from pathlib import Path
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from durable_queue._engine.child import CANCEL, MAIN_NAMES, POLL_SECONDS, UnpicklableResult
+from durable_queue._engine.context import TaskContext
+from durable_queue._engine.process_group import Channel, ProcessGroup
+from durable_queue._engine.remote import RemoteError
+from durable_queue._engine.runner import Runner
+from durable_queue._engine.threads import Process, call_in
+from durable_queue.clock import FakeQueueClock
+from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._engine.registry import TaskType
+    from durable_queue.queue import DurableQueue
+
+IDLE_SECONDS = 60.0
+"""How long a process without work is kept."""
+
+EXIT_SECONDS = 1.0
+"""How long a process without work may take for its exit handlers before it is killed."""
+
+_PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; from durable_queue._engine import child; child.main()"
+
+
+@attrs.define(eq=False, repr=False)
+class _Call:
+    """One attempt in one process; `value` or `error` is set before `ended`."""
+
+    message: tuple[object, ...]
+    context: TaskContext
+    on_start: Callable[[], object]
+    ended: asyncio.Event = attrs.Factory(asyncio.Event)
+    has_started: bool = False
+    value: Any = None
+    error: BaseException | None = None
+
+
+class ProcessRunner(Runner):
+    """Gives each attempt an idle process or a new one; the queue's slots bound their number."""
+
+    def __init__(self) -> None:
+        # While a spawned process imports the main module, it has only the second name.
+        self.main_module = _describe_main("__main__") or _describe_main("__mp_main__")
+        self.children: set[_Child] = set()
+        # Shared with the children's threads: whoever removes a child from it decides what becomes of that child.
+        self.idle: list[_Child] = []
+
+    def check(self, queue: DurableQueue, task_type: TaskType) -> None:  # noqa: ARG002 - as in the base class
+        if getattr(sys, "frozen", False):
+            raise TypeError('run_in="process" needs a Python interpreter; use "thread" in a frozen program')
+        for what, value in ("handler", task_type.handler), ("task class", task_type.codec.task_class):
+            if problem := self._import_problem(value):
+                raise TypeError(
+                    f'with run_in="process" another process imports the {what} of {task_type.name!r}, but {problem}; '
+                    "define it at the top level of a module"
+                )
+
+    def _import_problem(self, value: object) -> str | None:
+        if getattr(value, "__module__", None) in MAIN_NAMES and not self.main_module:
+            return "it is defined in an interactive session or a __main__.py"
+        if inspect.isfunction(value) or inspect.isclass(value):
+            # Not by pickling: a function that is being decorated is not in its module yet.
+            return f"{value.__qualname__} is local or a lambda" if "<" in value.__qualname__ else None
+        try:
+            pickle.dumps(value)
+        except Exception as error:  # noqa: BLE001 - `__reduce__` may raise anything
+            return f"it cannot be pickled ({error})"
+        return None
+
+    def start(self, queue: DurableQueue) -> None:
+        """Do nothing: processes start on demand."""
+
+    async def run(
+        self,
+        task_type: TaskType,
+        record: StoredTask,
+        task: object,
+        context: TaskContext,
+        on_start: Callable[[], object],
+    ) -> Any:
+        dependencies: list[StoredTask] | RemoteError
+        try:
+            dependencies = await context.dependencies()
+        except Exception as error:  # noqa: BLE001 - raised only in a handler that asks for them
+            dependencies = RemoteError(error)
+        # Tests that run side by side have the same ids and times.
+        scope = os.getpid() if isinstance(context._services.clock, FakeQueueClock) else ""  # noqa: SLF001
+        lock_name = f"{scope} {record.id} {record.created_at.timestamp()}"
+        while True:
+            call = _Call((task_type.handler, task, record, dependencies, lock_name), context, on_start)
+            try:
+                child, is_new = self.idle.pop(), False
+            except IndexError:
+                child, is_new = _Child(self), True
+            await child.run(call)
+            if call.error is None:
+                break
+            # A process that has died while it was idle must not cost the task an attempt.
+            if is_new or call.has_started or not isinstance(call.error, ChildProcessError):
+                raise call.error
+        if isinstance(call.value, RemoteError):
+            raise call.value.rebuild()
+        return call.value
+
+    def stop(self) -> None:
+        for child in self.children.copy():
+            child.end(kill=not child.leave_idle())
+
+    async def wait_stopped(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(5 * EXIT_SECONDS):
+                for child in self.children.copy():
+                    if child.loop is asyncio.get_running_loop():
+                        await child.gone.wait()
+
+
+class _Child:
+    """A process, and the thread that does all that blocks: starting it, pickling, the pipe, and reaping it."""
+
+    def __init__(self, pool: ProcessRunner) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.gone = asyncio.Event()
+        self._pool = pool
+        self._owner = Process.current
+        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
+        self._call: _Call | None = None
+        self._lock = threading.Lock()
+        self._running: tuple[ProcessGroup, subprocess.Popen[bytes]] | None = None
+        self._is_ending = False
+        threading.Thread(target=self._main, name="durable_queue process", daemon=True).start()
+        pool.children.add(self)
+
+    async def run(self, call: _Call) -> None:
+        """Wait for the end of a call; if cancelled, for the death of the process."""
+        self._calls.put(call)
+        try:
+            await call.ended.wait()
+        except asyncio.CancelledError:
+            if not self._owner.is_parent:
+                self.end(kill=True)
+                await self.gone.wait()
+            raise
+        if call.error is None and not self._is_ending:
+            self._pool.idle.append(self)
+
+    def leave_idle(self) -> bool:
+        """Leave the idle processes; return whether it was one of them."""
+        with suppress(ValueError):
+            self._pool.idle.remove(self)
+            return True
+        return False
+
+    def end(self, *, kill: bool) -> None:
+        """Kill the process, or let an idle one exit."""
+        if self._owner.is_parent or self._is_ending:
+            return
+        self._is_ending = True
+        self._calls.put(None)
+        if kill:
+            self._kill()
+
+    def _kill(self, *, is_last: bool = False) -> None:
+        with self._lock:
+            # The process too, in case its handler has left the group.
+            for target in self._running or ():
+                target.kill()
+            if is_last:
+                self._running = None
+
+    def _main(self) -> None:
+        self._call = self._calls.get()
+        error: BaseException
+        try:
+            with ExitStack() as stack:
+                process, channel = self._spawn(stack)
+                with channel, suppress(EOFError, OSError):
+                    channel.send((sys.argv, self._pool.main_module))
+                    while self._call is not None and not self._is_ending:
+                        self._exchange(self._call, process, channel)
+                        self._wait_for_call()
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(EXIT_SECONDS)
+            error = ChildProcessError(f"the process of the handler {_describe_exit(process.returncode)}")
+        except BaseException as raised:  # noqa: BLE001 - raised again in the event loop
+            error = raised
+        if self._call is not None:
+            self._call.error = error
+            call_in(self.loop, self._call.ended.set)
+        self._pool.children.discard(self)
+        call_in(self.loop, self.gone.set)
+
+    def _spawn(self, stack: ExitStack) -> tuple[subprocess.Popen[bytes], Channel]:
+        # Not `multiprocessing.Process`: it cannot start in a new group, nor in the daemonic worker of a web server.
+        python = os.fsdecode(spawn.get_executable())
+        flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001 - as it does
+        ours, theirs = Pipe()
+        stack.enter_context(ours)
+        with theirs:
+            group = ProcessGroup(python)
+            stack.callback(group.close)
+            command = [python, *flags, "-c", _PROGRAM, str(theirs.fileno()), *map(str, sys.path)]
+            process = stack.enter_context(group.spawn(command, theirs.fileno()))
+        with self._lock:
+            self._running = (group, process)
+        stack.callback(self._kill, is_last=True)
+        if self._is_ending:
+            self._kill()
+        return process, ours
+
+    def _wait_for_call(self) -> None:
+        self._call = None
+        while True:
+            with suppress(Empty):
+                self._call = self._calls.get(timeout=IDLE_SECONDS)
+                return
+            if self.leave_idle():
+                return
+
+    def _exchange(self, call: _Call, process: subprocess.Popen[bytes], channel: Channel) -> None:
+        channel.send_bytes(_pickle_call(call))
+        has_asked = False
+        while True:
+            # Not by the property, which would count as the handler having seen it (S5.10).
+            if call.context._cancellation_requested and not has_asked:  # noqa: SLF001
+                channel.send_bytes(CANCEL)
+                has_asked = True
+            if not channel.poll(POLL_SECONDS):
+                # A fork may keep the pipe of a dead process open.
+                if process.poll() is not None and not channel.poll():
+                    raise EOFError
+                continue
+            kind, value = _unpickle_message(channel.recv_bytes())
+            if kind == "started":
+                call.has_started = True
+                call_in(self.loop, call.on_start)
+            elif kind == "progress":
+                call.context.report_progress(*value)
+            elif kind == "unloadable":
+                raise value.rebuild()
+            else:
+                call.value = value
+                call_in(self.loop, call.ended.set)
+                return
+
+
+def _pickle_call(call: _Call) -> bytes:
+    try:
+        return pickle.dumps(call.message)
+    except Exception as error:
+        raise TypeError(
+            f'run_in="process" needs a handler and a task that can be pickled: {error}'
+        ) from error
+
+
+def _unpickle_message(message: bytes) -> Any:
+    with suppress(Exception):
+        return pickle.loads(message)  # noqa: S301 - from a child, through a private pipe
+    return "ended", UnpicklableResult()
+
+
+def _describe_main(known_as: str) -> dict[str, str]:
+    """Return what `spawn.prepare` needs to import the main module; nothing if it cannot."""
+    main = sys.modules.get(known_as)
+    if name := getattr(getattr(main, "__spec__", None), "name", None):
+        return {} if name.rpartition(".")[2] == "__main__" else {"init_main_from_name": name}
+    path = Path(getattr(main, "__file__", None) or "")
+    return {"init_main_from_path": str(path.absolute())} if path.is_file() else {}
+
+
+def _describe_exit(status: int) -> str:
+    if status >= 0:
+        # Windows reports a crash as a status that is known in hexadecimal.
+        return f"exited with status {status if status < 256 else hex(status)}"
+    name = next((known.name for known in signal.Signals if known == -status), "unnamed")
+    hint = "; the system may be out of memory" if name == "SIGKILL" else ""
+    return f"was killed by signal {-status} ({name}){hint}"

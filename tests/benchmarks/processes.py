@@ -1,0 +1,60 @@
+"""CPU-bound tasks in processes beside threads, and what a process costs."""
+
+import asyncio
+import os
+import time
+from collections import defaultdict
+
+from durable_queue import DurableQueue
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.benchmarks.measuring import Row, Table, duration, fresh_folder, median
+from tests.queue.process_handlers import compute
+from tests.support import Work
+
+
+def tables(quick):
+    began = time.process_time()
+    compute(Work(3_000_000), None)
+    turns = int(3_000_000 / (time.process_time() - began) * (0.05 if quick else 1))
+    taken = {"process": defaultdict(list), "thread": defaultdict(list)}
+    for _ in range(1 if quick else 3):
+        for run_in, times in taken.items():
+            with fresh_folder() as folder:
+                asyncio.run(_measure(folder, run_in, turns, times))
+    yield Table(
+        title=f'`run_in="process"` with two slots on {os.cpu_count()} cores, FULL',
+        rows=[
+            Row(
+                measure=measure,
+                ours=duration(ours := median(taken["process"][name])),
+                against=f"threads: {duration(other := median(taken['thread'][name]))}",
+                ratio=ours / other,
+                wanted=f"at most {bound}" if bound else "",
+                met=bound and ours / other <= bound,
+            )
+            for name, measure, bound in (
+                ("heavy", "four CPU-bound tasks of a second, processes in use before", 0.6),
+                ("first", "the first empty task, with the start of its process", None),
+                ("later", "a later empty task", None),
+            )
+        ],
+        notes=("Medians, from the enqueue to the last result; processes and threads take turns.",),
+    )
+
+
+async def _measure(folder, run_in, turns, times):
+    async with (
+        SqliteQueueStorage(folder / "queue.db") as storage,
+        DurableQueue(storage, max_concurrent_tasks=2) as queue,
+    ):
+        queue.register(Work, compute, run_in=run_in)
+        for name, sizes in (
+            ("first", [0]),
+            *[("later", [0])] * 50,
+            ("warm", [turns // 5] * 2),
+            ("heavy", [turns] * 4),
+        ):
+            began = time.perf_counter()
+            for task_id in [await queue.enqueue(Work(size)) for size in sizes]:
+                await queue.result(task_id)
+            times[name].append(time.perf_counter() - began)

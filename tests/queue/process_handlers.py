@@ -1,0 +1,98 @@
+"""Handlers for `run_in="process"`, in a module that a new process imports quickly."""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections import defaultdict
+from datetime import timedelta
+
+import attrs
+
+
+@attrs.frozen
+class Call:
+    """Names a function of this module, so that one process serves many cases."""
+
+    task_type = "call"
+    name: str
+    text: str = ""
+
+
+@attrs.frozen
+class Complex:
+    task_type = "complex"
+    value: complex
+
+
+class RefusedError(ConnectionError):
+    def __init__(self, *, codes):
+        super().__init__(f"refused with {len(codes)} codes")
+        self.codes, self.lock = codes, threading.Lock()
+
+
+def dispatch(task, context):
+    return globals()[task.name](task, context)
+
+
+def compute(task, context):
+    return sum(number % 7 for number in range(task.n))
+
+
+def square(task, context):
+    return task.value**2
+
+
+def pid(task, context):
+    return os.getpid()
+
+
+def echo(task, context):
+    return task.text
+
+
+def describe(task, context):
+    return (
+        context.task_id,
+        context.attempt,
+        context.idempotency_key,
+        context.call(context.dependency_results()),
+    )
+
+
+def hold_the_gil(task, context):
+    with subprocess.Popen([sys.executable, "-Sc", "import time; time.sleep(120)"]) as grandchild:
+        context.report_progress(1, f"{os.getpid()} {grandchild.pid}")
+        sum(range(10**10))
+
+
+def until_asked(task, context):
+    for number in range(1001):
+        context.report_progress(number / 1000, str(os.getpid()))
+    while not context.cancellation_requested:
+        time.sleep(0.01)
+    return task.text or None
+
+
+def die(task, context):
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def fail(task, context):
+    if task.text == "refused":
+        raise RefusedError(codes={context.attempt})
+    {
+        "exit": lambda: sys.exit(3),
+        "_exit": lambda: os._exit(3),
+        "decode": b"\xff".decode,
+        "step": lambda: context.call(context.step("one", int)),
+        "postpone": lambda: context.postpone(delay=timedelta(hours=1)),
+        "hand_off": context.hand_off,
+        "progress": lambda: context.report_progress(2),
+    }[task.text]()
+
+
+def unpicklable(task, context):
+    return threading.Lock() if task.text else defaultdict(lambda: 1, one=1)

@@ -1,0 +1,260 @@
+"""`run_in="process"` with real processes; `tests.torture.test_pool` kills the queue's own."""
+
+import asyncio
+import os
+import signal
+import sys
+import threading
+from functools import partial
+
+import psutil
+import pytest
+
+from durable_queue import DeadReason
+from durable_queue._core.failures import reason_of
+from durable_queue._engine import processes
+from durable_queue.serialization import make_converter
+from durable_queue.testing import crash
+from tests.architecture.sources import ROOT
+from tests.platforms import needs_posix
+from tests.queue.common import MINUTE, NOW, assert_task, begin_stop, memory_only, tries
+from tests.queue.handlers import succeed
+from tests.queue.process_handlers import Call, Complex, RefusedError, dispatch, square
+from tests.torture.pool import is_alive
+
+pytestmark = memory_only
+
+
+@pytest.fixture
+async def queue(make_queue):
+    queue = make_queue(max_concurrent_tasks=2)
+    queue.register(Call, dispatch, run_in="process", timeout=MINUTE, retry_policy=tries(1))
+    await queue.start()
+    yield queue
+    await crash(queue)
+
+
+async def until(condition):
+    async with asyncio.timeout(30):
+        while not condition():  # noqa: ASYNC110 - about other processes
+            await asyncio.sleep(0.01)
+
+
+async def ended(queue, *call, **options):
+    return await queue.wait(await queue.enqueue(Call(*call), **options))
+
+
+async def running(queue, *call):
+    """Return the id of a running task, and the processes that it has reported."""
+    task_id = await queue.enqueue(Call(*call))
+    await until(lambda: (report := queue.progress_of(task_id)) and report.fraction == 1)
+    return task_id, *(psutil.Process(int(pid)) for pid in queue.progress_of(task_id).message.split())
+
+
+async def test_a_process_is_reused_and_ends_with_the_stop(queue):
+    """S21.1, S21.4."""
+    before = set(psutil.Process().children())
+    first = await ended(queue, "pid")
+    task = await ended(queue, "describe", depends_on=[first.id], idempotency_key="key")
+    assert task.result == [task.id, 1, "key", {first.id: first.result}]
+    assert len((await ended(queue, "echo", "x" * 5_000_000)).result) == 5_000_000
+    assert (await ended(queue, "pid")).result == first.result != psutil.Process().pid
+
+    await queue.stop()
+
+    assert set(psutil.Process().children()) <= before
+    await queue.start()
+    assert_task(await ended(queue, "pid"), "completed")
+
+
+async def test_an_idle_process_that_dies_or_retires_costs_no_attempt(queue, monkeypatch):
+    """S21.1."""
+    process = psutil.Process((await ended(queue, "pid")).result)
+    process.kill()
+    await until(lambda: not is_alive(process))
+    monkeypatch.setattr(processes, "IDLE_SECONDS", 0.01)
+
+    task = await ended(queue, "pid")
+
+    assert_task(task, "completed", attempts=1)
+    await until(lambda: not psutil.pid_exists(task.result))
+    assert_task(await ended(queue, "pid"), "completed", attempts=1)
+
+
+async def test_the_converter_of_the_queue_serves_task_and_result(make_queue):
+    """S21.1."""
+    converter = make_converter()
+    converter.register_unstructure_hook(complex, lambda value: [value.real, value.imag])
+    converter.register_structure_hook(complex, lambda value, _: complex(*value))
+    async with make_queue(converter=converter) as queue:
+        queue.register(Complex, square, run_in="process")
+
+        assert await queue.result(await queue.enqueue(Complex(2j))) == [-4, 0]
+
+
+@pytest.mark.parametrize(
+    ("handler", "message"),
+    [
+        (lambda task, context: None, "local or a lambda"),
+        (partial(print, threading.Lock()), "cannot be pickled"),
+        (succeed, "plain functions"),
+    ],
+)
+async def test_a_handler_that_no_process_can_run_is_refused(queue, handler, message):
+    """S21.1."""
+    with pytest.raises(TypeError, match=message):
+        queue.register(Call, handler, run_in="process", replace=True)
+
+
+async def test_a_process_that_cannot_start_fails_the_attempt(queue, monkeypatch, tmp_path):
+    monkeypatch.setattr(processes.spawn, "get_executable", lambda: tmp_path / "missing")
+
+    assert_task(await ended(queue, "pid"), "failed", error_type="FileNotFoundError")
+
+
+@pytest.mark.parametrize("how", ["timeout", "force", "grace", "crash"])
+async def test_a_process_that_is_busy_in_c_is_killed_with_its_children(queue, storage, clock, how):
+    """S21.2."""
+    task_id, child, grandchild = await running(queue, "hold_the_gil")
+
+    if how == "timeout":
+        clock.advance(MINUTE)
+        assert_task(await queue.wait(task_id), "failed", error_type="TaskTimeoutError")
+    elif how == "force":
+        await queue.cancel(task_id, force=True)
+        assert_task(await queue.wait(task_id), "cancelled")
+    elif how == "grace":
+        stopping = await begin_stop(queue, NOW)
+        clock.advance(NOW)
+        assert await stopping == [task_id]
+        assert_task(await storage.get(task_id), "pending", attempts=0)
+    else:
+        await crash(queue)
+        await until(lambda: not child.is_running())
+        assert_task(await storage.get(task_id), "running")
+
+    assert not child.is_running()
+    await until(lambda: not is_alive(grandchild))
+
+
+async def test_the_start_of_a_process_does_not_count_for_the_timeout(queue, clock):
+    """S21.2."""
+    task_id = await queue.enqueue(Call("pid"))
+    while not queue._registry.runners[0].children:  # noqa: ASYNC110 - the very turn matters
+        await asyncio.sleep(0)
+    clock.advance(MINUTE)
+
+    assert_task(await queue.wait(task_id), "completed")
+
+
+@needs_posix
+async def test_a_handler_outlives_sigterm_and_the_death_of_another(queue):
+    """S21.2."""
+    task_id, process = await running(queue, "until_asked", "finished")
+    process.send_signal(signal.SIGTERM)
+
+    dead = await ended(queue, "die")
+
+    assert_task(dead, "failed", error_type="ChildProcessError")
+    assert "signal 9 (SIGKILL)" in dead.last_failure.error
+    await queue.cancel(task_id)
+    assert await queue.result(task_id) == "finished"
+
+
+async def test_returning_nothing_after_the_request_to_end_is_not_a_completion(queue):
+    """S21.4, S5.10."""
+    task_id, process = await running(queue, "until_asked")
+    await queue.cancel(task_id)
+
+    assert_task(await queue.wait(task_id), "cancelled")
+    assert (await ended(queue, "pid")).result == process.pid
+
+
+async def test_an_error_that_cannot_be_pickled_reaches_retry_if(queue, caplog):
+    """S21.4."""
+
+    def retry_if(error):
+        return isinstance(error, RefusedError) and error.codes == {1}
+
+    queue.register(Call, dispatch, run_in="process", retry_policy=tries(5), retry_if=retry_if, replace=True)
+
+    task = await ended(queue, "fail", "refused")
+
+    assert_task(task, "failed", attempts=2, error_type="RefusedError", error="refused with 1 codes")
+    assert "raise RefusedError(codes=" in task.last_failure.stack_trace
+    assert "process_handlers.py" in caplog.text
+
+
+async def test_what_fails_in_a_process_is_named(queue):
+    """S21.4."""
+    for case, kind, text in (
+        ("exit", "RuntimeError", "SystemExit(3)"),
+        ("decode", "UnicodeDecodeError", "0xff"),
+        ("step", "QueueStateError", "context.step"),
+        ("postpone", "QueueStateError", "context.postpone"),
+        ("hand_off", "QueueStateError", "context.hand_off"),
+        ("progress", "ValueError", "from 0 to 1"),
+        ("_exit", "ChildProcessError", "status 3"),
+    ):
+        failure = (await ended(queue, "fail", case)).last_failure
+        assert (failure.error_type, text in failure.error) == (kind, True), failure.error
+
+
+async def test_a_result_that_cannot_be_pickled_is_judged_as_json(queue):
+    """S21.1."""
+    assert (await ended(queue, "unpicklable")).result == {"one": 1}
+    task = await ended(queue, "unpicklable", "lock", retry_policy=tries(3))
+    assert (task.attempts, reason_of(task)) == (1, DeadReason.PAYLOAD)
+    assert "UnpicklableResult" in task.last_failure.error
+
+
+SCRIPT = """
+from dataclasses import dataclass
+from durable_queue import BlockingQueue, RetryPolicy
+from durable_queue_sqlite import SqliteQueueStorage
+
+@dataclass
+class Double:
+    task_type = "double"
+    n: int
+
+queue = BlockingQueue(SqliteQueueStorage("queue.db"))
+
+@queue.handler(Double, run_in="process", retry_policy=RetryPolicy.none())
+def double(task, context):
+    return Double(2 * task.n)
+
+if {guard}:
+    task_id = queue.enqueue(Double(2))
+    with queue:
+        task = queue.wait(task_id)
+        print(task.result or task.last_failure.error, "- tasks:", len(queue.get_tasks()))
+"""
+
+
+@pytest.mark.parametrize(
+    ("arguments", "guard", "printed"),
+    [
+        (["script.py"], "__name__ == '__main__'", "{'n': 4} - tasks: 1"),
+        (["-m", "script"], "__name__ == '__main__'", "{'n': 4} - tasks: 1"),
+        (["script.py"], "True", "to a module of their own - tasks: 1"),
+        (
+            ["-c", "exec(__import__('pathlib').Path('script.py').read_text())"],
+            "True",
+            "top level of a module",
+        ),
+    ],
+)
+async def test_a_handler_in_the_main_module(storage, tmp_path, monkeypatch, arguments, guard, printed):
+    """S21.1."""
+    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
+    (tmp_path / "script.py").write_text(SCRIPT.format(guard=guard))
+    pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.STDOUT}
+    script = await asyncio.create_subprocess_exec(
+        sys.executable, "-Werror", *arguments, cwd=tmp_path, **pipes
+    )
+
+    output = (await script.communicate())[0].decode().strip()
+
+    assert output.endswith(printed), output
+    assert "Warning" not in output
