@@ -30,6 +30,7 @@ pytest.register_assert_rewrite(
     "contract_tests._queries",
     "contract_tests._readiness",
     "contract_tests._records",
+    "contract_tests._steps",
     "contract_tests._unreadable",
     "contract_tests._walk",
 )
@@ -49,7 +50,7 @@ from contract_tests._paging import PagingArea  # noqa: E402
 from contract_tests._queries import QueriesArea  # noqa: E402
 from contract_tests._readiness import ReadinessArea  # noqa: E402
 from contract_tests._records import RecordsArea  # noqa: E402
-from contract_tests._steps import StepsArea
+from contract_tests._steps import StepsArea  # noqa: E402
 from contract_tests._unreadable import UnreadableArea  # noqa: E402
 from contract_tests._walk import WalkArea  # noqa: E402
 

@@ -59,6 +59,8 @@ class StepsArea(ContractBase):
                 assert await storage.get_step(make_task(), "step") == (
                     None if status is TaskStatus.COMPLETED else "1"
                 )
+                await storage.save_steps([_step("task", "late")])
+                assert bool(await storage.get_step_names(make_task())) is (status is not TaskStatus.COMPLETED)
                 await storage.delete("task")
 
     @pytest.mark.asyncio

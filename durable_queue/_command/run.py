@@ -93,8 +93,7 @@ def run_file(
             lambda: run_file(path, database, slots, jobs=jobs, plan=plan, retry=retry, again=again)
         )
     make_encodable()
-    # The command prints failed tasks and a refused start itself.
-    logging.getLogger("durable_queue").addFilter(lambda record: not hasattr(record, "task_id"))
+    logging.getLogger("durable_queue").addFilter(_is_not_printed)
     try:
         database = _checked_database(path, database)
         with _refusing_errors(database):
@@ -113,7 +112,14 @@ def run_file(
         print_errors(*error.problems)
     except RefusedError as error:
         print_errors(f"durable-queue run: error: {error}")
+    finally:
+        logging.getLogger("durable_queue").removeFilter(_is_not_printed)
     return REFUSED
+
+
+def _is_not_printed(record: logging.LogRecord) -> bool:
+    # The command prints failed tasks and a refused start itself.
+    return not hasattr(record, "task_id")
 
 
 def _has_content(path: Path) -> bool:

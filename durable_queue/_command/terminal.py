@@ -21,7 +21,7 @@ _STYLES = {
         "2": "dim",
         "31": "red failed",
         "32": "green completed",
-        "33": "yellow cancelled retry retrying held parked interrupted",
+        "33": "yellow cancelled retry retrying postponed held parked interrupted",
         "36": "cyan running started handed-off",
     }.items()
     for word in words.split()
