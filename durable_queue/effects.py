@@ -31,7 +31,10 @@ class RunningStep:
         task: its task.
         name: its name.
         is_marked: whether its result may have been stored with an effect.
+        has_seen_request: whether its function has seen that the task is asked to stop.
     """
+
+    has_seen_request = False
 
     def __init__(self, task: StoredTask, name: str) -> None:
         self.task, self.name, self.is_marked = task, name, False
@@ -55,9 +58,17 @@ running_step: ContextVar[RunningStep | None] = ContextVar("durable_queue_step", 
 
 
 def step_of(context: TaskContext) -> RunningStep | None:
-    """Return the step of this task that the caller is in, or None."""
-    step = running_step.get()
-    return step if step is not None and step.task.id == context.task_id else None
+    """Return the step of this task that the caller is in, or None; TaskStateError if that cannot be told."""
+    step, steps = running_step.get(), context._steps  # noqa: SLF001 - hidden from handlers
+    if step is not None and step.task.id == context.task_id:
+        return step
+    if steps is not None and steps.calls:
+        # A marker for the whole task would skip its remaining steps.
+        raise TaskStateError(
+            f"a step of task {context.task_id!r} is running, but done was called outside its context; start threads "
+            "with asyncio.to_thread, or mark the task after its last step"
+        )
+    return None
 
 
 class MemoryEffects:

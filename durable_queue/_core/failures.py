@@ -59,13 +59,15 @@ def failure_of(
 def place_of(error: BaseException | None) -> str | None:
     """Return the file and line where an error was raised, or None; for a group, those of its first error.
 
-    Frames of asyncio are skipped: they do not show where the handler was waiting.
+    Frames of asyncio and of steps are skipped: they do not show where the handler was waiting.
     """
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     place, trace = None, None if error is None else error.__traceback__
     while trace is not None:
-        if str(trace.tb_frame.f_globals.get("__name__")).partition(".")[0] != "asyncio":
+        module, name = str(trace.tb_frame.f_globals.get("__name__")), trace.tb_frame.f_code.co_qualname
+        is_of_step = module == "durable_queue._engine.remembered" or name == "TaskContext.step"
+        if module.partition(".")[0] != "asyncio" and not is_of_step:
             place = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_lineno}"
         trace = trace.tb_next
     return place

@@ -126,14 +126,12 @@ class Attempt:
         current_context.set(self.context)
         process = Process.current
         try:
+            outcome = None
             try:
                 outcome = await self._run()
             finally:
-                if (steps := self.context._steps) is not None and not process.is_parent:
-                    await steps.finish(is_stopped=self._stopped is not None)
-                    if steps.unstorable is not None:
-                        self._in_handler = False
-                        raise steps.unstorable
+                if self.context._steps is not None and not process.is_parent:
+                    await self._finish_steps(has_returned=outcome is not None)
             self.outcome = outcome
         except BaseException as error:
             process.exit_child(error)
@@ -178,6 +176,25 @@ class Attempt:
             context._check_finished()
         self._in_handler = False
         return Completed(result_text=encode_result(task_type.converter, value), duration=self._elapsed())
+
+    async def _finish_steps(self, *, has_returned: bool) -> None:
+        """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
+        steps, stopped = self.context._steps, self._stopped
+        assert steps is not None
+        # A plain handler that has returned after a stop has dealt with the steps that it cut short.
+        self.is_in_thread = steps.is_cut_short = False
+        if stopped is not None:
+            steps.stop()
+        await steps.finish()
+        if steps.unstorable is not None:
+            self._in_handler, self._stopped = False, None
+            raise steps.unstorable
+        if not has_returned:
+            # The handler's own error counts, not a time-out during this wait.
+            self._stopped = stopped
+        elif steps.is_cut_short:
+            self._in_handler = True
+            raise asyncio.CancelledError
 
     def _on_runner_done(self, runner: asyncio.Task[None]) -> None:
         if runner.cancelled():
@@ -301,7 +318,9 @@ class Attempt:
             self._timers += (self._clock.call_later(LAST_SECOND, self._cancel),)
 
     def _cancel(self) -> None:
-        if not self.is_in_thread:
+        if self.is_in_thread:
+            self.context._stop_steps()
+        else:
             message = _CancelMessage()
             self._cancellation = weakref.ref(message)
             self._runner.cancel(message)

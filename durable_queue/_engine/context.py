@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
+from concurrent.futures import CancelledError
 from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
 from hashlib import blake2b
@@ -19,6 +20,7 @@ from durable_queue._engine.flow import Flow
 from durable_queue._engine.progress import ProgressBoard, Subject
 from durable_queue._engine.threads import HandlerThreads, Process, Returned, is_in
 from durable_queue.clock import QueueClock, check_instant, later
+from durable_queue.effects import running_step
 from durable_queue.errors import HandOffError, QueueStateError, TaskCancelledError, TaskStateError
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key
@@ -75,6 +77,7 @@ class TaskContext:
     """
 
     _steps: Steps | None = None
+    _are_steps_stopped = False
     _postponed_until: datetime | None = None
 
     def __init__(self, task: StoredTask, services: Services) -> None:
@@ -108,6 +111,8 @@ class TaskContext:
         is_requested = self._cancellation_requested
         if is_requested:
             self._has_seen_request = True
+            if (step := running_step.get()) is not None:
+                step.has_seen_request = True
         return is_requested
 
     def raise_if_cancelled(self) -> None:
@@ -172,6 +177,7 @@ class TaskContext:
             ValueError: the name is invalid, or was used before in this attempt.
             PayloadError: the result cannot be stored as JSON; the task fails without a retry.
             NotImplementedError: the storage keeps no steps; the function is not called.
+            TaskCancelledError: the queue has stopped this attempt; the function is not called.
             TaskStateError: the attempt has ended.
         """
         check_name(name, "the name of a step")
@@ -182,7 +188,10 @@ class TaskContext:
             raise QueueStateError(
                 "a step runs in the queue's event loop; write context.call(context.step(...))"
             )
-        self._steps = self._steps or self._services.steps_of(self._task)
+        if self._steps is None:
+            self._steps = self._services.steps_of(self._task)
+            if self._are_steps_stopped:
+                self._steps.stop()
         return await self._steps.run(name, partial(function, *args, **kwargs))
 
     def step_key(self, name: str) -> str:
@@ -282,13 +291,23 @@ class TaskContext:
             carried.close()
             coroutine.close()
             raise
-        value: T = answer.result().value
+        try:
+            value: T = answer.result().value
+        except CancelledError:
+            if self._are_steps_stopped:
+                self.raise_if_cancelled()
+            raise
         return value
 
     def _check_running(self, what: str) -> None:
         self._process.check()
         if self._returned:
             raise TaskStateError(f"the attempt of task {self.task_id!r} has ended; it cannot {what} any more")
+
+    def _stop_steps(self) -> None:
+        self._are_steps_stopped = True
+        if self._steps is not None:
+            self._steps.stop()
 
     def _check_finished(self) -> None:
         """Raise if a handler has returned None after seeing the request to stop (S5.10)."""

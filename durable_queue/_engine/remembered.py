@@ -16,7 +16,7 @@ from durable_queue._engine.faults import Faults
 from durable_queue._engine.threads import HandlerThreads, Returned
 from durable_queue._json import JsonText
 from durable_queue.effects import RunningStep, running_step
-from durable_queue.errors import EffectDoneError, PayloadError
+from durable_queue.errors import EffectDoneError, PayloadError, TaskCancelledError
 from durable_queue.serialization import encode_result
 from durable_queue.storage import QueueStorage, StoredStep
 from durable_queue.tasks import StoredTask
@@ -36,7 +36,7 @@ class StepStore:
     def __init__(self, storage: QueueStorage, faults: Faults, is_started: Callable[[], bool]) -> None:
         self.storage = storage
         self._faults = faults
-        self._is_started = is_started
+        self.is_started = is_started
         self._batch: list[StoredStep] = []
         self._write: asyncio.Task[None] | None = None
 
@@ -61,7 +61,7 @@ class StepStore:
             try:
                 answer = await method(*arguments)
             except Exception as error:
-                if isinstance(error, NotImplementedError) or not self._is_started():
+                if isinstance(error, NotImplementedError) or not self.is_started():
                     raise
                 has_failed = True
                 self._faults.report(method.__name__, error)
@@ -77,13 +77,15 @@ class Steps:
 
     Attributes:
         threads: how many of their functions run in a thread.
+        calls: how many are being called.
+        is_cut_short: whether `stop` has cancelled one.
         unstorable: why a result could not be stored, which fails the task whatever the handler does.
     """
 
     def __init__(
         self, task: StoredTask, store: StepStore, pool: HandlerThreads, converter: cattrs.Converter
     ) -> None:
-        self.threads = 0
+        self.threads = self.calls = 0
         self.unstorable: PayloadError | None = None
         self._task = task
         self._store = store
@@ -91,7 +93,7 @@ class Steps:
         self._converter = converter
         self._used: set[str] = set()
         self._stored: asyncio.Task[frozenset[str]] | None = None
-        self._is_aborted = False
+        self.is_cut_short = self._is_stopped = self._is_aborted = False
         # What the attempt waits for, each with the asyncio task whose cancellation ends it, if there is one.
         self._pending: dict[asyncio.Future[Any], asyncio.Task[Any] | None] = {}
 
@@ -108,7 +110,9 @@ class Steps:
         try:
             # The names once, so that a new step costs no read.
             self._stored = self._stored or asyncio.Task(self._read_names())
-            text = await self._read(name) if name in await asyncio.shield(self._stored) else None
+            text = await self._read(name) if name in await _shielded(self._stored) else None
+            if text is None and (self._is_stopped or self._is_aborted or not self._store.is_started()):
+                raise TaskCancelledError(f"the attempt is to end, so the step {name!r} was not begun")
             return _json.decode(text or await self._call(name, call))
         finally:
             ended.set_result(None)
@@ -118,19 +122,24 @@ class Steps:
         if not is_coroutine_function(call):
             # A thread cannot be cancelled, so its result is stored even if its caller is.
             job = self._track(asyncio.Task(self._call_plain(running, call)))
-            found = (await asyncio.shield(job)).value
+            found = (await _shielded(job)).value
             if isinstance(found, JsonText):
                 return found
-            return await self._remember(running, await _value_of(running, lambda: found))
-        return await self._remember(running, await _value_of(running, call))
+            return await self._remember(running, await self._value_of(running, lambda: found))
+        return await self._remember(running, await self._value_of(running, call))
 
     async def _call_plain(self, running: RunningStep, call: Callable[[], Any]) -> Returned:
         """Return the stored result, or the awaitable that a wrapper such as a lambda has returned."""
         self.threads += 1
         try:
-            value = await _value_of(running, partial(self._pool.run, call, lambda: None))
+            value = await self._value_of(running, partial(self._pool.run, call, lambda: None))
         finally:
             self.threads -= 1
+        if value is None and running.has_seen_request and not running.is_marked:
+            # As for a plain handler (S5.10): it has given up, and must not count as done.
+            raise TaskCancelledError(
+                f"the step {running.name!r} returned nothing after it had seen that it is to end"
+            )
         return Returned(value if inspect.isawaitable(value) else await self._remember(running, value))
 
     async def _remember(self, running: RunningStep, value: object) -> JsonText:
@@ -146,8 +155,22 @@ class Steps:
             error.add_note(f"It is the result of the step {running.name!r}.")
             self.unstorable = error
             raise
-        await asyncio.shield(self._track(self._store.save(step)))
+        await _shielded(self._track(self._store.save(step)))
         return step.result_text
+
+    async def _value_of(self, running: RunningStep, call: Callable[[], Awaitable[Any]]) -> Any:
+        token = running_step.set(running)
+        self.calls += 1
+        try:
+            return await call()
+        except EffectDoneError:
+            # The thread of an abandoned attempt has marked this step first; its result counts.
+            if not running.is_marked:
+                raise
+            return None
+        finally:
+            self.calls -= 1
+            running_step.reset(token)
 
     async def _read_names(self) -> frozenset[str]:
         return frozenset(await self._store.persist(self._store.storage.get_step_names, self._task))
@@ -166,20 +189,21 @@ class Steps:
             # Its caller may have been cancelled, and asyncio would log the error with the application's text.
             work.exception()
 
-    async def finish(self, *, is_stopped: bool) -> None:
-        """Wait for the steps that outlast their handler, so that none runs beside the next attempt (S20.2).
-
-        A cancellation is passed on to the coroutines among them.
-        """
+    async def finish(self) -> None:
+        """Wait for the steps that outlast their handler, so that none runs beside the next attempt (S20.2)."""
         while (left := [work for work in self._pending if not work.done()]) and not self._is_aborted:
-            if is_stopped:
-                for caller in filter(None, map(self._pending.get, left)):
-                    if not caller.cancelling():
-                        caller.cancel()
             try:
                 await asyncio.wait(left)
             except asyncio.CancelledError:
-                is_stopped = True
+                self.stop()
+
+    def stop(self) -> None:
+        """Cancel the callers of the running steps, and begin no new one; threads and writes go on."""
+        self._is_stopped = True
+        for work, caller in self._pending.items():
+            if caller is not None and not work.done() and not caller.cancelling():
+                self.is_cut_short = True
+                caller.cancel()
 
     def abort(self) -> None:
         """Store nothing more, as at the end of the process."""
@@ -188,14 +212,8 @@ class Steps:
             (caller or work).cancel()
 
 
-async def _value_of(running: RunningStep, call: Callable[[], Awaitable[Any]]) -> Any:
-    token = running_step.set(running)
-    try:
-        return await call()
-    except EffectDoneError:
-        # The thread of an abandoned attempt has marked this step first; its result counts.
-        if not running.is_marked:
-            raise
-        return None
-    finally:
-        running_step.reset(token)
+async def _shielded(work: asyncio.Future[_T]) -> _T:
+    """Like `asyncio.shield`, which from Python 3.14 on logs the text of an error that comes after a cancellation."""
+    if not work.done():
+        await asyncio.wait([work])
+    return work.result()

@@ -90,7 +90,9 @@ async def test_drain_can_wait_for_retries(queue, network, clock, obstacle):
     await queue.enqueue(Work(), delay=HOUR)
     draining = asyncio.create_task(queue.drain(retries=True))
     await queue.drain()
-    await queue.drain()
+    for _ in range(3):
+        await queue.drain()
+        await after_the_storage(queue)
     assert not draining.done()
     if obstacle == "hold":
         await queue.hold(task_id)

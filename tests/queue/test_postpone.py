@@ -76,10 +76,11 @@ async def test_an_error_or_a_cancellation_comes_first(queue, status):
 
 
 @memory_only
-async def test_a_time_that_has_just_passed_means_in_a_second(queue, clock):
-    task_id = await submit(queue, lambda task, context: context.postpone(until=clock.now()))
+@pytest.mark.parametrize(("ahead", "delay"), [(HOUR, HOUR), (-SECOND, SECOND)])
+async def test_a_time_is_at_least_a_second_ahead(queue, clock, ahead, delay):
+    task_id = await submit(queue, lambda task, context: context.postpone(until=clock.now() + ahead))
     await queue.drain()
-    assert (await queue.get_task(task_id)).next_attempt_at == clock.now() + SECOND
+    assert (await queue.get_task(task_id)).next_attempt_at == clock.now() + delay
 
 
 @memory_only

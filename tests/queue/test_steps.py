@@ -128,6 +128,8 @@ async def test_wrong_use_raises_without_a_call(queue):
     assert_task(await outcome(queue, handler), "completed")
     with pytest.raises(TaskStateError, match="has ended"):
         await contexts[0].step("late", order.charge)
+    with pytest.raises(TaskStateError, match="has ended"):
+        contexts[0].postpone(delay=HOUR)
     assert order.calls == 1
 
 
@@ -180,7 +182,7 @@ async def test_an_attempt_waits_for_the_step_beside_one_that_raised(queue, handl
     await after_the_storage(queue)
     assert_task(await queue.get_task(task_id), "running")
     handler.released.set() if returns else clock.advance(SECOND)
-    assert_task(await queue.wait(task_id), "failed")
+    assert_task(await queue.wait(task_id), "failed", error_type="RuntimeError")
     assert (await queue.explain(task_id)).steps == ("slow",) * returns
 
 
@@ -279,3 +281,23 @@ async def test_a_queue_without_steps_makes_no_call_for_them(make_queue, flaky):
         await queue.drain()
     await queue.explain(task_id)
     assert [name for name in flaky.calls if "step" in name] == []
+
+
+@memory_only
+async def test_the_key_of_a_step_is_the_same_in_every_release(queue):
+    await submit(queue, lambda task, context: context.step_key("charge"))
+    assert (
+        await queue.result(await queue.enqueue(Work(), idempotency_key="k"))
+        == "e5ae7e0dc2ce17d560d36e29d52abf7c"
+    )
+
+
+@memory_only
+async def test_a_marker_that_has_lost_its_step_is_refused(queue, storage):
+    """S20.3: `run_in_executor` does not carry context variables."""
+
+    async def book(context):
+        await asyncio.get_running_loop().run_in_executor(None, MemoryEffects(storage).done, context)
+
+    task = await outcome(queue, lambda task, context: context.step("book", book, context))
+    assert ("to_thread" in task.last_failure.error, storage.has_markers) == (True, False)
