@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
@@ -244,3 +245,8 @@ def _took(duration: timedelta | None) -> str:
 
 def _is_verdict(failure: TaskFailure | None) -> bool:
     return failure is not None and failure.error_type == DependencyFailedError.__name__
+
+
+def is_not_printed(record: logging.LogRecord) -> bool:
+    """Return whether a log record is news: the command prints failed tasks and a refused start itself."""
+    return not hasattr(record, "task_id")

@@ -36,7 +36,7 @@ from durable_queue._command.logs import log_name
 from durable_queue._command.plan import Plan, RefusedError, Run, find_run, read_run, select
 from durable_queue._command.printer import Printer, make_encodable, print_errors
 from durable_queue._command.process import Processes
-from durable_queue._command.report import Report, describe_plan, describe_progress, stamped
+from durable_queue._command.report import Report, describe_plan, describe_progress, is_not_printed, stamped
 from durable_queue._command.store import RunStore, release_others
 from durable_queue._command.stored_run import database_of, job_name, log_folder, payload_of
 from durable_queue._command.terminal import Terminal, command_line
@@ -93,7 +93,7 @@ def run_file(
             lambda: run_file(path, database, slots, jobs=jobs, plan=plan, retry=retry, again=again)
         )
     make_encodable()
-    logging.getLogger("durable_queue").addFilter(_is_not_printed)
+    logging.getLogger("durable_queue").addFilter(is_not_printed)
     try:
         database = _checked_database(path, database)
         with _refusing_errors(database):
@@ -113,13 +113,8 @@ def run_file(
     except RefusedError as error:
         print_errors(f"durable-queue run: error: {error}")
     finally:
-        logging.getLogger("durable_queue").removeFilter(_is_not_printed)
+        logging.getLogger("durable_queue").removeFilter(is_not_printed)
     return REFUSED
-
-
-def _is_not_printed(record: logging.LogRecord) -> bool:
-    # The command prints failed tasks and a refused start itself.
-    return not hasattr(record, "task_id")
 
 
 def _has_content(path: Path) -> bool:
