@@ -17,6 +17,13 @@ DECODERS_THAT_RUN_CODE = {
     "yaml",
     "ruamel",
 }
+PICKLES_CALLS = {
+    "durable_queue._engine.child": "pickle",
+    "durable_queue._engine.cluster_call": "cloudpickle",
+    "durable_queue._engine.processes": "pickle",
+    "durable_queue._engine.remote": "pickle",
+}
+"""For `run_in`: they unpickle only what the program's own processes or cluster send, never anything stored."""
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}
 
 
@@ -24,7 +31,8 @@ RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path
 def test_no_data_can_become_code(module):
     """S1.1: a task is data: nothing here unpickles, evaluates or imports by a name that is not written out."""
     file = MODULES[module]
-    assert not {name.split(".")[0] for name in imports(file)} & DECODERS_THAT_RUN_CODE
+    forbidden = DECODERS_THAT_RUN_CODE - {PICKLES_CALLS.get(module)}
+    assert not {name.split(".")[0] for name in imports(file)} & forbidden
     for node in ast.walk(ast.parse(file.read_text("utf-8"))):
         # Also where it is not called: a name can be handed on. `re.compile` is an attribute and no such thing.
         assert not (isinstance(node, ast.Name) and node.id in RUNS_TEXT), ast.unparse(node)

@@ -12,7 +12,6 @@ import pytest
 
 from durable_queue import DeadReason
 from durable_queue._core.failures import reason_of
-from durable_queue._engine import processes
 from durable_queue.serialization import make_converter
 from durable_queue.testing import crash
 from tests.architecture.sources import ROOT
@@ -72,7 +71,7 @@ async def test_an_idle_process_that_dies_or_retires_costs_no_attempt(queue, monk
     process = psutil.Process((await ended(queue, "pid")).result)
     process.kill()
     await until(lambda: not is_alive(process))
-    monkeypatch.setattr(processes, "IDLE_SECONDS", 0.01)
+    monkeypatch.setattr("durable_queue._engine.processes.IDLE_SECONDS", 0.01)
 
     task = await ended(queue, "pid")
 
@@ -107,7 +106,7 @@ async def test_a_handler_that_no_process_can_run_is_refused(queue, handler, mess
 
 
 async def test_a_process_that_cannot_start_fails_the_attempt(queue, monkeypatch, tmp_path):
-    monkeypatch.setattr(processes.spawn, "get_executable", lambda: tmp_path / "missing")
+    monkeypatch.setattr("multiprocessing.spawn.get_executable", lambda: tmp_path / "missing")
 
     assert_task(await ended(queue, "pid"), "failed", error_type="FileNotFoundError")
 

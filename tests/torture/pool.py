@@ -22,9 +22,10 @@ def is_alive(process):
 
 def until(condition, what):
     deadline = time.monotonic() + 40
-    while not condition():
+    while not (value := condition()):
         assert time.monotonic() < deadline, f"still waiting for {what}"
         time.sleep(0.02)
+    return value
 
 
 class Members(ExitStack):
@@ -61,6 +62,10 @@ class Members(ExitStack):
                     found.append(process)
         return found
 
+    def consumer_among(self, members):
+        note = (self.folder / "queue.db.lock").read_text()
+        return next((member for member in members if f'"pid": {member.pid},' in note), None)
+
     def journal(self):
         """Return the task, the process and the member of each line."""
         return [
@@ -87,20 +92,23 @@ def kill_at_random(folder, kills, seed):
     """Return the number of attempts, or raise AssertionError."""
     chance = random.Random(seed)
     with Members(folder, tasks=2) as members:
-        consumer = members.start()
-        for left in reversed(range(kills)):
-            standby = members.start()
-            # The others fall into the take-over and the start of processes too.
-            if left % 2 == 0:
+        alive = []
+        for number in range(kills):
+            # Every other kill follows the take-over directly, and so falls into the start of processes.
+            if number % 2 == 0:
+                alive.extend(members.start() for _ in range(3 - len(alive)))
+            consumer = until(lambda: members.consumer_among(alive), "a take-over")
+            if number % 2 == 0:
                 members.wait_running(consumer)
-            time.sleep(chance.uniform(0, 0.3))
+            time.sleep(chance.uniform(0, 0.4))
             consumer.kill()
-            if not left:
+            if number == kills - 1:
                 (folder / "end").touch()
+            alive.remove(consumer)
             members.wait_gone(consumer)
-            consumer = standby
-        assert consumer.wait(40) == 0
-        members.wait_gone(consumer)
+        for member in alive:
+            assert member.wait(40) == 0
+            members.wait_gone(member)
         return members.count_attempts()
 
 
