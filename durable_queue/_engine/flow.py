@@ -292,6 +292,7 @@ class Flow:
 
     Attributes:
         holds_back: whether the last step has left ready tasks that may not start yet.
+        handed_off: by type, the open hand-offs of runners, which count for the concurrency limits.
         rates: the rate limits.
         is_limited: whether any limit, rate or gate has been set.
     """
@@ -299,6 +300,7 @@ class Flow:
     def __init__(self, clock: QueueClock, registry: Registry, claim_again: Callable[[], object]) -> None:
         self.holds_back = False
         self.is_limited = False
+        self.handed_off: Counter[str] = Counter()
         self._clock = clock
         self._registry = registry
         self._claim_again = claim_again
@@ -332,6 +334,10 @@ class Flow:
         """Add a concurrency limit that several types share; ValueError if the name is taken."""
         if name in self._shared:
             raise ValueError(f"there is a concurrency limit {name!r} already")
+        self.set_limit(name, most, types)
+
+    def set_limit(self, name: str, most: int, types: Collection[str]) -> None:
+        """Add or replace a concurrency limit that several types share."""
         self._shared[name] = most, frozenset(types)
         self.is_limited = True
 
@@ -380,6 +386,7 @@ class Flow:
     def stop(self) -> None:
         """Stop watching the gates, and cancel the timer."""
         self._is_watching = False
+        self.handed_off.clear()
         while self._watches:
             self._watches.pop()()
         self._disarm()
@@ -387,6 +394,8 @@ class Flow:
 
     def limits(self, running: Iterable[str]) -> StepLimits:
         """Return the limits for the claims of one step, given the type name of each attempt that keeps its slot."""
+        if self.handed_off:
+            running = Counter(running) + self.handed_off
         return StepLimits(
             self._registry, self.rates, self._gates, running, microseconds(self._clock), shared=self._shared
         )

@@ -18,10 +18,16 @@ LAYERS = (
     {"_collection_hooks", "_converter", "_flaky_storage", "effects", "memory", "serialization"},
     {"_engine"},
     {"preview", "queue", "submission"},
-    {"blocking", "signals"},
+    {"blocking", "dask", "signals"},
     {"testing"},
 )
-EXTRAS = {"schedules": {"cronsim"}, "limits": {"psutil"}}
+EXTRAS = {
+    "schedules": {"cronsim"},
+    "limits": {"psutil"},
+    "dask": {"distributed"},
+    "_engine.cluster": {"distributed"},
+    "_engine.cluster_call": {"cloudpickle", "distributed"},
+}
 """Optional dependencies, imported on first use."""
 ENTRY_POINTS = {"", "__main__", "_command", "web"}
 """The modules above all layers: the package's `__init__`, the command and the dashboard."""
@@ -83,7 +89,7 @@ def test_the_queue_needs_attrs_cattrs_and_sortedcontainers_only(module):
     outside = {name.split(".")[0] for name in imports(MODULES[module])} - sys.stdlib_module_names
 
     assert outside <= {"attrs", "cattrs", "durable_queue", "sortedcontainers"} | EXTRAS.get(
-        component(module), set()
+        module.removeprefix("durable_queue."), set()
     )
     assert "sqlite3" not in imports(MODULES[module])
 

@@ -6,7 +6,7 @@ from tests.sqlite.support import run_python
 IMPORT_WITHOUT_POSIX = """
     import importlib, os, signal, sys, time
     # These choose by the name of the system, which stays what it is.
-    import freezegun, hypothesis, psutil, pytest
+    import distributed, freezegun, hypothesis, psutil, pytest
     import durable_queue._command.run, durable_queue_sqlite
 
     for number in signal.Signals:

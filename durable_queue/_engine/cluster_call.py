@@ -1,0 +1,152 @@
+"""One call on a Dask cluster: its reference, and the code that runs on the worker."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import re
+import socket
+import uuid
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import timedelta
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import cloudpickle
+from distributed import Reschedule, get_worker
+
+from durable_queue._checks import NAME_LIMIT
+from durable_queue._engine.remote import RemoteContext, RemoteError
+from durable_queue.clock import SystemQueueClock
+from durable_queue.errors import PayloadError, TaskTimeoutError
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask
+
+REPORT_EVERY = 0.2
+"""Seconds between two reports of a running call, and between its checks for cancellation."""
+
+_REFERENCE = re.compile(r"dask:(\w{16}):(\w{16}):(\w{16}):(\d+):(.+)", re.DOTALL)
+
+
+class Reference(NamedTuple):
+    """The name of a hand-off and of its published future; a stored format.
+
+    Attributes:
+        owner: identifies the store; see `owner_of`.
+        scheduler: identifies the scheduler's process.
+        series: random for each start of a queue, so that no attempt gets the result of another.
+        number: counts the hand-offs of the series.
+        task_id: the task's id; a very long one is cut.
+    """
+
+    owner: str
+    scheduler: str
+    series: str
+    number: int
+    task_id: str
+
+    def __str__(self) -> str:
+        return ":".join(("dask", *map(str, self)))[:NAME_LIMIT]
+
+    @classmethod
+    def parse(cls, name: object) -> Reference | None:
+        """Return the parts of a name; None for other hand-offs and datasets."""
+        found = _REFERENCE.fullmatch(name) if isinstance(name, str) else None
+        return cls(found[1], found[2], found[3], int(found[4]), found[5]) if found else None
+
+
+def digest(*parts: object) -> str:
+    """Return 16 hex digits for some values."""
+    return blake2b(ascii(parts).encode(), digest_size=8).hexdigest()
+
+
+def owner_of(storage: QueueStorage) -> str:
+    """Return a name that no other store in use has; it outlasts the process if the storage has a `path`."""
+    with suppress(AttributeError, OSError, TypeError):
+        path = Path(storage.path).resolve()  # type: ignore[attr-defined]
+        return digest(socket.gethostname(), uuid.getnode(), str(path), path.stat().st_ino)
+    return digest(os.getpid(), vars(storage).setdefault("_dask_owner", uuid.uuid4()))
+
+
+def timeout_error(limit: timedelta | None) -> TaskTimeoutError:
+    """Return the error of a call that has run for too long."""
+    return TaskTimeoutError(f"the attempt took longer than {limit}")
+
+
+def pack(value: object) -> bytes:
+    """Pickle a value, so that Dask neither searches it for keys nor fails other calls over it."""
+    return bytes(cloudpickle.dumps(value))
+
+
+def unpack_result(data: bytes | str) -> Any:
+    """Return the value or `RemoteError` in what `run_call` has returned; PayloadError if there is none."""
+    if isinstance(data, str):
+        raise PayloadError(f"the result, a {data}, cannot be pickled or stored as JSON")
+    try:
+        return cloudpickle.loads(data)
+    except Exception as error:
+        raise PayloadError(f"the result cannot be unpickled here: {type(error).__name__}") from error
+
+
+def run_call(data: bytes) -> bytes | str:
+    """Run a packed handler, task and context; return the packed outcome, or the type of an unpicklable one."""
+    try:
+        handler, task, context = cloudpickle.loads(data)
+    except Exception as error:  # noqa: BLE001 - usually a module that the worker lacks
+        return pack(RemoteError(error))
+    value = context.run_on_worker(handler, task)
+    try:
+        return pack(value)
+    except Exception:  # noqa: BLE001 - the application's objects may raise anything
+        return type(value).__name__
+
+
+class ClusterContext(RemoteContext):
+    """A context that reports through the events of a Dask worker."""
+
+    _latest: tuple[float, str | None] | None = None
+
+    def __init__(
+        self, task: StoredTask, dependencies: Sequence[StoredTask], timeout: timedelta | None, topic: str
+    ) -> None:
+        super().__init__(task, dependencies)
+        self._timeout = timeout
+        self._topic = topic
+
+    def run_on_worker(self, handler: Any, task: object) -> Any:
+        """Return what `run_handler` does, or the error of the time-out, which also holds while no queue runs."""
+        worker, clock = get_worker(), SystemQueueClock()
+        key, began = worker.get_current_task(), clock.monotonic()
+
+        def is_late() -> bool:
+            return self._timeout is not None and clock.monotonic() - began > self._timeout.total_seconds()
+
+        async def report() -> None:
+            sent = None
+            for turn in itertools.count():
+                await asyncio.sleep(REPORT_EVERY)
+                if self._returned:
+                    return
+                state = worker.state.tasks.get(key)
+                is_dropped, news = state is None or state.state == "cancelled", (is_late(), self._latest)
+                self._cancellation_requested = is_dropped or news[0]
+                # Repeated now and then, for a queue that has started since.
+                if any(news) and not is_dropped and (news != sent or turn % 10 == 0):
+                    worker.log_event(self._topic, (self._task.hand_off_reference, *news))
+                    sent = news
+
+        worker.loop.add_callback(report)
+        value = self.run_handler(handler, task)
+        if is_late():
+            return RemoteError(timeout_error(self._timeout))
+        if self._has_seen_request:
+            # Dask gives the outcome of a dropped call to a new one with its key, as after a crash before the
+            # publication. That task was not cancelled.
+            raise Reschedule
+        return value
+
+    def _send_progress(self, fraction: float, message: str | None) -> None:
+        self._latest = (fraction, message)

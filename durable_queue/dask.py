@@ -1,0 +1,133 @@
+"""Run plain functions on a Dask cluster: ``queue.register(..., run_in=DaskRunner(address))``."""
+
+# ruff: noqa: SLF001 - a runner is a part of its queue
+
+from __future__ import annotations
+
+try:
+    from distributed import Client
+    from distributed.comm.addressing import parse_address
+    from distributed.comm.registry import get_backend
+except ImportError as error:
+    raise ImportError(
+        'DaskRunner needs Dask; in a clone of durable-queue, run: pip install ".[dask]"'
+    ) from error
+
+import secrets
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+from durable_queue._checks import check_delay
+from durable_queue._engine.cluster import Link, Watch
+from durable_queue._engine.cluster_call import pack
+from durable_queue._engine.context import TaskContext
+from durable_queue._engine.registry import TaskType
+from durable_queue._engine.runner import Runner
+from durable_queue.health import RunState
+from durable_queue.queue import DurableQueue
+from durable_queue.tasks import StoredTask
+
+__all__ = ["DaskRunner"]
+
+
+class DaskRunner(Runner):
+    """Hands the tasks of one queue off to a Dask cluster, where they outlive the queue's process.
+
+    It is connected while the queue is the consumer. Its methods are for the queue.
+
+    Args:
+        scheduler: the scheduler's address, or a connected `distributed.Client`, synchronous or not. Only the client's
+            address and security settings are used: the runner has its own connection.
+        lost_after: how long the scheduler may be unreachable before the attempts on it fail.
+
+    Raises:
+        TypeError: `scheduler` is neither.
+        ValueError: the address is invalid, or the client is not connected.
+    """
+
+    def __init__(self, scheduler: str | Client, *, lost_after: timedelta = timedelta(minutes=1)) -> None:
+        self._options = _client_options(scheduler)
+        self._lost_after = check_delay(lost_after, "lost_after")
+        self._link: Link | None = None
+        self._watch: Watch | None = None
+
+    def __repr__(self) -> str:
+        return f"DaskRunner({self._options['address']!r})"
+
+    def check(self, queue: DurableQueue, task_type: TaskType) -> None:
+        """Accept a type; TypeError if its handler cannot be pickled, ValueError if this serves another queue."""
+        try:
+            pack(task_type.handler)
+        except Exception as error:
+            raise TypeError(
+                f"the handler of {task_type.name!r} cannot be pickled for the cluster; "
+                "make connections and locks inside it"
+            ) from error
+        if self._link is None or self._link.queue.is_closed:
+            name = f"dask {self._options['address']} ({secrets.token_hex(3)})"
+            self._link = Link(queue, name, self._options, self._lost_after, self)
+            queue.add_gate(name, self._link.gate)
+        elif self._link.queue is not queue:
+            raise ValueError("this DaskRunner serves another queue; make one for each queue")
+        task_type.gates |= {self._link.name}
+
+    def start(self, queue: DurableQueue) -> None:
+        """Connect, and watch the stored hand-offs."""
+        assert self._link is not None  # noqa: S101 - for the type checker
+        if self._watch is None or self._watch.is_stopped:
+            self._watch = Watch(self._link)
+        self._watch.reload(
+            [
+                runner._watch
+                for runner in queue._registry.runners
+                if isinstance(runner, DaskRunner) and runner._watch and not runner._watch.is_stopped
+            ]
+        )
+
+    async def run(
+        self,
+        task_type: TaskType,
+        record: StoredTask,
+        task: object,  # noqa: ARG002 - decoded again when it is sent, which may be after a restart
+        context: TaskContext,
+        on_start: Callable[[], object],
+    ) -> None:
+        """Hand an attempt off; its call is sent once that is stored."""
+        assert self._watch is not None  # noqa: S101 - for the type checker
+        on_start()
+        context.hand_off(self._watch.expect(task_type, record))
+
+    def stop(self) -> None:
+        """Disconnect; the calls on the cluster go on."""
+        if self._link is not None and self._watch is not None:
+            self._watch.stop(is_orderly=self._link.queue.run_state is RunState.STOPPING)
+
+    async def wait_stopped(self) -> None:
+        """Wait a few seconds at most for the last messages to the scheduler."""
+        if self._watch is not None:
+            await self._watch.wait_stopped()
+
+
+def _client_options(scheduler: object) -> dict[str, Any]:
+    if isinstance(scheduler, Client):
+        if scheduler.scheduler is None:
+            raise ValueError(
+                "the Dask client is not connected; await it first, or give the scheduler's address"
+            )
+        return {"address": scheduler.scheduler.address, "security": scheduler.security}
+    if not isinstance(scheduler, str):
+        raise TypeError(
+            f"DaskRunner takes an address or a distributed.Client, not {type(scheduler).__name__}; "
+            "for a cluster object give cluster.scheduler_address"
+        )
+    try:
+        scheme, location = parse_address(scheduler)
+        get_backend(scheme)
+        if scheme in ("tcp", "tls"):
+            get_backend(scheme).get_address_host_port(location)
+    except ValueError as error:
+        raise ValueError(
+            f'{scheduler!r} is no address of a Dask scheduler; write "tcp://host:8786"'
+        ) from error
+    return {"address": scheduler}
