@@ -16,7 +16,6 @@ import cattrs
 
 from durable_queue._checks import check_delay, check_name, is_generator_function
 from durable_queue._engine.faults import Faults
-from durable_queue._engine.flow import Flow
 from durable_queue._engine.progress import ProgressBoard, Subject
 from durable_queue._engine.threads import HandlerThreads, Process, Returned, is_in
 from durable_queue.clock import QueueClock, check_instant, later
@@ -26,6 +25,7 @@ from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key
 
 if TYPE_CHECKING:
+    from durable_queue._engine.flow import Flow
     from durable_queue._engine.remembered import Steps, StepStore
 
 T = TypeVar("T")
