@@ -215,11 +215,10 @@ class Dispatcher:
             self._has_untaken = False
             for request in await self._ledger.change(lambda _: self._mailbox.take()):
                 if self._worker.is_started or not issubclass(VERBS.get(request.verb, Verb), Question):
-                    self._spawn(request.id, partial(self._carry_out, request))
+                    self._spawn(request.id, partial(self._carry_out, request.id))
 
-    async def _carry_out(self, taken: Request) -> None:
-        request: Request | None = taken
-        while request is not None and not request.is_answered:
+    async def _carry_out(self, request_id: str) -> None:
+        while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
             caller = _Requester(self._ledger, self._mailbox, request)
             with suppress(_OutdatedError):
                 try:
@@ -233,7 +232,6 @@ class Dispatcher:
                 else:
                     if not caller.has_recorded:
                         await caller.answer(answer)
-            request = await self._mailbox.get(request.id)
 
     @property
     def _mailbox(self) -> Mailbox:
