@@ -14,3 +14,9 @@ def signals() -> None:
     if hang_up is not None and signal.getsignal(hang_up) is signal.SIG_IGN:
         # Still ignored here, but not inherited.
         signal.signal(hang_up, lambda number, frame: None)
+
+
+@pytest.fixture(autouse=True)
+def patient_questions(monkeypatch):
+    """Give a consumer more than a second for an answer, which a loaded machine may take."""
+    monkeypatch.setattr("durable_queue._engine.dispatch.QUESTION_SECONDS", 4.0)

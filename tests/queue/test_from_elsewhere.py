@@ -47,8 +47,9 @@ async def test_questions_are_answered_from_the_memory_of_the_consumer(programs, 
     )
 
 
-async def test_without_an_answer_the_file_alone_speaks(programs):
+async def test_without_an_answer_the_file_alone_speaks(programs, monkeypatch):
     """S19.7: and it does not blame the types of the program that asks."""
+    monkeypatch.undo()
     consumer, other = registered(await programs.open()), await programs.open()
     other.register(Work)
     task_id = await other.enqueue(Work())

@@ -82,7 +82,8 @@ async def test_a_request_that_is_not_taken_up_is_withdrawn(programs, consumer, o
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError, QueueClosedError])
-async def test_a_caller_that_leaves_withdraws_its_request(programs, other, later, error):
+async def test_a_caller_that_leaves_withdraws_its_request(programs, other, later, monkeypatch, error):
+    monkeypatch.undo()
     calling = await programs.post(other.cancel(later))
     calling.cancel() if error is asyncio.CancelledError else await other.close()
     assert calling.done() is (error is QueueClosedError)

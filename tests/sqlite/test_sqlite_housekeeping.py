@@ -1,7 +1,6 @@
 """The files stay small: room is given back, and the log of a quiet database is brought into it (S17)."""
 
 import sqlite3
-import time
 from contextlib import closing
 from datetime import timedelta
 
@@ -9,7 +8,7 @@ import pytest
 
 from durable_queue import DurableQueue, StorageError, TaskStatus
 from durable_queue.testing import run_until_idle
-from tests.sqlite.support import execute, other_connection, query, run_python, with_mount
+from tests.sqlite.support import execute, on_connection, other_connection, query, run_python, with_mount
 from tests.support import Anything
 
 MIB = 1024 * 1024
@@ -60,16 +59,18 @@ async def test_the_log_of_a_quiet_queue_is_brought_into_the_file(path, queue, cl
     assert log_size(path) == (0 if is_large else before)
 
 
-async def test_a_reader_is_not_waited_for_and_the_log_goes_when_it_has_gone(path, queue, clock):
+async def test_a_reader_is_not_waited_for_and_the_log_goes_when_it_has_gone(path, storage, queue, clock):
     """S17.10: what somebody still reads stays in the log; the next looks try again."""
     with other_connection(path) as reader:
         reader.execute("BEGIN")
         reader.execute("SELECT count(*) FROM tasks").fetchall()
         await queue.wait(await queue.enqueue(Anything("x" * 2 * MIB)))
-        began = time.monotonic()
+        statements = []
+        await on_connection(storage, lambda database: database.set_trace_callback(statements.append))
         await pass_time(queue, clock, QUIET)
-        # The time-out of a lock is 5 seconds.
-        assert time.monotonic() - began < 4
+        assert (
+            statements[statements.index("PRAGMA wal_checkpoint(TRUNCATE)") - 1] == "PRAGMA busy_timeout = 0"
+        )
         assert log_size(path) > 2 * MIB
         assert reader.execute("SELECT count(*) FROM tasks").fetchall() == [(0,)]
     await pass_time(queue, clock, QUIET)

@@ -14,7 +14,6 @@ OPTIONS = {"mypy": ["--strict"], "pyright": ["--pythonpath", sys.executable]}
 
 @pytest.mark.parametrize("checker", OPTIONS)
 def test_exactly_the_marked_lines_are_rejected(checker):
-    pytest.importorskip(checker, reason=f"{checker} comes with the extra dev")
     lines = SAMPLE.read_text("utf-8").splitlines()
     checked = subprocess.run(
         [sys.executable, "-m", checker, *OPTIONS[checker], SAMPLE],
