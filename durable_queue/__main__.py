@@ -247,7 +247,7 @@ class _Commands:
         add = on_tasks(
             "cancel", "cancel tasks", "Running ones are asked to stop; dependents follow their policy."
         )
-        add("--force", action="store_true", help="also cancel the coroutine of a running handler")
+        add("--force", action="store_true", help="also end a running coroutine or process")
         on_tasks("hold", "keep tasks from starting until they are released")
         add = on_tasks("release", "let held tasks start")
         add("--all", action="store_true", help="all held tasks")

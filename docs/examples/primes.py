@@ -42,7 +42,7 @@ async def main(run_in: Literal["thread", "process"] | DaskRunner) -> None:
 
 
 if __name__ == "__main__":
-    match sys.argv[1]:
+    match sys.argv[1] if sys.argv[1:] else "thread":
         case "thread" | "process" as place:
             asyncio.run(main(place))
         case "laptop":

@@ -256,6 +256,8 @@ class Attempt:
         self.raised_at = place_of(error) if self._in_handler else None
         if isinstance(error.__cause__, RemoteTraceback):
             self.raised_at = error.__cause__.place
+        elif self._type is not None and self._type.runner is not None:
+            self.raised_at = None
         leaf = leaves_of(error)[0]
         if isinstance(leaf, EffectDoneError) and is_all(error, EffectDoneError) and self._in_handler:
             return _skipped(leaf.result_text)

@@ -8,19 +8,23 @@ from collections import defaultdict
 from durable_queue import DurableQueue
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.benchmarks.measuring import Row, Table, duration, fresh_folder, median
-from tests.queue.process_handlers import compute
 from tests.support import Work
 
 
+def compute(task, context):
+    """Hold the GIL for `task.n` milliseconds of processor time."""
+    end = time.thread_time() + task.n / 1000
+    while time.thread_time() < end:
+        sum(range(10_000))
+
+
 def tables(quick):
-    began = time.process_time()
-    compute(Work(3_000_000), None)
-    turns = int(3_000_000 / (time.process_time() - began) * (0.05 if quick else 1))
+    millis = 50 if quick else 1000
     taken = {"process": defaultdict(list), "thread": defaultdict(list)}
     for _ in range(1 if quick else 3):
         for run_in, times in taken.items():
             with fresh_folder() as folder:
-                asyncio.run(_measure(folder, run_in, turns, times))
+                asyncio.run(_measure(folder, run_in, millis, times))
     yield Table(
         title=f'`run_in="process"` with two slots on {os.cpu_count()} cores, FULL',
         rows=[
@@ -42,7 +46,7 @@ def tables(quick):
     )
 
 
-async def _measure(folder, run_in, turns, times):
+async def _measure(folder, run_in, millis, times):
     async with (
         SqliteQueueStorage(folder / "queue.db") as storage,
         DurableQueue(storage, max_concurrent_tasks=2) as queue,
@@ -51,8 +55,8 @@ async def _measure(folder, run_in, turns, times):
         for name, sizes in (
             ("first", [0]),
             *[("later", [0])] * 50,
-            ("warm", [turns // 5] * 2),
-            ("heavy", [turns] * 4),
+            ("warm", [millis // 5] * 2),
+            ("heavy", [millis] * 4),
         ):
             began = time.perf_counter()
             for task_id in [await queue.enqueue(Work(size)) for size in sizes]:

@@ -23,6 +23,6 @@ def test_steps_are_shown_and_can_be_forgotten(cli, service):
     why = cli("why q.db order")
     assert (why.status, "postponed by its handler" in why.out, "'charge'" in why.out) == (0, True, True)
     for option, count in ("", 1), ("--fresh", 2):
-        assert cli(f"{why.advice} {option}").status == 0
+        assert "postponed  -> ready" in cli(f"{why.advice} {option}").out
         service.drain()
         assert len(charges) == count
