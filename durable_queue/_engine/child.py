@@ -9,7 +9,6 @@ from __future__ import annotations
 import io
 import os
 import pickle
-import signal
 import sys
 import threading
 from contextlib import suppress
@@ -17,6 +16,7 @@ from multiprocessing import spawn
 from typing import Any
 
 from durable_queue import _json
+from durable_queue._engine import process_group
 from durable_queue._engine.process_group import Channel, task_lock
 from durable_queue._engine.remote import RemoteContext, RemoteError
 from durable_queue._engine.runner import Importing
@@ -100,10 +100,10 @@ def main() -> None:
         else:
             os.set_inheritable(handle, False)
             os.register_at_fork(after_in_child=channel.close)
-            # A service manager signals every process of the service, but the grace is the queue's to end.
-            # Not SIG_IGN, which the handler's subprocesses would inherit.
-            signal.signal(signal.SIGTERM, lambda *_: None)
-            os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+            process_group.set_member_signals()
+        if isinstance(sys.stdout, io.TextIOWrapper):
+            # A kill would discard the buffer, with the lines that show where the handler was.
+            sys.stdout.reconfigure(line_buffering=True)
         sys.argv[:], main_module = channel.recv()
         while True:
             _serve(channel, main_module)
@@ -115,10 +115,13 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
         # For a call that has ended meanwhile.
         return
     try:
-        handler, task, record, dependencies, lock_name = _load(call, main_module)
+        handler, task, record, dependencies, lock_name, directory = _load(call, main_module)
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
+    with suppress(OSError):
+        # The queue's process or an earlier handler may have changed its directory.
+        os.chdir(directory)
     context, ended = _Context(channel, record, dependencies), threading.Event()
     relay = threading.Thread(target=context.relay, args=(ended,), name="durable_queue relay", daemon=True)
     with task_lock(lock_name):

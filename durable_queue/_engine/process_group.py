@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from hashlib import blake2b
 from pathlib import Path
+from typing import Any
 
 if sys.platform == "win32":
     import ctypes
@@ -70,9 +71,13 @@ if sys.platform == "win32":
 
 else:
     import fcntl
+    from functools import partial
     from multiprocessing.connection import Connection
 
     Channel = Connection
+
+    _STOP_REQUESTS = (signal.SIGINT, signal.SIGTERM)
+    _TERMINAL_STOPS = (signal.SIGTTIN, signal.SIGTTOU)
 
     # The parent's id is checked too, because a fork of the parent keeps the pipe open.
     _WATCHDOG = """# durable_queue watchdog
@@ -92,13 +97,13 @@ os.killpg(0, signal.SIGKILL)
         """
 
         def __init__(self, python: str) -> None:
-            self._watchdog = subprocess.Popen(  # noqa: S603 - this interpreter
+            self._watchdog = _start_masked(
                 [python, "-SP", "-c", _WATCHDOG, str(os.getpid())], stdin=subprocess.PIPE, process_group=0
             )
 
         def spawn(self, command: list[str], handle: int) -> subprocess.Popen[bytes]:
-            """Start a member that inherits a descriptor."""
-            return subprocess.Popen(  # noqa: S603 - this interpreter
+            """Start a member that inherits a descriptor; it has to call `set_member_signals`."""
+            return _start_masked(
                 command, stdin=subprocess.DEVNULL, pass_fds=[handle], process_group=self._watchdog.pid
             )
 
@@ -111,6 +116,26 @@ os.killpg(0, signal.SIGKILL)
         def close(self) -> None:
             """Release a group that has been killed."""
             self._watchdog.communicate()
+
+    def _start_masked(command: list[str], **options: Any) -> subprocess.Popen[bytes]:
+        """Start a process with signals blocked, since it takes a while to set its handlers."""
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_REQUESTS + _TERMINAL_STOPS)
+        try:
+            return subprocess.Popen(command, **options)  # noqa: S603 - this interpreter
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+    def set_member_signals() -> None:
+        """Keep this process from being ended by a service manager or suspended by the terminal."""
+        for number in _STOP_REQUESTS:
+            # A service manager signals every process of the service, but the grace is the queue's to end.
+            # Not SIG_IGN, which the handler's subprocesses would inherit.
+            before = signal.signal(number, lambda *_: None)
+            os.register_at_fork(after_in_child=partial(signal.signal, number, before))
+        for number in _TERMINAL_STOPS:
+            # No shell knows this background group, so none would resume it. Now writes succeed and reads fail.
+            signal.signal(number, signal.SIG_IGN)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_REQUESTS + _TERMINAL_STOPS)
 
     def _lock(stack: ExitStack, offset: int) -> None:
         path = Path(tempfile.gettempdir(), f"durable-queue-{os.geteuid()}.lock")

@@ -7,7 +7,9 @@ nor pebble end a busy process and its children when the parent is killed.
 from __future__ import annotations
 
 import asyncio
+import errno
 import inspect
+import logging
 import os
 import pickle
 import signal
@@ -36,11 +38,18 @@ if TYPE_CHECKING:
     from durable_queue._engine.registry import TaskType
     from durable_queue.queue import DurableQueue
 
+logger = logging.getLogger("durable_queue")
+
 IDLE_SECONDS = 60.0
 """How long a process without work is kept."""
 
 EXIT_SECONDS = 1.0
 """How long a process without work may take for its exit handlers before it is killed."""
+
+START_SECONDS = 60.0
+"""How long an attempt waits for the resources for a process, and how long that may start without a warning."""
+
+_SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.EAGAIN, errno.ENOMEM)
 
 _PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; from durable_queue._engine import child; child.main()"
 
@@ -54,6 +63,7 @@ class _Call:
     on_start: Callable[[], object]
     ended: asyncio.Event = attrs.Factory(asyncio.Event)
     has_started: bool = False
+    has_result: bool = False
     value: Any = None
     error: BaseException | None = None
 
@@ -64,6 +74,7 @@ class ProcessRunner(Runner):
     def __init__(self) -> None:
         # While a spawned process imports the main module, it has only the second name.
         self.main_module = _describe_main("__main__") or _describe_main("__mp_main__")
+        self.first_directory = _current_directory()
         self.children: set[_Child] = set()
         # Shared with the children's threads: whoever removes a child from it decides what becomes of that child.
         self.idle: list[_Child] = []
@@ -109,8 +120,10 @@ class ProcessRunner(Runner):
         # Tests that run side by side have the same ids and times.
         scope = os.getpid() if isinstance(context._services.clock, FakeQueueClock) else ""  # noqa: SLF001
         lock_name = f"{scope} {record.id} {record.created_at.timestamp()}"
+        message = (task_type.handler, task, record, dependencies, lock_name, _current_directory())
+        deadline = None
         while True:
-            call = _Call((task_type.handler, task, record, dependencies, lock_name), context, on_start)
+            call = _Call(message, context, on_start)
             try:
                 child, is_new = self.idle.pop(), False
             except IndexError:
@@ -118,6 +131,17 @@ class ProcessRunner(Runner):
             await child.run(call)
             if call.error is None:
                 break
+            # Failing at once would fail a whole backlog during a short lack of resources.
+            if not call.has_started and getattr(call.error, "errno", None) in _SHORTAGES:
+                if deadline is None:
+                    deadline = child.loop.time() + START_SECONDS
+                    logger.warning(
+                        "no process can start for task %r: %s; trying again", record.id, call.error
+                    )
+                if child.loop.time() < deadline:
+                    await asyncio.sleep(5 * POLL_SECONDS)
+                    context.raise_if_cancelled()
+                    continue
             # A process that has died while it was idle must not cost the task an attempt.
             if is_new or call.has_started or not isinstance(call.error, ChildProcessError):
                 raise call.error
@@ -162,6 +186,9 @@ class _Child:
             if not self._owner.is_parent:
                 self.end(kill=True)
                 await self.gone.wait()
+                # While the queue's process is suspended, a handler can finish and its time-out pass.
+                if call.has_result and call.context._cancellation_requested:  # noqa: SLF001
+                    return
             raise
         if call.error is None and not self._is_ending:
             self._pool.idle.append(self)
@@ -216,12 +243,15 @@ class _Child:
         # Not `multiprocessing.Process`: it cannot start in a new group, nor in the daemonic worker of a web server.
         python = os.fsdecode(spawn.get_executable())
         flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001 - as it does
+        # A relative entry, as under `python -c`, may have found the handler before a change of directory.
+        earlier = [Path(self._pool.first_directory, str(entry)) for entry in sys.path]
+        path = dict.fromkeys(map(str, [*sys.path, *earlier]))
         ours, theirs = Pipe()
         stack.enter_context(ours)
         with theirs:
             group = ProcessGroup(python)
             stack.callback(group.close)
-            command = [python, *flags, "-c", _PROGRAM, str(theirs.fileno()), *map(str, sys.path)]
+            command = [python, *flags, "-c", _PROGRAM, str(theirs.fileno()), *path]
             process = stack.enter_context(group.spawn(command, theirs.fileno()))
         with self._lock:
             self._running = (group, process)
@@ -241,16 +271,27 @@ class _Child:
 
     def _exchange(self, call: _Call, process: subprocess.Popen[bytes], channel: Channel) -> None:
         channel.send_bytes(_pickle_call(call))
-        has_asked = False
+        has_asked = has_warned = False
+        sent_at = self.loop.time()
         while True:
             # Not by the property, which would count as the handler having seen it (S5.10).
             if call.context._cancellation_requested and not has_asked:  # noqa: SLF001
-                channel.send_bytes(CANCEL)
+                # The result of a process that has been killed may still be in the pipe.
+                with suppress(OSError):
+                    channel.send_bytes(CANCEL)
                 has_asked = True
             if not channel.poll(POLL_SECONDS):
                 # A fork may keep the pipe of a dead process open.
                 if process.poll() is not None and not channel.poll():
                     raise EOFError
+                if not (call.has_started or has_warned) and self.loop.time() - sent_at > START_SECONDS:
+                    has_warned = True
+                    logger.warning(
+                        "process %d has not begun task %r: it is suspended, is still importing the handler, "
+                        "or waits for the process of an earlier attempt to end",
+                        process.pid,
+                        call.context.task_id,
+                    )
                 continue
             kind, value = _unpickle_message(channel.recv_bytes())
             if kind == "started":
@@ -261,7 +302,7 @@ class _Child:
             elif kind == "unloadable":
                 raise value.rebuild()
             else:
-                call.value = value
+                call.value, call.has_result = value, not isinstance(value, RemoteError)
                 call_in(self.loop, call.ended.set)
                 return
 
@@ -279,6 +320,13 @@ def _unpickle_message(message: bytes) -> Any:
     with suppress(Exception):
         return pickle.loads(message)  # noqa: S301 - from a child, through a private pipe
     return "ended", UnpicklableResult()
+
+
+def _current_directory() -> str:
+    # It may have been deleted.
+    with suppress(OSError):
+        return str(Path.cwd())
+    return os.curdir
 
 
 def _describe_main(known_as: str) -> dict[str, str]:

@@ -8,6 +8,7 @@ import threading
 import time
 from collections import defaultdict
 from datetime import timedelta
+from pathlib import Path
 
 import attrs
 
@@ -96,3 +97,30 @@ def fail(task, context):
 
 def unpicklable(task, context):
     return threading.Lock() if task.text else defaultdict(lambda: 1, one=1)
+
+
+def change_directory(task, context):
+    before = Path.cwd()
+    os.chdir(before.parent)
+    return str(before)
+
+
+def print_and_exit(task, context):
+    print(task.text)
+    os._exit(1)
+
+
+def use_terminal(task, context):
+    print("written")
+    return Path("/dev/tty").read_text()
+
+
+def blocked_signals(task, context):
+    return list(signal.pthread_sigmask(signal.SIG_BLOCK, []))
+
+
+def until_file(task, context):
+    context.report_progress(1, str(os.getpid()))
+    while not Path(task.text).exists():
+        time.sleep(0.01)
+    return "finished"

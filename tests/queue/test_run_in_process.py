@@ -1,8 +1,10 @@
 """`run_in="process"` with real processes; `tests.torture.test_pool` kills the queue's own."""
 
 import asyncio
+import errno
 import os
 import signal
+import subprocess
 import sys
 import threading
 from functools import partial
@@ -31,6 +33,12 @@ async def queue(make_queue):
     await queue.start()
     yield queue
     await crash(queue)
+
+
+@pytest.fixture
+def processes(queue):
+    """The module of the pool, which the registration has loaded."""
+    return sys.modules["durable_queue._engine.processes"]
 
 
 async def until(condition):
@@ -257,3 +265,135 @@ async def test_a_handler_in_the_main_module(storage, tmp_path, monkeypatch, argu
 
     assert output.endswith(printed), output
     assert "Warning" not in output
+
+
+async def test_an_attempt_starts_in_the_directory_of_the_queue(queue, tmp_path, monkeypatch):
+    await ended(queue, "pid")
+    monkeypatch.chdir(tmp_path)
+
+    for _ in range(2):
+        assert tmp_path.samefile((await ended(queue, "change_directory")).result)
+
+
+async def test_a_relative_import_path_outlasts_a_change_of_directory(make_queue, tmp_path, monkeypatch):
+    (tmp_path / "nearby.py").write_text("def handle(task, context): return 1")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend("")
+    async with make_queue() as queue:
+        queue.register(Call, __import__("nearby").handle, run_in="process", retry_policy=tries(1))
+        monkeypatch.chdir(tmp_path.parent)
+
+        assert_task(await ended(queue, ""), "completed")
+    del sys.modules["nearby"]
+
+
+async def test_the_output_of_a_process_that_dies_is_kept(queue, monkeypatch, capfd):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+
+    await ended(queue, "print_and_exit", "last line")
+
+    assert "last line" in capfd.readouterr().out
+
+
+@pytest.mark.parametrize("status", ["completed", "cancelled", "failed"])
+async def test_an_attempt_waits_a_while_for_descriptors(queue, processes, monkeypatch, caplog, status):
+    def refuse():
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    pipe = processes.Pipe
+    monkeypatch.setattr(processes, "Pipe", refuse)
+    if status == "failed":
+        monkeypatch.setattr(processes, "START_SECONDS", 0.01)
+    task_id = await queue.enqueue(Call("pid"))
+    await until(lambda: task_id in caplog.text)
+
+    if status == "completed":
+        monkeypatch.setattr(processes, "Pipe", pipe)
+    elif status == "cancelled":
+        await queue.cancel(task_id)
+
+    assert_task(await queue.wait(task_id), status, attempts=1)
+    assert caplog.text.count("Too many open files; trying again") == 1
+
+
+async def test_a_process_that_does_not_begin_is_named(queue, processes, monkeypatch, caplog):
+    process = psutil.Process((await ended(queue, "pid")).result)
+    monkeypatch.setattr(processes, "START_SECONDS", 0)
+    process.suspend()
+    await until(lambda: process.status() == psutil.STATUS_STOPPED)
+    task_id = await queue.enqueue(Call("pid"))
+
+    await until(lambda: f"process {process.pid} has not begun task {task_id!r}" in caplog.text)
+
+    process.resume()
+    assert_task(await queue.wait(task_id), "completed")
+
+
+async def test_a_result_that_was_sent_before_the_timeout_is_kept(
+    queue, processes, clock, tmp_path, monkeypatch
+):
+    """S21.2: as after Ctrl+Z, the queue learns of the time-out first."""
+    arrived, resumed, unpickle = threading.Event(), threading.Event(), processes._unpickle_message
+
+    def delay(message):
+        arrived.set()
+        resumed.wait(30)
+        return unpickle(message)
+
+    task_id, process = await running(queue, "until_file", str(tmp_path / "end"))
+    monkeypatch.setattr(processes, "_unpickle_message", delay)
+    (tmp_path / "end").touch()
+    await until(arrived.is_set)
+
+    clock.advance(MINUTE)
+    await until(lambda: not is_alive(process))
+    resumed.set()
+
+    assert await queue.result(task_id) == "finished"
+
+
+@needs_posix
+async def test_a_starting_process_outlives_the_signals_of_a_service_manager(queue, processes, monkeypatch):
+    """S21.2."""
+    spawn = processes.ProcessGroup.spawn
+
+    def spawn_and_signal(group, *arguments):
+        process = spawn(group, *arguments)
+        for number in signal.SIGTERM, signal.SIGINT:
+            os.killpg(group._watchdog.pid, number)
+        return process
+
+    monkeypatch.setattr(processes.ProcessGroup, "spawn", spawn_and_signal)
+
+    assert (await ended(queue, "blocked_signals")).result == []
+
+
+IN_TERMINAL = """
+import os, sys
+from datetime import timedelta
+from durable_queue import BlockingQueue
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.queue.process_handlers import Call, dispatch
+
+report = os.dup(1)
+screen, terminal = os.openpty()
+os.login_tty(terminal)
+assert os.system("stty tostop") == 0
+with BlockingQueue(SqliteQueueStorage(sys.argv[1])) as queue:
+    queue.register(Call, dispatch, run_in="process", timeout=timedelta(seconds=20))
+    print(queue.wait(queue.enqueue(Call("use_terminal"))).status, "with the queue")
+shown = b""
+while b"with the queue" not in shown:
+    shown += os.read(screen, 1000)
+os.write(report, shown)
+"""
+
+
+@needs_posix
+def test_the_terminal_does_not_suspend_a_handler(storage, tmp_path):
+    command = [sys.executable, "-c", IN_TERMINAL, tmp_path / "queue.db"]
+
+    shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False).stdout
+
+    assert "written" in shown
+    assert "OSError" in shown
