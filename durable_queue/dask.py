@@ -76,6 +76,8 @@ class DaskRunner(Runner):
         """Connect, and watch the stored hand-offs."""
         assert self._link is not None  # noqa: S101 - for the type checker
         if self._watch is None or self._watch.is_stopped:
+            if all(one.runner is not self for one in queue._registry.types.values()):
+                return
             self._watch = Watch(self._link)
         self._watch.reload(
             [

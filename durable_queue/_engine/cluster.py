@@ -20,7 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
-from distributed import Client
+from distributed import Client, Future
 from distributed.versions import get_versions
 
 from durable_queue import events
@@ -54,7 +54,7 @@ logger = logging.getLogger("durable_queue")
 AHEAD = 64
 """How many calls are on the cluster beyond two for each of its threads. The rest of a backlog stays in the storage."""
 
-POLL_EVERY, CONNECT_WITHIN, STOP_WITHIN, ANSWER_WITHIN = 1, 5, 5, 60
+POLL_EVERY, CONNECT_WITHIN, STOP_WITHIN, SILENT_AFTER, ANSWER_WITHIN = 1, 5, 5, 5, 60
 """Seconds of real time: a fake clock does not stop a cluster."""
 
 
@@ -105,6 +105,7 @@ class Watch:
     def __init__(self, link: Link) -> None:
         self.is_stopped = self._is_broken = False
         self._failing_since: float | None = None
+        self._asked_at = 0.0
         self._link, self._queue, self._worker = link, link.queue, link.queue._worker
         self._storage, self._faults = link.queue._storage, link.queue._worker._faults
         self._calls: dict[str, Call] = {}
@@ -128,6 +129,7 @@ class Watch:
         own = {name: one for name, one in types.items() if one.runner is self._link.runner}
         if own.keys() != self._types.keys():
             self._to_load, self._limit = watches, None
+            self._worker.flow.set_limit(self._link.name, AHEAD, own)
             self._link.gate.close()
             self._wake.set()
         self._types = own
@@ -143,6 +145,7 @@ class Watch:
         if self.is_stopped:
             return
         self.is_stopped = True
+        self._worker.flow.set_limit(self._link.name, AHEAD, ())
         self._link.gate.close()
         self._wake.set()
         for task in self._tasks:
@@ -217,6 +220,9 @@ class Watch:
                 call.record = record
             else:
                 self._drop(call)
+        if not (self._types or self._calls):
+            # The runner has been replaced.
+            self.stop(is_orderly=True)
 
     def _add(self, call: Call) -> None:
         self._calls[str(call.reference)] = call
@@ -271,11 +277,13 @@ class Watch:
             try:
                 await self._serve()
             except Exception as error:  # noqa: BLE001 - Dask has no common base for the faults of a connection
+                # The first fault fails no attempt: this process may have been the one that stood still.
+                is_first = self._failing_since is None
                 if self._failing_since is None:
-                    self._failing_since = now()
+                    self._failing_since = self._asked_at if isinstance(error, TimeoutError) else now()
                     logger.warning("no connection to the Dask scheduler %s: %r; trying again", address, error)
                 await self._refresh()
-                if now() - self._failing_since >= self._link.lost_after.total_seconds():
+                if not is_first and now() - self._failing_since >= self._link.lost_after.total_seconds():
                     for call in self._unwatched():
                         if not call.is_new:
                             self._fail(call, HandOffError(f"the Dask scheduler {address} stayed unreachable"))
@@ -287,10 +295,10 @@ class Watch:
             **self._link.options, asynchronous=True, set_as_default=False, timeout=CONNECT_WITHIN
         )
         try:
-            await _answer(client)
+            await self._answer(client, 2 * CONNECT_WITHIN)
             stream, now, poll_at = client.scheduler_comm, asyncio.get_running_loop().time, 0.0
             self._is_broken, self._topics = False, set()
-            self._marks = await _answer(client.get_metadata(["durable_queue"], {}))
+            self._marks = await self._answer(client.get_metadata(["durable_queue"], {}))
             await self._find_leftovers(client)
             while True:
                 is_last = self.is_stopped
@@ -319,16 +327,26 @@ class Watch:
             with suppress(Exception):
                 await client.close(timeout=STOP_WITHIN)
 
+    async def _answer(self, request: Awaitable[Any], within: float | None = None) -> Any:
+        """Return the scheduler's answer. One that is slow may only be busy, but gets no new tasks."""
+        loop, lost_after = asyncio.get_running_loop(), self._link.lost_after.total_seconds()
+        self._asked_at, silence = loop.time(), loop.call_later(SILENT_AFTER, self._link.gate.close)
+        try:
+            async with asyncio.timeout(within or min(ANSWER_WITHIN, max(SILENT_AFTER, lost_after))):
+                return await request
+        finally:
+            silence.cancel()
+
     async def _poll(self, client: Any) -> None:
-        identity = await _answer(client.scheduler.identity(n_workers=0))
+        identity = await self._answer(client.scheduler.identity(n_workers=0))
         self._scheduler, limit = digest(identity["id"]), AHEAD + 2 * identity["total_threads"]
-        if limit != self._limit:
+        if limit != self._limit and not self.is_stopped:
             self._limit = limit
             self._worker.flow.set_limit(self._link.name, limit, self._types)
             self._worker.claim_again()
 
     async def _find_leftovers(self, client: Any) -> None:
-        published = set(filter(None, map(Reference.parse, await _answer(client.list_datasets()))))
+        published = set(filter(None, map(Reference.parse, await self._answer(client.list_datasets()))))
         running = await self._insist("get_by_status", self._read_running)
         published -= {Reference.parse(task.hand_off_reference) for task in running}
         # A store that has moved, or has no lasting name, knows its futures by the references on its records.
@@ -338,10 +356,10 @@ class Watch:
 
     async def _exchange(self, client: Any) -> None:
         if names := list(self._leftovers):
-            await _answer(client.unpublish_dataset(names))
+            await self._answer(client.unpublish_dataset(names))
             self._leftovers.difference_update(names)
         calls = self._unwatched()
-        for topic in {_topic(call) for call in calls} - self._topics:
+        for topic in {call.reference.topic for call in calls} - self._topics:
             self._topics.add(topic)
             client.subscribe_topic(topic, self._on_report)
         unsent = [call for call in calls if call.is_new]
@@ -354,22 +372,23 @@ class Watch:
     async def _watch_again(self, client: Any, calls: list[Call]) -> list[Call]:
         """Watch the calls that the cluster has, fail those that it has lost, and return those never sent."""
         # `Client.restart` drops tasks and metadata but keeps the datasets, whose futures would never end.
-        published = set(await _answer(client.list_datasets()))
-        states = await _answer(client.scheduler.get_task_status(keys=[call.key for call in calls]))
-        names = [str(call.reference) for call in calls if states[call.key]]
-        futures = dict(zip(names, await _answer(client.get_dataset(names, default=None)), strict=True))
+        published = set(await self._answer(client.list_datasets()))
+        states = await self._answer(client.scheduler.get_task_status(keys=[call.key for call in calls]))
         unsent = []
         for call in calls:
             _, scheduler, series, number, _ = call.reference
-            if (future := futures.get(str(call.reference))) is not None:
-                call.future = future
-                self._spawn(self._collect(call, future))
+            if states[call.key] and str(call.reference) in published:
+                # Not the dataset's future: in this process that is the very object of the closed client.
+                call.future = Future(call.key, client)
+                self._spawn(self._collect(call, call.future))
             elif scheduler != self._scheduler:
                 self._fail(call, HandOffError("the Dask scheduler that had the call was lost"))
             elif number <= self._marks.get(series, 0) or str(call.reference) in published:
                 self._fail(call, HandOffError("the Dask scheduler no longer knows the call"))
             else:
                 unsent.append(call)
+        # The public call that subscribes a client to all its futures.
+        await self._answer(client.get_dataset([]))
         return unsent
 
     async def _send(self, client: Any, calls: list[Call]) -> None:
@@ -377,7 +396,7 @@ class Watch:
         packed = {}
         for call in calls:
             dependencies = [stored[task_id] for task_id in call.record.depends_on if task_id in stored]
-            context = ClusterContext(call.record, dependencies, call.type.timeout, _topic(call))
+            context = ClusterContext(call.record, dependencies, call.type.timeout, call.reference.topic)
             try:
                 packed[call] = pack((call.type.handler, call.type.decode(call.record), context))
             except Exception as error:  # noqa: BLE001 - the application's objects may raise anything
@@ -389,12 +408,12 @@ class Watch:
         for call, future in zip(packed, futures, strict=True):
             call.is_new, call.future = False, future
             self._spawn(self._collect(call, future))
-        await _answer(
-            client.publish_dataset({str(call.reference): call.future for call in packed}, override=True)
-        )
+        datasets = {str(call.reference): call.future for call in packed}
+        # The answer follows the upload of the calls, which may be large.
+        await self._answer(client.publish_dataset(datasets, override=True), ANSWER_WITHIN)
         for series, number in {call.reference.series: call.reference.number for call in packed}.items():
             self._marks[series] = max(number, self._marks.get(series, 0))
-            await _answer(client.set_metadata(["durable_queue", series], self._marks[series]))
+            await self._answer(client.set_metadata(["durable_queue", series], self._marks[series]))
 
     async def _collect(self, call: Call, future: Any) -> None:
         """Store the outcome of a future. Not to be cancelled alone: a client fetches results in shared requests."""
@@ -426,12 +445,3 @@ class Watch:
         # The hand-off may have ended, or the storage may be failing.
         with suppress(Exception):
             await self._queue._hand_offs.progress(call.record.id, fraction, message, str(call.reference))
-
-
-def _topic(call: Call) -> str:
-    return f"durable_queue-{call.reference.owner}"
-
-
-async def _answer(request: Awaitable[Any]) -> Any:
-    async with asyncio.timeout(ANSWER_WITHIN):
-        return await request

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import itertools
 import os
+import pkgutil
 import re
 import socket
 import uuid
@@ -51,6 +53,11 @@ class Reference(NamedTuple):
     def __str__(self) -> str:
         return ":".join(("dask", *map(str, self)))[:NAME_LIMIT]
 
+    @property
+    def topic(self) -> str:
+        """The topic of the Dask events that the call reports under."""
+        return f"durable_queue-{self.owner}"
+
     @classmethod
     def parse(cls, name: object) -> Reference | None:
         """Return the parts of a name; None for other hand-offs and datasets."""
@@ -81,6 +88,31 @@ def pack(value: object) -> bytes:
     return bytes(cloudpickle.dumps(value))
 
 
+class _OutcomePickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Sends the classes of the queue's script back by name.
+
+    Unpickling a copy would replace the methods of the original with ones that have outdated globals.
+    """
+
+    def reducer_override(self, value: object) -> Any:
+        if isinstance(value, type) and value.__module__ == "__main__":
+            return _script_class, (value.__qualname__, pack(value))
+        return super().reducer_override(value)
+
+
+def _script_class(name: str, copy: bytes) -> Any:
+    try:
+        return pkgutil.resolve_name(f"__main__:{name}")
+    except (AttributeError, ValueError):
+        # The class is local, or the consumer is another script by now.
+        return cloudpickle.loads(copy)
+
+
+def _pack_outcome(value: object) -> bytes:
+    _OutcomePickler(data := io.BytesIO()).dump(value)
+    return data.getvalue()
+
+
 def unpack_result(data: bytes | str) -> Any:
     """Return the value or `RemoteError` in what `run_call` has returned; PayloadError if there is none."""
     if isinstance(data, str):
@@ -99,7 +131,7 @@ def run_call(data: bytes) -> bytes | str:
         return pack(RemoteError(error))
     value = context.run_on_worker(handler, task)
     try:
-        return pack(value)
+        return _pack_outcome(value)
     except Exception:  # noqa: BLE001 - the application's objects may raise anything
         return type(value).__name__
 
@@ -139,7 +171,7 @@ class ClusterContext(RemoteContext):
                     sent = news
 
         worker.loop.add_callback(report)
-        value = self.run_handler(handler, task)
+        value = self.run_handler(handler, task, _pack_outcome)
         if is_late():
             return RemoteError(timeout_error(self._timeout))
         if self._has_seen_request:

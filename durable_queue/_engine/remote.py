@@ -18,6 +18,7 @@ from durable_queue.errors import QueueStateError
 from durable_queue.tasks import StoredTask, effect_key
 
 T = TypeVar("T")
+Dumps = Callable[[Any], bytes]
 
 
 class RemoteContext(TaskContext):
@@ -40,7 +41,7 @@ class RemoteContext(TaskContext):
     def _send_progress(self, fraction: float, message: str | None) -> None:
         pass
 
-    def run_handler(self, handler: Callable[..., Any], task: object) -> Any:
+    def run_handler(self, handler: Callable[..., Any], task: object, dumps: Dumps = pickle.dumps) -> Any:
         """Return the handler's result, or a `RemoteError` for what it raises (S5.10 included)."""
         try:
             value = handler(task, self)
@@ -50,7 +51,7 @@ class RemoteContext(TaskContext):
             if value is None:
                 self._check_finished()
         except BaseException as error:  # noqa: BLE001 - raised again in the queue's process
-            return RemoteError(error)
+            return RemoteError(error, dumps)
         finally:
             self._returned = True
         return value
@@ -97,14 +98,14 @@ def _refuse(what: str) -> NoReturn:
 class RemoteError:
     """An exception with its traceback, in a form that can always be pickled and unpickled."""
 
-    def __init__(self, error: BaseException) -> None:
+    def __init__(self, error: BaseException, dumps: Dumps = pickle.dumps) -> None:
         self._trace, self._place = trace_of(error), place_of(error)
         if not isinstance(error, Exception) or isinstance(error, StopIteration):
             # These would end the queue's program, or cannot pass through a coroutine.
             error = RuntimeError(f"the handler raised {type(error).__name__}({text_of(error)})")
         self._json = json.dumps(error_to_json(error))
-        self._whole = _pickled(error)
-        self._attributes = {name: _pickled(value) for name, value in vars(error).items()}
+        self._whole = _pickled(error, dumps)
+        self._attributes = {name: _pickled(value, dumps) for name, value in vars(error).items()}
 
     def rebuild(self) -> BaseException:
         """Return the exception, with the remote traceback as its cause.
@@ -124,7 +125,7 @@ class RemoteError:
         return error
 
 
-def _pickled(value: object) -> bytes:
+def _pickled(value: object, dumps: Dumps) -> bytes:
     with suppress(Exception):
-        return pickle.dumps(value)
+        return dumps(value)
     return b""
