@@ -38,10 +38,6 @@ def dispatch(task, context):
     return globals()[task.name](task, context)
 
 
-def compute(task, context):
-    return sum(number % 7 for number in range(task.n))
-
-
 def square(task, context):
     return task.value**2
 

@@ -216,14 +216,9 @@ async def _report(
 
     def outcome(task: StoredTask) -> str:
         state = state_of(task)
-        if (
-            state in ("postponed", "retrying")
-            and (task.next_attempt_at or task.updated_at) <= task.updated_at
-        ):
-            return "ready"
         if state == "running":
             return "asked to stop" if task.cancel_requested else "running, then held" if task.held else state
-        if state in ("pending", "retrying", "waiting"):
+        if state in ("pending", "retrying", "postponed", "waiting"):
             note = out.note(task, related, has_consumer=True)
             return f"waits for {note.removeprefix('needs ')}" if state == "waiting" else note
         return state
