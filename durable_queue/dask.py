@@ -46,6 +46,8 @@ class DaskRunner(Runner):
         ValueError: the address is invalid, or the client is not connected.
     """
 
+    watches_hand_offs = True
+
     def __init__(self, scheduler: str | Client, *, lost_after: timedelta = timedelta(minutes=1)) -> None:
         self._options = _client_options(scheduler)
         self._lost_after = check_delay(lost_after, "lost_after")

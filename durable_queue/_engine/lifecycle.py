@@ -191,6 +191,7 @@ class Lifecycle:
             statuses.update(became)
             for task in tasks:
                 worker.wakeups.add_deadline(task)
+                self._faults.log_unwatched(task, worker.registry.types.get(task.type))
             if after is None:
                 break
         await self._faults.report_unreadable(self._storage)

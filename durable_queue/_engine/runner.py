@@ -31,6 +31,8 @@ class Importing:
 class Runner(ABC):
     """Runs the handlers of some types of one queue. Only the queue calls these methods."""
 
+    watches_hand_offs = False
+
     @abstractmethod
     def check(self, queue: DurableQueue, task_type: TaskType) -> None:
         """Raise if a type that is about to be registered cannot run here."""

@@ -209,7 +209,8 @@ async def test_finished_tasks_and_waits_leave_nothing_behind(make_queue, handler
                 await queue.wait(blocked, timeout=NOW)
         gc.collect()
         return sum(
-            type(thing).__module__.startswith("durable_queue._engine") or isinstance(thing, asyncio.Future)
+            str(type(thing).__module__).startswith("durable_queue._engine")
+            or isinstance(thing, asyncio.Future)
             for thing in gc.get_objects()
         )
 

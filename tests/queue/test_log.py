@@ -109,3 +109,16 @@ async def test_a_refused_start(queue, make_queue, caplog):
         await make_queue().start()
     [text] = texts(caplog)
     assert text == "the queue was not started: another queue consumes this storage (QueueInUseError)"
+
+
+async def test_a_start_names_tasks_that_it_leaves_on_a_cluster(make_queue, caplog):
+    """Without a DaskRunner nothing would ever end them."""
+    queue = make_queue(
+        work=lambda task, context: context.hand_off(f"dask:{'0' * 16}:" if task.n else "other")
+    )
+    _, first, _ = await queue.enqueue_all([Work(0), Work(1), Work(2)])
+    await run_all(queue)
+    await queue.stop()
+    await queue.start()
+    [line] = caplog.messages
+    assert line.startswith(f"task {first!r} of type 'work' was sent to a Dask cluster")
