@@ -92,7 +92,7 @@ $(TEST_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	@touch $(RUN_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
-	$(BENCH_VENV)/bin/python $(INSTALL) --editable . --requirement tests/benchmarks/requirements.txt
+	$(BENCH_VENV)/bin/python $(INSTALL) --editable ".[dask]" --requirement tests/benchmarks/requirements.txt
 	@touch $@
 
 $(AUDIT_READY): $(AUDIT_VENV)/.made-by-$(VERSION)
