@@ -94,10 +94,10 @@ class Bench:
         """Write a jobs file."""
         (self.folder / name).write_text("".join(jobs), "utf-8")
 
-    def start(self, *options, file="jobs.toml"):
+    def start(self, *options, file="jobs.toml", warnings="error"):
         """Start a run in a process of its own."""
         process = subprocess.Popen(
-            [sys.executable, "-W", "error", "-m", "durable_queue", "run", file, *options],
+            [sys.executable, "-W", warnings, "-m", "durable_queue", "run", file, *options],
             cwd=self.folder,
             env=self.environment,
             stdin=subprocess.PIPE,

@@ -227,7 +227,8 @@ def test_a_run_of_the_earlier_release(bench, release, text, expected, retried):
     (bench.folder / "old").mkdir()
     bench.write(text, name="old/jobs.toml")
     bench.environment["PYTHONPATH"] = str(release)
-    bench.start(file="old/jobs.toml").end()
+    # That release calls what Python 3.14 deprecates.
+    bench.start(file="old/jobs.toml", warnings="ignore").end()
     assert not (bench.folder / "old/jobs.queue.db-runs").exists()
     shutil.copytree(bench.folder / "old", bench.folder / "moved")
 
