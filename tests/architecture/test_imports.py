@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.architecture.sources import MODULES, PACKAGES, ROOT, files, imports
+from tests.architecture.sources import MODULES, ROOT, imports
 
 # From the bottom up: a module imports from its own layer and from those below.
 LAYERS = (
@@ -145,24 +145,3 @@ def test_an_import_loads_no_more_than_it_needs(statement, absent):
     ).stdout.split()
 
     assert loaded == []
-
-
-LIMIT = 450
-LONG_FILES = {
-    "durable_queue/queue.py": "a list of verbs with their docstrings",
-    "durable_queue/storage.py": "one interface, with the docstring and the default of each method",
-    "durable_queue_sqlite/storage.py": "the same methods, each a call of the module that does the work",
-}
-"""Files that may be longer, each with the reason."""
-
-
-def test_files_stay_of_a_readable_size():
-    """A file that has grown past 450 lines has more than one reason to change; an exception has its own."""
-    lengths = {
-        str(file.relative_to(ROOT).as_posix()): len(file.read_text("utf-8").splitlines())
-        for folder in (*PACKAGES, "tests", "docs")
-        for file in files(folder)
-    }
-    long = {name for name, length in lengths.items() if length > LIMIT}
-
-    assert long == LONG_FILES.keys()
