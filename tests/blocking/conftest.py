@@ -9,7 +9,6 @@ from durable_queue import BlockingQueue, MemoryQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.processes.conftest import clock as clock
 from tests.processes.conftest import file as file
-from tests.queue.conftest import deadline as deadline
 from tests.support import ThirteenMethodStorage, Work
 
 

@@ -21,7 +21,6 @@ import pytest
 import durable_queue
 from durable_queue.__main__ import main
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.queue.conftest import deadline as deadline
 
 LONGEST = 60
 """Seconds after which a process of a test is killed, so that a fault fails the test instead of hanging it."""

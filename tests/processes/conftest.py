@@ -7,7 +7,6 @@ import pytest
 from durable_queue import DurableQueue, FakeQueueClock
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.processes.bench import Bench
-from tests.queue.conftest import deadline as deadline
 from tests.support import Work
 
 

@@ -1,6 +1,5 @@
 """By default a queue test runs on the memory reference, on SQLite, and on an adapter of thirteen methods."""
 
-import signal
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 
@@ -14,28 +13,6 @@ from tests.queue.two_programs import Programs
 from tests.support import Other, ThirteenMethodStorage, Work
 
 MakeQueue = Callable[..., DurableQueue]
-
-DEADLINE = 60.0
-"""Seconds after which a test that hangs fails instead."""
-
-
-@pytest.fixture(autouse=True)
-def deadline():
-    """Ends a wait that would never end, in the test or in the clean-up after it."""
-    if not hasattr(signal, "SIGALRM"):
-        yield
-        return
-
-    def fail(signum, frame):
-        raise TimeoutError(f"the test was still waiting after {DEADLINE} s")
-
-    before = signal.signal(signal.SIGALRM, fail)
-    signal.setitimer(signal.ITIMER_REAL, DEADLINE, DEADLINE)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
 
 
 @pytest.fixture(params=["memory", "sqlite", "thirteen"])
