@@ -404,10 +404,13 @@ class Watch:
             await asyncio.sleep(0)
         if not packed:
             return
-        futures = client.map(run_call, list(packed.values()), key=[call.key for call in packed])
-        for call, future in zip(packed, futures, strict=True):
-            call.is_new, call.future = False, future
-            self._spawn(self._collect(call, future))
+        for priority in sorted({call.record.priority for call in packed}, reverse=True):
+            alike = [call for call in packed if call.record.priority == priority]
+            keys, data = [call.key for call in alike], [packed[call] for call in alike]
+            futures = client.map(run_call, data, key=keys, priority=priority)
+            for call, future in zip(alike, futures, strict=True):
+                call.is_new, call.future = False, future
+                self._spawn(self._collect(call, future))
         datasets = {str(call.reference): call.future for call in packed}
         # The answer follows the upload of the calls, which may be large.
         await self._answer(client.publish_dataset(datasets, override=True), ANSWER_WITHIN)

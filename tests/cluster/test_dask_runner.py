@@ -257,6 +257,21 @@ async def test_a_backlog_stays_in_the_storage(make, job, block, published, most)
     assert {task.result for task in await queue.wait_all(ids, timeout=LONG)} == {1}
 
 
+async def test_priority_orders_the_calls_that_wait_on_the_cluster(make, job, block, published, tmp_path):
+    """S21.5: but for those that the workers have taken."""
+    async with await make() as queue:
+        ids = await queue.enqueue_all([job("low")] * 30, priority=-1)
+        await published(30)
+        await queue.pause()
+        ids += await queue.enqueue_all([job("usual")] * 20)
+        ids += [await queue.enqueue(job("urgent"), priority=100)]
+        await queue.resume()
+        await published(51)
+        block.unlink()
+        await queue.wait_all(ids, timeout=LONG)
+    assert calls(tmp_path).index("urgent") < 20
+
+
 async def test_a_result_outlasts_an_outage_of_the_storage(make, running, block, tmp_path, published):
     storage = FlakyStorage(MemoryQueueStorage())
     queue = await running(await make(storage))
