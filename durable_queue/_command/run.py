@@ -31,7 +31,7 @@ from durable_queue import (
 from durable_queue._command.attempt import JobRunner
 from durable_queue._command.jobfile import JobFile, JobFileError, is_stream, read_job_file
 from durable_queue._command.journal import Journal, Record
-from durable_queue._command.leftovers import end_leftovers, run_below
+from durable_queue._command.leftovers import end_leftovers
 from durable_queue._command.logs import log_name
 from durable_queue._command.plan import Plan, RefusedError, Run, find_run, read_run, select
 from durable_queue._command.printer import Printer, make_encodable, print_errors
@@ -45,6 +45,9 @@ from durable_queue.limits import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
 from durable_queue.tasks import ACTIVE_STATUSES
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
+
+if sys.platform != "win32":
+    from durable_queue._command.leftovers import run_below
 
 NOT_COMPLETED = 1
 REFUSED = 2
