@@ -1,10 +1,31 @@
 """Marks for tests that some systems cannot run. Their modules can be imported everywhere all the same."""
 
+import ctypes
 import sys
 
 import pytest
 
-needs_posix = pytest.mark.skipif(sys.platform == "win32", reason="needs the signals, shell or calls of POSIX")
+IS_WINDOWS = sys.platform == "win32"
+IS_WINE = IS_WINDOWS and hasattr(ctypes.windll.ntdll, "wine_get_version")
+
+
+def not_on_windows(reason):
+    return pytest.mark.skipif(IS_WINDOWS, reason=reason)
+
+
+def not_under_wine(reason):
+    """For a test that should pass on Windows itself."""
+    return pytest.mark.skipif(IS_WINE, reason=reason)
+
+
+needs_windows = pytest.mark.skipif(not IS_WINDOWS, reason="is about Windows; `make test-windows` runs it")
+needs_posix = not_on_windows("needs the signals, shell or calls of POSIX")
+needs_signals = not_on_windows("Windows cannot send a signal to one process or thread")
+needs_sh = not_on_windows("is about the shells or scripts of POSIX")
+needs_pty = not_on_windows("Windows has no pseudo-terminals of this kind")
+needs_modes = not_on_windows("Windows has no file modes and owners of this kind")
+needs_symlinks = not_on_windows("a symbolic link takes a privilege on Windows, and Wine makes none")
+removes_open_files = not_on_windows("Windows lets nobody delete, move or replace an open file")
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs what Linux tells in /proc")
 leaves_loop_after_fork = pytest.mark.skipif(
     sys.version_info >= (3, 14),

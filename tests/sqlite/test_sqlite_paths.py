@@ -1,28 +1,34 @@
 """Names of files: exactly that file, wherever the program goes afterwards."""
 
-import os
 import stat
+import sys
 from pathlib import Path
 
 import pytest
 
 from durable_queue import StorageError
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.platforms import needs_modes, needs_symlinks, not_on_windows, not_under_wine
 from tests.sqlite.support import names, run_python, task
+
+long_path = not_under_wine("Wine 8 cannot resolve a path of more than 260 characters")
 
 NAMES = (
     "a#b.db",
-    "a?mode=memory.db",
     "a%20b.db",
     "quo'te.db",
     "ünï 日本.db",
     "with space.db",
-    "file:x.db",
-    "trailing.dot.",
-    ":memory:.db",
     "~",
-    "x" * 240,
-    os.fsdecode(b"no utf-8 \xff.db"),
+    pytest.param("x" * 240, marks=long_path),
+    *(
+        pytest.param(name, marks=not_on_windows("Windows forbids or alters this name"))
+        for name in ("a?mode=memory.db", "file:x.db", "trailing.dot.", ":memory:.db")
+    ),
+    pytest.param(
+        "no utf-8 \udcff.db",
+        marks=pytest.mark.skipif(sys.platform != "linux", reason="only Linux takes any bytes for a name"),
+    ),
 )
 
 
@@ -66,6 +72,7 @@ async def test_a_relative_path_is_resolved_when_the_storage_is_made(tmp_path, mo
     assert names(tmp_path / "elsewhere") == []
 
 
+@needs_symlinks
 async def test_a_symlink_stands_for_its_file(tmp_path):
     """S10.9: SQLite's own files lie beside the real one, even when that does not exist yet."""
     (tmp_path / "real").mkdir()
@@ -90,7 +97,7 @@ async def test_a_database_in_memory_leaves_no_file(tmp_path, monkeypatch):
     assert names(tmp_path) == []
 
 
-@pytest.mark.skipif(os.name != "posix", reason="Windows has no modes of this kind")
+@needs_modes
 def test_a_new_file_is_for_its_owner_only(tmp_path):
     """S1.1: payloads may be confidential, so neither the file nor SQLite's own files can be read by others."""
     said = run_python(_MODES, tmp_path / "queue.db")
@@ -115,7 +122,7 @@ _MODES = """
 """
 
 
-@pytest.mark.skipif(os.name != "posix", reason="Windows has no modes of this kind")
+@needs_modes
 async def test_the_mode_of_an_existing_file_is_left(tmp_path):
     """S1.1: a file that its owner has shared stays shared, with all that lies beside it."""
     path = tmp_path / "queue.db"

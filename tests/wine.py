@@ -1,0 +1,38 @@
+"""Makes up for what Wine 8 lacks. `.ci/windows` has every Python process import this at its start."""
+
+import _winapi
+import builtins
+import errno
+import io
+import msvcrt
+import sys
+
+_open = io.open
+
+
+class LockFile(io.FileIO):
+    """Windows refuses to read bytes that are locked through another handle; Wine only refuses to lock them."""
+
+    def read(self, size):
+        import ctypes  # noqa: PLC0415 - slow to load, and few processes need it
+
+        kernel, handle = ctypes.windll.kernel32, ctypes.c_void_p(msvcrt.get_osfhandle(self.fileno()))
+        overlapped = (ctypes.c_uint64 * 4)(0, 0, self.tell(), 0)
+        shared_without_waiting = 1
+        if not kernel.LockFileEx(handle, shared_without_waiting, 0, size, 0, overlapped):
+            raise PermissionError(errno.EACCES, "Permission denied")
+        kernel.UnlockFileEx(handle, 0, size, 0, overlapped)
+        return super().read(size)
+
+
+def open_file(file, mode="r", buffering=-1, *more, **options):
+    if (mode, buffering) == ("rb", 0) and str(file).endswith(".lock"):
+        return LockFile(file, opener=options.get("opener"))
+    return _open(file, mode, buffering, *more, **options)
+
+
+io.open = builtins.open = open_file
+
+# Either would crash the process, and the standard library can do without them.
+sys.modules["_wmi"] = None
+del _winapi.CopyFile2
