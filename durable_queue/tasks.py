@@ -179,6 +179,8 @@ class StoredTask:
         schedule: for the next run of a schedule, the rule that it hands on when it starts; None otherwise.
         started_at: the start of the latest attempt; None before the first, or if the storage drops it. Not compared.
         name: a label for people; None without one, or if the storage drops it. Not compared.
+        attempts_reset: whether `attempts` has ever been set back, by a retry, a postponement or a put-back, so that the
+            number of an attempt may repeat. A storage may drop it. Not compared.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -217,6 +219,7 @@ class StoredTask:
     schedule: ScheduleRule | None = None
     started_at: datetime | None = attrs.field(default=None, eq=False)
     name: str | None = attrs.field(default=None, eq=False)
+    attempts_reset: bool = attrs.field(default=False, eq=False)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
@@ -239,7 +242,7 @@ class StoredTask:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         # An adapter may hold records that were pickled before these fields existed.
-        for name, value in {"started_at": None, "name": None, **state}.items():
+        for name, value in {"started_at": None, "name": None, "attempts_reset": False, **state}.items():
             object.__setattr__(self, name, value)
 
     def __repr__(self) -> str:
@@ -317,6 +320,7 @@ class StoredTask:
             **({} if self.schedule is None else {"schedule": self.schedule.to_json()}),
             **({} if self.started_at is None else {"startedAt": format_instant(self.started_at)}),
             **({} if self.name is None else {"name": self.name}),
+            **({"attemptsReset": True} if self.attempts_reset else {}),
         }
 
     @classmethod
@@ -371,6 +375,7 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
         "schedule": reader.converted("schedule", ScheduleRule.from_json, default=None),
         "started_at": reader.instant("startedAt", default=None),
         "name": reader.text("name", default=None),
+        "attempts_reset": reader.boolean("attemptsReset", default=False),
     }
     try:
         return cls(**fields)

@@ -141,6 +141,8 @@ def _details_of(task: StoredTask) -> str | None:
         details["failures"] = [failure.to_json() for failure in task.failures]
     if task.skipped:
         details["skipped"] = True
+    if task.attempts_reset:
+        details["attemptsReset"] = True
     if task.schedule is not None:
         details["schedule"] = task.schedule.to_json()
     return _encode_json(details) if details else None
@@ -322,6 +324,7 @@ class _Details:
             "payload_version": self.take("payloadVersion", int, default=1),
             "failures": self.failures("failures"),
             "skipped": self.take("skipped", bool, default=False),
+            "attempts_reset": self.take("attemptsReset", bool, default=False),
             "schedule": self.converted("schedule", ScheduleRule.from_json),
         }
 

@@ -148,8 +148,10 @@ def conclude(
             record = _after_interruption(task, outcome, at, jitter)
         case Deferred(duration=duration):
             record, keep_failures = _put_back(task, at, outcome.failure, task.expires_at), 0
+        case PutBack(has_started=False) if not task.cancel_requested:
+            record, event = transitions.put_back(task, at, task.expires_at), None
         case PutBack():
-            record, event = _put_back(task, at, None, None if outcome.has_started else task.expires_at), None
+            record, event = _put_back(task, at, None, None), None
         case Postponed() if task.cancel_requested:
             record = transitions.cancel(task, at)
         case Postponed(duration=duration):
@@ -194,7 +196,9 @@ def _put_back(
 ) -> StoredTask:
     if task.cancel_requested:
         return transitions.cancel(task, at, failure)
-    return transitions.put_back(task, at, expires_at, last_failure=failure or task.last_failure)
+    return transitions.put_back(
+        task, at, expires_at, last_failure=failure or task.last_failure, attempts_reset=True
+    )
 
 
 def _with_history(task: StoredTask, most: int) -> StoredTask:

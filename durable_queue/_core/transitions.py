@@ -47,7 +47,22 @@ def claim(task: StoredTask, now: datetime) -> StoredTask:
     copy.attempts += 1
     copy.started_at = now
     copy.next_attempt_at = copy.hand_off_reference = copy.hand_off_deadline = copy.schedule = None
+    if task.last_failure is not None or task.status is RETRY_SCHEDULED:
+        copy.attempts_reset = task.attempts_reset or _shows_reset(task)
     return freeze(copy)
+
+
+def _shows_reset(task: StoredTask) -> bool:
+    """Whether the other fields of a task that has failed or was postponed show that its attempts were set back.
+
+    Earlier releases, and adapters with their own columns, do not store `attempts_reset`.
+    """
+    if not task.attempts:
+        # The failure on a planned run is that of its planning.
+        return task.schedule is None
+    if task.last_failure is not None and task.last_failure.attempt > task.attempts:
+        return True
+    return (task.hand_off_reference or "").startswith(f"{task.id}:{task.attempts}:")
 
 
 def complete(
@@ -77,6 +92,7 @@ def postpone(task: StoredTask, due: datetime, now: datetime) -> StoredTask:
         RETRY_SCHEDULED,
         now,
         attempts=0,
+        attempts_reset=True,
         interruptions=0,
         next_attempt_at=due,
         expires_at=None,
@@ -161,6 +177,7 @@ def reopen(
         status,
         now,
         attempts=0,
+        attempts_reset=True,
         interruptions=0,
         cancel_requested=False,
         next_attempt_at=None,
@@ -236,6 +253,7 @@ def thaw(task: StoredTask) -> Any:
     copy.schedule = task.schedule
     copy.started_at = task.started_at
     copy.name = task.name
+    copy.attempts_reset = task.attempts_reset
     return copy
 
 

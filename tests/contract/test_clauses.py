@@ -78,7 +78,7 @@ def test_the_full_record_has_no_default():
     bare = StoredTask(id="bare", type="t", created_at=make_task().created_at)
     same = [f.name for f in attrs.fields(StoredTask) if getattr(full_task(), f.name) == getattr(bare, f.name)]
 
-    assert same == ["started_at", "name"]
+    assert same == ["started_at", "name", "attempts_reset"]
 
 
 def test_every_area_explains_its_failures():
