@@ -242,6 +242,7 @@ class _Commands:
         )
         add("--failed", action="store_true", help="all failed tasks")
         add("--type", metavar="T", type=_name, help="with --failed: only this task type")
+        add("--causes", action="store_true", help="also the failed tasks that they need")
         add("--alone", action="store_true", help="leave their dependents as they are")
         add("--fresh", action="store_true", help="forget their steps, so that these are done again")
         add = on_tasks(

@@ -38,10 +38,12 @@ class Preview:
         """See `DurableQueue.cancel_group`."""
         return await self._try(requests.cancel_group(self._step, check_name(group, "group")))
 
-    async def retry(self, task_id: str, *, dependents: bool = False) -> str:
+    async def retry(self, task_id: str, *, dependents: bool = False, causes: bool = False) -> str:
         """See `DurableQueue.retry`."""
         check_name(task_id, "task_id")
-        return await self._try(requests.reopen(self._step, task_id, retry_policy=None, dependents=dependents))
+        return await self._try(
+            requests.reopen(self._step, task_id, retry_policy=None, dependents=dependents, causes=causes)
+        )
 
     async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """See `DurableQueue.hold`."""

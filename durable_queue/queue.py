@@ -789,6 +789,7 @@ class DurableQueue:
         retry_policy: RetryPolicy | None = None,
         dependents: bool = False,
         fresh: bool = False,
+        causes: bool = False,
     ) -> str:
         """Reopen a failed or cancelled task under the same id, with its attempts reset.
 
@@ -799,6 +800,8 @@ class DurableQueue:
             retry_policy: a new policy; the task's own by default.
             dependents: whether to also reopen the dependents that ended because of it, at any depth.
             fresh: whether to forget its steps, so that their functions are called again.
+            causes: whether to also reopen the failed and cancelled dependencies that keep it from running, at any
+                depth, and all that ended because of them or of it. These keep their retry policies and steps.
 
         Returns:
             The id.
@@ -806,12 +809,15 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored.
             TaskStateError: the task is neither failed, cancelled nor scheduled for a retry, an active task holds its
-                key, or a dependency did not complete; nothing has changed then.
+                key or that of another task to reopen, or a dependency did not complete (with `causes`: is deleted);
+                nothing has changed then.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(task_id, "task_id")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
-        return await self._call(verbs.Retry(task_id, retry_policy, bool(dependents), bool(fresh)))
+        return await self._call(
+            verbs.Retry(task_id, retry_policy, bool(dependents), bool(fresh), bool(causes))
+        )
 
     async def retry_group(
         self,

@@ -23,7 +23,7 @@ from durable_queue._core.dependencies import (
 from durable_queue._core.failures import is_dependency_failure, reason_of, status_of
 from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
 from durable_queue._core.transitions import changed
-from durable_queue._ordering import dependencies_first
+from durable_queue._ordering import dependencies_first, order_key
 from durable_queue.errors import CorruptRecordError, HandOffError, TaskStateError
 from durable_queue.health import DeadReason, ReplayResult
 from durable_queue.retry import RetryPolicy
@@ -119,8 +119,12 @@ async def _select(step: Step, task_id: str | None, group: str | None) -> Sequenc
     return [await step.require(task_id or "")]
 
 
-async def reopen(step: Step, task_id: str, *, retry_policy: RetryPolicy | None, dependents: bool) -> str:
+async def reopen(
+    step: Step, task_id: str, *, retry_policy: RetryPolicy | None, dependents: bool, causes: bool = False
+) -> str:
     """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
+
+    With `causes`, also the dependencies that block it, at any depth, and the dependents of them all (S6.8).
 
     Raises:
         TaskNotFoundError: the id is not stored.
@@ -136,6 +140,13 @@ async def reopen(step: Step, task_id: str, *, retry_policy: RetryPolicy | None, 
             f"task {task_id!r} is {task.status.value}; only failed or cancelled tasks can be retried, and those that "
             "are scheduled for a retry"
         )
+    if causes:
+        needed = await _with_causes(step, changed(task, retry_policy=retry_policy or task.retry_policy))
+        cascaded = await _cascaded_from(step, needed, without=needed)
+        await _reopen_unblocked(step, needed | cascaded, is_strict=True)
+        # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
+        if not (await step.require(task_id)).status.is_terminal:
+            return task_id
     verdict = judge(task, await _facts_of(step, task))
     if isinstance(verdict, Blocked):
         state = "missing" if verdict.fact.status is None else verdict.fact.status.value
@@ -155,6 +166,30 @@ async def reopen(step: Step, task_id: str, *, retry_policy: RetryPolicy | None, 
     return task_id
 
 
+async def _with_causes(step: Step, task: StoredTask) -> dict[str, StoredTask]:
+    """Return, in order, a task and the dependencies at any depth that must be reopened before it.
+
+    Raises:
+        TaskStateError: one of them is deleted.
+    """
+    found, left = {task.id: task}, [task]
+    while left:
+        dependent = left.pop()
+        if dependent.on_dependency_failure is DependencyFailurePolicy.RUN or not dependent.depends_on:
+            continue
+        facts = await _facts_of(step, dependent)
+        ids = [id_ for id_, fact in facts.items() if fact.did_not_complete and id_ not in found]
+        blockers = await step.get_many(ids)
+        if missing := [id_ for id_ in ids if id_ not in blockers]:
+            raise TaskStateError(
+                f"task {task.id!r} cannot be retried: it needs {missing[0]!r}, which is deleted, so enqueue it anew"
+            )
+        found |= blockers
+        left += blockers.values()
+        await checkpoint()
+    return {one.id: one for one in sorted(found.values(), key=order_key)}
+
+
 async def replay_batch(
     step: Step, reason: DeadReason, so_far: ReplayResult, *, dependents: bool, after: StoredTask | None
 ) -> tuple[ReplayResult, StoredTask | None]:
@@ -162,17 +197,32 @@ async def replay_batch(
     replayed, refused, refusals = so_far.replayed, so_far.refused, dict(so_far.refusals)
     page = await step.page(status_of(reason), REPLAY_BATCH, after)
     for task in page.tasks:
-        if reason_of(task) is reason:
+        # An earlier one of the page may have reopened it as its dependent.
+        if reason_of(step.records.get(task.id) or task) is reason:
             mark = len(step.journal)
             try:
                 await reopen(step, task.id, retry_policy=None, dependents=dependents)
-                replayed += 1
             except (TaskStateError, CorruptRecordError) as error:
                 step.undo(mark)
                 refused += 1
-                if refused <= MAX_REFUSALS:
+                if len(refusals) < MAX_REFUSALS:
                     refusals[task.id] = str(error)
+            else:
+                replayed += 1
+                for earlier in await _passed_letters(step, mark, task, reason) if refused else ():
+                    if refusals.pop(earlier, None) or refused > len(refusals):
+                        refused -= 1
     return ReplayResult(replayed=replayed, refused=refused, refusals=refusals), page.last
+
+
+async def _passed_letters(step: Step, mark: int, current: StoredTask, reason: DeadReason) -> list[str]:
+    """Return the ids of the dead letters that a replay had passed, and has reopened since a mark of the journal.
+
+    A dependent can come before its dependency in the order: in one graph, or after the clock was set back.
+    """
+    ids = [id_ for id_, task, _, _ in step.journal[mark:] if task and order_key(task) < order_key(current)]
+    stored = await step.storage.get_many(ids) if ids else {}
+    return [task.id for task in stored.values() if reason_of(task) is reason]
 
 
 async def retries_for(step: Step, task: StoredTask, most: int) -> list[str]:

@@ -113,9 +113,12 @@ class Retry(Verb[str], name="retry"):
     policy: RetryPolicy | None
     dependents: bool
     fresh: bool = False
+    causes: bool = False
 
     async def decide(self, step: Step) -> str:
-        await requests.reopen(step, self.task_id, retry_policy=self.policy, dependents=self.dependents)
+        await requests.reopen(
+            step, self.task_id, retry_policy=self.policy, dependents=self.dependents, causes=self.causes
+        )
         if self.fresh and step.storage.has_steps:
             step.forgotten += (self.task_id,)
         return self.task_id

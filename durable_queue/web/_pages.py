@@ -105,7 +105,7 @@ class Pages:
         }
         cause = graph.tasks.get(explanation.cause.task_id) if explanation and explanation.cause else None
         verbs = [(verb, task) for verb in VERBS.values() if verb.applies_to(task)]
-        if explanation and explanation.retries and RETRY.applies_to(task):
+        if explanation and len(explanation.retries) == 1 and RETRY.applies_to(task):
             verbs = [(RETRY, await queue.get_task(explanation.retries[0]) or task)]
         unfolded = query.optional("fold")
         return {

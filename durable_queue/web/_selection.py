@@ -21,7 +21,10 @@ _BATCH = 500
 
 @attrs.frozen
 class Verb:
-    """A change that the page offers, for tasks with one of `statuses` that meet `condition`."""
+    """A change that the page offers, for tasks with one of `statuses` that meet `condition`.
+
+    `call_for_many` replaces `call` in a change to a whole selection.
+    """
 
     name: str
     participle: str
@@ -29,10 +32,22 @@ class Verb:
     call: Callable[[DurableQueue, str], Coroutine[object, None, object]]
     statuses: frozenset[TaskStatus] = ACTIVE_STATUSES
     condition: Callable[[StoredTask], bool] = lambda _: True
+    call_for_many: Callable[[DurableQueue, str], Coroutine[object, None, object]] = attrs.Factory(
+        lambda self: self.call, takes_self=True
+    )
 
     def applies_to(self, task: StoredTask) -> bool:
         """Return whether it would change a task."""
         return task.status in self.statuses and self.condition(task)
+
+
+async def _retry_with_causes(queue: DurableQueue, task_id: str) -> str:
+    try:
+        return await queue.retry(task_id, dependents=True)
+    except TaskStateError:
+        # Only if it helps: a consumer of an earlier release cannot read a request with `causes`.
+        await queue.preview().retry(task_id, causes=True)
+        return await queue.retry(task_id, causes=True)
 
 
 RETRY = Verb(
@@ -40,8 +55,10 @@ RETRY = Verb(
     "Retried",
     "Failed and cancelled tasks run again, with the dependents that ended because of them. "
     "A scheduled retry becomes due now.",
-    lambda queue, task_id: queue.retry(task_id, dependents=True),
+    _retry_with_causes,
     frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED, TaskStatus.RETRY_SCHEDULED}),
+    # The confirmation has not shown the causes outside the selection.
+    call_for_many=lambda queue, task_id: queue.retry(task_id, dependents=True),
 )
 HOLD = Verb(
     "hold",
@@ -136,7 +153,7 @@ async def change_all(queue: DurableQueue, verb: Verb, selection: Selection, newe
         try:
             # One that was reopened with its cause may have failed since, and must not run a third time.
             task = await queue.get_task(task_id) if task_id in cascaded else None
-            if (task and _is_reopened(task, cascaded[task_id])) or await verb.call(queue, task_id):
+            if (task and _is_reopened(task, cascaded[task_id])) or await verb.call_for_many(queue, task_id):
                 outcome.changed += 1
         except (TaskNotFoundError, TaskStateError) as error:
             outcome.refusals[task_id] = str(error)

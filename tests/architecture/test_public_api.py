@@ -121,7 +121,7 @@ SIGNATURES = {
     DurableQueue.wait: "task_id, *, timeout",
     DurableQueue.cancel: "task_id, *, force",
     DurableQueue.cancel_group: "group",
-    DurableQueue.retry: "task_id, *, retry_policy, dependents, fresh",
+    DurableQueue.retry: "task_id, *, retry_policy, dependents, fresh, causes",
     DurableQueue.retry_group: "group, *, newer_than, retry_policy",
     DurableQueue.dead_letters: "*, limit, after, reason",
     DurableQueue.replay: "task_id, *, reason, dependents",

@@ -28,6 +28,8 @@ _MOST_ROWS = 20
 
 async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
     """Reopen tasks and, unless ``--alone`` is given, their dependents; return 1 if some of many were refused."""
+    if options.causes and options.alone:
+        raise CommandError("--causes also retries what the causes have ended; leave out --alone")
     tasks = await _named(file, options, "failed")
     if not tasks:
         statuses = [TaskStatus.FAILED] if options.failed else [TaskStatus.FAILED, TaskStatus.CANCELLED]
@@ -36,7 +38,7 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
 
     async def plan(task_id: str) -> None:
         if task_id not in preview.changes:
-            planned.append(await preview.retry(task_id, dependents=not options.alone))
+            planned.append(await preview.retry(task_id, dependents=not options.alone, causes=options.causes))
 
     _, refused = await _call_each(plan, [task.id for task in tasks], at_once=1)
     if refused and options.tasks:
@@ -47,7 +49,9 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
     is_consumed = await file.queue.consumer() is not None
     if planned and not options.dry_run:
         async with file.writing() as (queue, _):
-            call = partial(queue.retry, dependents=not options.alone, fresh=options.fresh)
+            call = partial(
+                queue.retry, dependents=not options.alone, fresh=options.fresh, causes=options.causes
+            )
             refused |= (await _call_each(call, planned))[1]
     changed = await _report(file, options, out, preview, before=before, without=refused)
     count = describe_count(len(changed), file.noun)
