@@ -79,7 +79,7 @@ class Dashboard:
                     headers["Content-Type"] = "text/javascript"
             await send(message)
 
-        await self._app(scope, receive, send_with_headers)
+        await self._app(_with_whole_path(scope), receive, send_with_headers)
 
     def _page(
         self, path: str, read: Callable[[DurableQueue, Query, bool], Coroutine[Any, Any, Context]]
@@ -143,6 +143,17 @@ class Dashboard:
     def _label(self, task: StoredTask) -> str:
         name = self._source.name_of(task) or (task.schedule.name if task.schedule else None)
         return _display.label(task if name == task.name else attrs.evolve(task, name=name))
+
+
+def _with_whole_path(scope: Scope) -> Scope:
+    """Return a scope whose path begins with its `root_path`, as the routes of Starlette expect.
+
+    ``FastAPI(root_path=...)`` and some servers name the prefix that a proxy has removed, but do not put it back.
+    """
+    root = scope.get("root_path", "")
+    if scope["type"] != "http" or f"{scope['path']}/".startswith(f"{root}/"):
+        return scope
+    return {**scope, "path": scope.get("app_root_path", root) + scope["path"]}
 
 
 def _forbidden(path: str, reason: str) -> Route:
