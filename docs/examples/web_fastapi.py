@@ -4,9 +4,10 @@
 import json
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from threading import current_thread, main_thread
 
 from fastapi import FastAPI, HTTPException
 from fastapi.responses import HTMLResponse, StreamingResponse
@@ -30,9 +31,6 @@ IDS.forEach(show);
 </script>"""
 GRACE = timedelta(seconds=8)
 
-storage = SqliteQueueStorage("reports.db")
-queue = DurableQueue(storage, standby=True, rerun_interrupted=True, stop_grace=GRACE)
-
 
 @dataclass
 class Report:
@@ -40,7 +38,6 @@ class Report:
     pages: int
 
 
-@queue.handler(Report)
 def render(report: Report, context: TaskContext) -> str:
     for page in range(report.pages):
         context.raise_if_cancelled()
@@ -50,8 +47,12 @@ def render(report: Report, context: TaskContext) -> str:
 
 
 @asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    async with storage, queue, stop_on_signals(queue, grace=GRACE):
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    storage = SqliteQueueStorage("reports.db")
+    queue = app.state.queue = DurableQueue(storage, standby=True, rerun_interrupted=True, stop_grace=GRACE)
+    queue.register(Report, render)
+    gets_signals = current_thread() is main_thread()  # not under TestClient
+    async with storage, queue, stop_on_signals(queue, grace=GRACE) if gets_signals else nullcontext():
         yield
 
 
@@ -60,24 +61,26 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/")
 async def index() -> HTMLResponse:
-    tasks = await queue.get_tasks(newest_first=True, limit=5)
+    tasks = await app.state.queue.get_tasks(newest_first=True, limit=5)
     return HTMLResponse(PAGE.replace("IDS", json.dumps([task.id for task in reversed(tasks)])))
 
 
 @app.post("/reports")
 async def create(pages: int) -> str:
+    queue: DurableQueue = app.state.queue
     return await queue.enqueue(Report(pages))
 
 
 @app.post("/reports/{task_id}/cancel")
 async def cancel(task_id: str) -> bool:
+    queue: DurableQueue = app.state.queue
     try:
         return await queue.cancel(task_id)
     except TaskNotFoundError:
         raise HTTPException(404) from None
 
 
-async def follow(task_id: str) -> AsyncIterator[str]:
+async def follow(queue: DurableQueue, task_id: str) -> AsyncIterator[str]:
     with suppress(QueueStateError, TaskNotFoundError):  # this worker is stopping, or the task was deleted
         while True:
             with suppress(TimeoutError):
@@ -90,6 +93,6 @@ async def follow(task_id: str) -> AsyncIterator[str]:
 
 @app.get("/reports/{task_id}/events")
 async def events(task_id: str) -> StreamingResponse:
-    if await queue.get_task(task_id) is None:
+    if await app.state.queue.get_task(task_id) is None:
         raise HTTPException(404)
-    return StreamingResponse(follow(task_id), media_type="text/event-stream")
+    return StreamingResponse(follow(app.state.queue, task_id), media_type="text/event-stream")
