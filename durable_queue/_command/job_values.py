@@ -6,11 +6,13 @@ import difflib
 import json
 import math
 import re
+import unicodedata
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from pathlib import PurePath
 from typing import Any
 
+from durable_queue._display import visible
 from durable_queue.clock import LONGEST_WAIT
 from durable_queue.tasks import DependencyFailurePolicy
 
@@ -71,7 +73,11 @@ class BadValueError(Exception):
 def quoted(text: str) -> str:
     """Return a text in quotation marks, with escapes for the characters that are not printable."""
     shown = json.dumps(text, ensure_ascii=False)
-    return "".join(each if each.isprintable() else f"\\u{ord(each):04x}" for each in shown)
+    return "".join(each if each.isprintable() else _escape(ord(each)) for each in shown)
+
+
+def _escape(code: int) -> str:
+    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 
 
 def suggestion(word: str, known: Iterable[str]) -> str:
@@ -119,13 +125,16 @@ def _text(value: object) -> str:
 
 def _name(value: object) -> str:
     name = _text(value)
-    if not name.isprintable():
-        hidden = next(character for character in name if not character.isprintable())
-        raise BadValueError(f"must be printable and on one line, but contains {quoted(hidden)}")
-    if name != name.strip():
-        raise BadValueError("must not begin or end with a space")
     if len(name) > NAME_LENGTH:
         raise BadValueError(f"must have at most {NAME_LENGTH} characters")
+    # Not `str.isprintable`, which refuses joiners, all spaces but one, and characters that are newer than Python.
+    if visible(name) != name:
+        hidden = next(character for character in name if visible(character) != character)
+        raise BadValueError(f"must be printable and on one line, but contains {quoted(hidden)}")
+    if all(unicodedata.category(character) in ("Cf", "Zs") for character in name):
+        raise BadValueError("must not be blank")
+    if name != name.strip():
+        raise BadValueError("must not begin or end with a space")
     return name
 
 

@@ -31,6 +31,7 @@ from durable_queue._command.job_values import (
 from durable_queue._command.toml_lines import KeyLines, KeyPath, explain_error
 from durable_queue.tasks import DependencyFailurePolicy
 
+_SIZE_LIMIT = 64 * 2**20
 _MOST_MESSAGES = 20
 _MOST_COMPARISONS = 5000
 _FILE_KEYS = ("job", "shell", "limits")
@@ -164,10 +165,12 @@ def _messages(path: Path, lines: KeyLines, found: list[tuple[KeyPath, str]], kin
 
 
 def _content(path: Path) -> bytes:
+    """Return the bytes of a file, up to one more than the limit: a pipe has no size to ask for."""
     try:
         if path != Path("-"):
-            return path.read_bytes()
-        return sys.stdin.buffer.read() if sys.stdin else b""
+            with path.open("rb") as file:
+                return file.read(_SIZE_LIMIT + 1)
+        return sys.stdin.buffer.read(_SIZE_LIMIT + 1) if sys.stdin else b""
     except OSError as error:
         raise JobFileError([f"{path}: cannot be read: {error.strerror or error}"]) from None
 
@@ -175,6 +178,11 @@ def _content(path: Path) -> bytes:
 def _decoded(path: Path, content: bytes) -> str:
     if content.startswith(b"SQLite format 3\0"):
         raise JobFileError([f"{path}: is a database; name the TOML file that lists the jobs"])
+    if len(content) > _SIZE_LIMIT:
+        problem = (
+            f"is larger than {_SIZE_LIMIT // 2**20} MiB, the limit for a jobs file; split it or name another"
+        )
+        raise JobFileError([f"{path}: {problem}"])
     # Windows PowerShell writes UTF-16 when output is redirected.
     encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
     try:
