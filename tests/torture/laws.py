@@ -111,16 +111,16 @@ def cancellations_are_kept(story: Story, stored: Stored) -> Iterator[str]:
 
 
 def retries_are_kept(story: Story, stored: Stored) -> Iterator[str]:
-    """S6.3: a task that was reopened by hand has a fresh start."""
+    """S6.3: a task that was reopened by hand has a fresh start; a scheduled retry is due, and keeps its attempts."""
     for ask, task in _answered(story, stored, "retry"):
         begun = any(place > ask.place for place in story.places(task.id, "start"))
         # A crash may come between the claim and the start.
-        if (
-            task.status.is_terminal
-            and task.attempts
-            and not begun
-            and _error_of(task) != "TaskInterruptedError"
-        ):
+        if begun or not task.attempts or _error_of(task) == "TaskInterruptedError":
+            continue
+        if task.status.value == "retryScheduled" and task.next_attempt_at > task.updated_at:
+            yield f"{told(task)} was brought forward"
+        is_cancelled_since = task.status.value == "cancelled" and not story.had_ended(task.id, ask.place)
+        if task.status.is_terminal and not is_cancelled_since:
             yield f"{told(task)} was reopened"
 
 

@@ -113,6 +113,13 @@ class Story:
         """Return where the last end of a task was announced, -1 when none was."""
         return max(self.places(task_id, *ENDS), default=-1)
 
+    def had_ended(self, task_id: str, place: int) -> bool:
+        """Whether the last news of a task before a place was of an end."""
+        news = [
+            one for one in self.places(task_id, "TaskStarted", "TaskRetryScheduled", *ENDS) if one < place
+        ]
+        return bool(news) and self.lines[news[-1]]["kind"] in ENDS
+
     def last_reopening(self, task_id: str) -> int:
         """Return by when a retry by hand may last have reopened a task, -1 when none has."""
         return max(self._reopened[task_id], default=-1)

@@ -125,6 +125,18 @@ CASES: dict[str, Case] = {
         [job("a", FAILED, attempts=1)],
         [job("a")],
     ),
+    "the retry of a cancelled task is lost": (
+        laws.retries_are_kept,
+        [line("TaskRetryScheduled"), line("TaskCancelled"), *call("retry", "a")],
+        [job("a", CANCELLED, attempts=1)],
+        [job("a", CANCELLED)],
+    ),
+    "a scheduled retry is not brought forward": (
+        laws.retries_are_kept,
+        [line("TaskRetryScheduled"), *call("retry", "a")],
+        [job("a", TaskStatus.RETRY_SCHEDULED, attempts=1, next_attempt_at=NOW.replace(hour=1))],
+        [job("a", CANCELLED, attempts=1)],
+    ),
     "a deletion is lost": (laws.deletions_are_kept, call("delete"), [DONE], []),
     "a report is lost": (
         laws.reports_are_kept,
