@@ -119,7 +119,7 @@ class DurableQueue:
             one to add to.
         stop_grace: the `grace` of the stop at the end of ``async with``.
         retention: how long completed tasks are kept before the queue, while idle, purges them; None keeps them
-            for ever.
+            for ever. A task stays as long as one that depends on it can still run or be retried.
         on_unknown_type: what happens to a task whose type has no handler here: with "hold" it waits for a program that
             has one, with "fail" it fails. By default it waits when the type is not registered, and fails when it is.
         failure_history: how many failures a task keeps on its record, at most 100.
@@ -203,7 +203,12 @@ class DurableQueue:
         self._dispatcher = Dispatcher(storage, ledger, faults, engine)
         ledger.on_requests = self._dispatcher.notice_requests
         self._retention = Retention(
-            clock, retention, lambda keep: self.purge(older_than=keep), lambda: not worker.attempts, faults
+            clock,
+            retention,
+            ledger=ledger,
+            listeners=listeners,
+            is_idle=lambda: not worker.attempts,
+            faults=faults,
         )
         self._lifecycle = Lifecycle(
             storage,

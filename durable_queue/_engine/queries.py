@@ -7,16 +7,20 @@ import math
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, TypeVar
 
 import attrs
 
+from durable_queue._checks import instant_before
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import parked_failure, reason_of, status_of
+from durable_queue._core.retention import Sweep
 from durable_queue._core.step import Step
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.flow import Obstacle, microseconds
 from durable_queue._engine.ledger import Ledger
+from durable_queue._engine.subscriptions import Listeners
 from durable_queue._engine.worker import Worker
 from durable_queue._ordering import order_key
 from durable_queue.clock import QueueClock, TimerHandle, later
@@ -231,7 +235,8 @@ class Retention:
     Args:
         clock: the source of time.
         keep: how long completed tasks are kept; None keeps them for ever.
-        purge: deletes what is older, in bounded batches.
+        ledger: stores the deletions.
+        listeners: shows the stored steps, which may free a task that was kept.
         is_idle: whether no task is running; otherwise this purge is skipped.
         faults: where a failure of the storage is reported.
     """
@@ -240,17 +245,23 @@ class Retention:
         self,
         clock: QueueClock,
         keep: timedelta | None,
-        purge: Callable[[timedelta], Awaitable[int]],
+        *,
+        ledger: Ledger,
+        listeners: Listeners,
         is_idle: Callable[[], bool],
         faults: Faults,
     ) -> None:
         self._clock = clock
         self._keep = keep
-        self._purge = purge
+        self._ledger = ledger
+        self._sweep = Sweep()
+        if keep is not None:
+            listeners.on_stored = self._sweep.observe
         self._is_idle = is_idle
         self._faults = faults
         self._epoch = self._read_epoch()
         self._timer: TimerHandle | None = None
+        self._is_due = False
         self._purging: asyncio.Task[None] | None = None
 
     @property
@@ -261,6 +272,8 @@ class Retention:
     def start(self) -> None:
         """Start the periodic purge; the first is due at once."""
         if self._keep is not None:
+            # Another queue may have changed tasks since the stop.
+            self._sweep.reset()
             self._epoch = self._read_epoch()
             self._timer = self._clock.call_later(timedelta(0), self._on_timer)
 
@@ -271,6 +284,7 @@ class Retention:
             self._timer = None
         if self._purging is not None:
             self._purging.cancel()
+            self._purging = None
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -280,7 +294,9 @@ class Retention:
         self._epoch = epoch
         # Skip after a jump of the wall clock: it may be corrected soon, and recent tasks would be lost.
         if self._is_idle() and epoch - before < max(MIN_PURGE_INTERVAL, self._keep / 10):
-            self._purging = asyncio.Task(self._purge_now(self._keep))
+            self._is_due = True
+            if self._purging is None or self._purging.done():
+                self._purging = asyncio.Task(self._purge_while_due(self._keep))
         self._timer = self._clock.call_later(
             max(MIN_PURGE_INTERVAL, min(self._keep / 10, MAX_PURGE_INTERVAL)), self._on_timer
         )
@@ -289,10 +305,20 @@ class Retention:
         """Return the wall time at monotonic zero, which changes when the wall clock jumps."""
         return self._clock.now() - timedelta(seconds=self._clock.monotonic())
 
-    async def _purge_now(self, keep: timedelta) -> None:
-        try:
-            await self._purge(keep)
-        except Exception as error:  # noqa: BLE001 - the next purge tries again
-            self._faults.report("purge", error)
-        finally:
-            self._purging = None
+    async def _purge_while_due(self, keep: timedelta) -> None:
+        while self._is_due:
+            self._is_due = False
+            try:
+                await self._purge(keep)
+            except Exception as error:  # noqa: BLE001 - the next purge tries again
+                self._sweep.reset()
+                self._faults.report("purge", error)
+
+    async def _purge(self, keep: timedelta) -> None:
+        not_after = instant_before(self._clock.now(), keep, "retention")
+        assert not_after is not None
+        after = self._sweep.start
+        while after := await self._ledger.change(
+            partial(self._sweep.purge_batch, not_after=not_after, after=after)
+        ):
+            pass

@@ -139,6 +139,7 @@ class Listeners:
         conditions: what the callers of `until` wait for.
         waits: who waits for a task, by its id.
         is_closed: whether the streams have ended.
+        on_stored: called with each stored step, if it is set.
     """
 
     def __init__(self, clock: QueueClock) -> None:
@@ -147,6 +148,7 @@ class Listeners:
         # Weak, so that a subscriber that never leaves its `with` block can be collected with its buffer.
         self._subscriptions: set[weakref.ref[Subscription]] = set()
         self.waits: dict[str, set[Waiter]] = {}
+        self.on_stored: Callable[[Step], None] | None = None
         self.is_closed = False
 
     def publish(self, step: Step) -> None:
@@ -154,6 +156,8 @@ class Listeners:
         if self._subscriptions:
             for event in step.events():
                 self.emit(event)
+        if self.on_stored is not None:
+            self.on_stored(step)
         if self.waits:
             for task_id, task, _, _ in step.journal:
                 if task is None or task.status in TERMINAL_STATUSES:

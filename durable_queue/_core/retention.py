@@ -1,0 +1,85 @@
+"""Which old completed tasks the queue deletes by itself: those whose dependents have all completed (S6.5)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from datetime import datetime, timedelta
+
+from durable_queue._core.requests import PURGE_BATCH
+from durable_queue._core.step import Step
+from durable_queue._core.transitions import COMPLETED
+from durable_queue.tasks import StoredTask
+
+
+class Sweep:
+    """The repeated walk through the completed tasks.
+
+    A failed dependent can stay for years, and so do its dependencies. They gather at the front of the order, so each
+    walk begins behind them, until a stored step gives a reason to go back.
+
+    Attributes:
+        start: the place in the order up to which every completed task is old and needed; None for the beginning.
+    """
+
+    def __init__(self) -> None:
+        self.start: StoredTask | None = None
+        # For each dependent that keeps tasks, when the oldest of their batch was created.
+        self._keeps_from: dict[str, datetime] = {}
+
+    def reset(self) -> None:
+        """Let the next walk read every completed task."""
+        self.start = None
+        self._keeps_from.clear()
+
+    async def purge_batch(
+        self, step: Step, *, not_after: datetime, after: StoredTask | None
+    ) -> StoredTask | None:
+        """Delete the next tasks that completed by a time and are not needed; return where the batch ended, or None."""
+        page = await step.page(COMPLETED, PURGE_BATCH, after)
+        old = [task for task in page.tasks if task.updated_at <= not_after]
+        if not old:
+            return page.last
+        needs = await _needs_of_dependents(step, {task.id for task in old})
+        needed = {task_id for ids in needs.values() for task_id in ids}
+        for task in old:
+            if task.id not in needed:
+                step.remove(task.id)
+        since = old[0].created_at
+        for dependent in needs:
+            self._keeps_from[dependent] = min(since, self._keeps_from.get(dependent, since))
+        # Otherwise a task before this batch is still young, or was freed during the walk.
+        if after is self.start:
+            for task in page.tasks:
+                if task.updated_at > not_after:
+                    break
+                self.start = task
+        return page.last
+
+    def observe(self, step: Step) -> None:
+        """Go back to a task that a stored step has completed, and to those that it has freed."""
+        for task_id, task in step.records.items():
+            if task is None or task.status is COMPLETED:
+                if (since := self._keeps_from.pop(task_id, None)) is not None:
+                    self._go_back(since)
+                if task is not None:
+                    self._go_back(task.created_at)
+
+    def _go_back(self, created_at: datetime) -> None:
+        if self.start is not None and created_at <= self.start.created_at:
+            self.start = StoredTask(
+                id="-", type="-", status=COMPLETED, created_at=created_at - timedelta.resolution
+            )
+
+
+async def _needs_of_dependents(step: Step, ids: set[str]) -> dict[str, Collection[str]]:
+    """Return, for each dependent of some completed tasks that can still run, which of them it depends on."""
+    stored = set(await step.storage.get_dependent_ids(ids)) - ids
+    found = await step.get_many(stored.union(*(step.by_dependency.get(task_id, ()) for task_id in ids)))
+    needs: dict[str, Collection[str]] = {
+        task.id: ids.intersection(task.depends_on) for task in found.values() if task.status is not COMPLETED
+    }
+    # An unreadable record may be repaired (S7.3), and only the storage knows what it depends on.
+    if unreadable := stored - found.keys() - step.records.keys():
+        needed = [one for one in ids if unreadable.intersection(await step.storage.get_dependent_ids([one]))]
+        needs |= dict.fromkeys(unreadable, needed)
+    return needs
