@@ -257,19 +257,23 @@ async def test_a_backlog_stays_in_the_storage(make, job, block, published, most)
     assert {task.result for task in await queue.wait_all(ids, timeout=LONG)} == {1}
 
 
-async def test_priority_orders_the_calls_that_wait_on_the_cluster(make, job, block, published, tmp_path):
-    """S21.5: but for those that the workers have taken."""
-    async with await make() as queue:
-        ids = await queue.enqueue_all([job("low")] * 30, priority=-1)
-        await published(30)
-        await queue.pause()
-        ids += await queue.enqueue_all([job("usual")] * 20)
-        ids += [await queue.enqueue(job("urgent"), priority=100)]
-        await queue.resume()
-        await published(51)
-        block.unlink()
-        await queue.wait_all(ids, timeout=LONG)
-    assert calls(tmp_path).index("urgent") < 20
+async def test_the_scheduler_orders_calls_by_priority(make, job, block, published, client):
+    """S21.5: within one upload, and across uploads."""
+
+    def order(dask_scheduler):
+        tasks = sorted(dask_scheduler.tasks.values(), key=lambda task: task.priority)
+        return [int(task.key.rpartition(":")[2]) for task in tasks]
+
+    queue = await make()
+    ids = [await queue.enqueue(job(), priority=priority) for priority in (5, -5)]
+    await queue.start()
+    for priority in (0, 100):
+        await published(len(ids))
+        ids.append(await queue.enqueue(job(), priority=priority))
+    await published(4)
+    assert await client.run_on_scheduler(order) == [4, 1, 3, 2]
+    block.unlink()
+    await queue.wait_all(ids, timeout=LONG)
 
 
 async def test_a_result_outlasts_an_outage_of_the_storage(make, running, block, tmp_path, published):
