@@ -7,6 +7,7 @@ import os
 import re
 import secrets
 import sqlite3
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -18,8 +19,12 @@ from durable_queue.errors import StorageError
 from durable_queue_sqlite import _opening
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._errors import kind_of
+from durable_queue_sqlite._integrity import find_damage
 from durable_queue_sqlite._schema import has_prefix
 from durable_queue_sqlite._session import Session, set_busy_timeout
+
+if sys.platform != "win32":
+    import fcntl
 
 _STEP: Final = 1000
 """How many pages are copied between two checks for cancellation."""
@@ -115,15 +120,17 @@ class Backup:
         os.close(os.open(part, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
         with closing(sqlite3.connect(part, isolation_level=None)) as copy:
             copy.execute("PRAGMA journal_mode = OFF").fetchall()
+            # A plain fsync on macOS leaves the data in the drive's cache. Other systems ignore this.
+            copy.execute("PRAGMA fullfsync = ON").fetchall()
             source.backup(copy, pages=_STEP, progress=progress)
         source.rollback()
         if Path(self._target).exists():
             # Pages are copied as they are, and the last good copy is needed most when they are damaged.
             with _opening.read_only(part, immutable=True) as copy:
                 copy.set_progress_handler(self._is_cancelled.is_set, 100_000)
-                if not _opening.is_intact(copy):
+                if damage := find_damage(copy, self._target):
                     raise StorageError(
-                        f"{self._target}: the database is damaged, so this copy is not replaced",
+                        f"{self._target}: the database is damaged, so this copy is not replaced: {damage}",
                         kind="damaged",
                     )
 
@@ -163,6 +170,8 @@ def _sync(folder: Path) -> None:
         descriptor = os.open(folder, os.O_RDONLY)
         try:
             os.fsync(descriptor)
+            if sys.platform == "darwin":
+                fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
         finally:
             os.close(descriptor)
 
