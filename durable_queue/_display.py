@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 
 from durable_queue.clock import SystemQueueClock
-from durable_queue.health import Explanation
+from durable_queue.health import Consumer, Explanation
 from durable_queue.tasks import StoredTask
 
 SHORT_ID_LENGTH = 8
@@ -67,6 +67,11 @@ def describe_time(instant: datetime, *, with_date: bool = False) -> str:
     if not with_date and local.date() == SystemQueueClock().now().astimezone().date():
         return f"{local:%H:%M:%S}"
     return f"{local:%Y-%m-%d %H:%M:%S}"
+
+
+def describe_stopped(consumer: Consumer) -> str:
+    """Return, in lower case, why nothing runs beside a consumer that `is_stopped`."""
+    return f"process {consumer.pid} has stopped its queue, but keeps the lock until a handler ends"
 
 
 def mentioned_ids(explanation: Explanation) -> list[str]:

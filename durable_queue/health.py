@@ -27,6 +27,28 @@ class RunState(Enum):
 
 
 @attrs.frozen(kw_only=True)
+class Outage:
+    """Why tasks that were handed off to a cluster cannot go on.
+
+    Attributes:
+        description: the cause, such as ``the Dask cluster tcp://host:8786 has no workers``.
+        since: since when the consumer has seen tasks wait because of it.
+    """
+
+    description: str
+    since: datetime
+
+    def to_json(self) -> dict[str, Any]:
+        """Return a JSON object."""
+        return {"description": self.description, "since": format_instant(self.since)}
+
+    @classmethod
+    def from_json(cls, data: Mapping[str, Any]) -> Outage:
+        """Return the outage that `to_json` has encoded."""
+        return cls(description=data["description"], since=datetime.fromisoformat(data["since"]))
+
+
+@attrs.frozen(kw_only=True)
 class Consumer:
     """The process that holds the consumer claim; the fields are None if it has not said, as release 0.1 does not.
 
@@ -36,6 +58,8 @@ class Consumer:
         since: when it took the claim.
         program: the name of its script, without arguments.
         is_borrowed: whether it holds the claim for one call, and runs no tasks.
+        is_stopped: whether its queue has stopped, and keeps the claim until a handler ends (S7.12).
+        outage: as in its `QueueHealth`.
     """
 
     pid: int | None = None
@@ -43,11 +67,16 @@ class Consumer:
     since: datetime | None = None
     program: str | None = None
     is_borrowed: bool = False
+    is_stopped: bool = False
+    outage: Outage | None = None
 
     def __str__(self) -> str:
         if self.since is None:
             return "an unknown process"
-        return f"process {self.pid} ({self.program} on {self.host}, since {self.since:%Y-%m-%d %H:%M:%S %Z})"
+        details = f"{self.program} on {self.host}, since {self.since:%Y-%m-%d %H:%M:%S %Z}"
+        if self.is_stopped:
+            details += "; its queue has stopped, but a handler still runs"
+        return f"process {self.pid} ({details})"
 
     def to_json(self) -> dict[str, Any]:
         """Return a JSON object."""
@@ -58,6 +87,8 @@ class Consumer:
             "since": since,
             "program": self.program,
             "borrowed": self.is_borrowed,
+            **({"stopped": True} if self.is_stopped else {}),
+            **({"outage": self.outage.to_json()} if self.outage else {}),
         }
 
 
@@ -189,6 +220,7 @@ class QueueHealth:
             corrupt a file with several writers.
         consumer: the other process that consumes the storage, if there is one. Run state, slots, throughput, durations,
             failures and recovery are then its own, unless `is_storage_only`.
+        outage: why tasks on a cluster cannot go on, or None; of several, the oldest.
     """
 
     at: datetime
@@ -209,6 +241,7 @@ class QueueHealth:
     log_bytes: int | None = None
     warning: str | None = None
     consumer: Consumer | None = None
+    outage: Outage | None = None
 
     @property
     def is_storage_only(self) -> bool:
@@ -221,6 +254,8 @@ class QueueHealth:
         optional: dict[str, Any] = {} if self.warning is None else {"warning": self.warning}
         if self.consumer is not None:
             optional |= {"consumer": self.consumer.to_json(), "storageOnly": self.is_storage_only}
+        if self.outage is not None:
+            optional["outage"] = self.outage.to_json()
         return {
             "at": format_instant(self.at),
             "runState": self.run_state.value,
@@ -262,6 +297,7 @@ class DrainResult:
 class ReasonKind(Enum):
     """What a task waits for, or what ended it."""
 
+    # These pass between processes, and an earlier release cannot read an explanation with a kind that it lacks.
     DEPENDENCY = "dependency"
     """It waits for other tasks; or one of them has ended it."""
     HELD = "held"
@@ -306,8 +342,10 @@ class ExplanationReason:
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
             once, for `SLOTS` how many slots there are, for `STORAGE` how often it has failed in a row.
-        ahead: for `SLOTS` how many ready tasks come before this one; None if there are too many to count.
+        ahead: for `SLOTS` how many ready tasks come before this one; None if there are too many to count. For `RATE`,
+            if the task's own key is free: at least how many tasks of other keys it waits behind (S14.4).
         task_ids: for `DEPENDENCY` the chain of dependencies from this task to the root cause.
+        outage: for `HANDED_OFF` and `GATE` why the task's cluster cannot run it, or None.
     """
 
     kind: ReasonKind
@@ -317,6 +355,7 @@ class ExplanationReason:
     count: int | None = None
     ahead: int | None = None
     task_ids: tuple[str, ...] = ()
+    outage: str | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -335,6 +374,7 @@ class Explanation:
         sentence: the explanation as text, without payload, keys and groups.
         retries: the ids to `retry` in order, with their dependents, to reopen a task that has ended; else empty.
         steps: the names of its remembered steps, in the order in which they were stored.
+        is_unanswered: whether another queue consumes the storage and gave no answer, so that reasons may be missing.
     """
 
     task_id: str
@@ -347,6 +387,7 @@ class Explanation:
     sentence: str
     retries: tuple[str, ...] = ()
     steps: tuple[str, ...] = ()
+    is_unanswered: bool = False
 
     def __str__(self) -> str:
         return self.sentence

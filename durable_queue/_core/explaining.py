@@ -3,22 +3,35 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
+from typing import TypeAlias, TypeVar
 
 import attrs
 
 from durable_queue._core import sentences
-from durable_queue._core.claims import ReadyCache
+from durable_queue._core.claims import MOST_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import Fact, read_facts
 from durable_queue._core.failures import is_dependency_failure, is_own
 from durable_queue._core.requests import REOPENABLE, retries_for
 from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
-from durable_queue._ordering import is_expired, order_key
+from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
 from durable_queue.clock import EPOCH
 from durable_queue.errors import CorruptRecordError, TaskExpiredError
-from durable_queue.health import Explanation, ExplanationReason, GroupExplanation, ReasonKind, RunState
+from durable_queue.health import (
+    Consumer,
+    Explanation,
+    ExplanationReason,
+    GroupExplanation,
+    ReasonKind,
+    RunState,
+)
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+
+_Explained = TypeVar("_Explained", Explanation, GroupExplanation)
+
+_Backlog: TypeAlias = tuple[StoredTask, ExplanationReason]
+"""The last task of a type that a claim is sure to reach, and the reason of those behind it."""
 
 MAX_DEPTH = 100
 """How many dependencies of dependencies are followed."""
@@ -62,6 +75,9 @@ class Situation:
         has_handler: whether a handler is registered for a type name.
         parked_failure: why this program cannot run a task at all, or None.
         obstacles: the limits, gates and rates that keep a ready task from starting now.
+        has_keyed_rate: whether a rate limit with keys applies to a type name.
+        outage: why the cluster of a task cannot run it, or None.
+        refused_writes: by task id, how often the storage has refused its claim or outcome.
     """
 
     now: datetime
@@ -73,6 +89,9 @@ class Situation:
     has_handler: Callable[[str], bool]
     parked_failure: Callable[[StoredTask], TaskFailure | None]
     obstacles: Callable[[StoredTask], Sequence[ExplanationReason]]
+    has_keyed_rate: Callable[[str], bool] = lambda _: False
+    outage: Callable[[StoredTask], ExplanationReason | None] = lambda _: None
+    refused_writes: Mapping[str, int] = attrs.Factory(dict)
 
 
 async def explain(step: Step, task_id: str, situation: Situation) -> Explanation:
@@ -99,6 +118,7 @@ async def explain_group(step: Step, group: str, situation: Situation) -> GroupEx
     statuses = dict.fromkeys(TaskStatus, 0)
     kinds: Counter[ReasonKind] = Counter()
     first: list[StoredTask] = []
+    backlogs: dict[str, _Backlog | None] = {}
     for status in TaskStatus:
         # One status at a time: a group may be large.
         members = await step.group(group, status)
@@ -106,7 +126,8 @@ async def explain_group(step: Step, group: str, situation: Situation) -> GroupEx
         if status.is_terminal:
             continue
         for number, task in enumerate(members, start=1):
-            kinds[_active_reasons(task, situation)[0].kind] += 1
+            reasons = await _reasons_in_line(step, task, situation, backlogs)
+            kinds[reasons[0].kind] += 1
             if number % CHECKPOINT_EVERY == 0:
                 await checkpoint()
         first = sorted([*first, *members[:MAX_MEMBERS]], key=order_key)[:MAX_MEMBERS]
@@ -117,6 +138,15 @@ async def explain_group(step: Step, group: str, situation: Situation) -> GroupEx
         members=tuple(explained),
         sentence=sentences.about_group(statuses, kinds, explained),
     )
+
+
+def unanswered(found: _Explained, consumer: Consumer) -> _Explained:
+    """Return an explanation from the storage alone, marked as lacking the answer of the consumer (S19.7)."""
+    sentence = sentences.unanswered(found.sentence, consumer)
+    if isinstance(found, GroupExplanation):
+        members = tuple(unanswered(member, consumer) for member in found.members)
+        return attrs.evolve(found, sentence=sentence, members=members)
+    return attrs.evolve(found, sentence=sentence, is_unanswered=True)
 
 
 async def _explain(step: Step, task: StoredTask, situation: Situation) -> Explanation:
@@ -152,13 +182,42 @@ def _explanation(
 async def _reasons_with_position(
     step: Step, task: StoredTask, situation: Situation
 ) -> list[ExplanationReason]:
-    reasons = _terminal_reasons(task) if task.status.is_terminal else _active_reasons(task, situation)
+    reasons = (
+        _terminal_reasons(task)
+        if task.status.is_terminal
+        else await _reasons_in_line(step, task, situation, {})
+    )
     if reasons and reasons[0].kind is ReasonKind.SLOTS:
         ready = await ReadyCache(step.storage).get(step.now, MAX_POSITION)
         ids = [other.id for other in ready]
         ahead = ids.index(task.id) if task.id in ids else None
         return [attrs.evolve(reasons[0], ahead=ahead), *reasons[1:]]
     return reasons
+
+
+async def _reasons_in_line(
+    step: Step, task: StoredTask, situation: Situation, backlogs: dict[str, _Backlog | None]
+) -> list[ExplanationReason]:
+    """Return the reasons of an unfinished task, given the tasks before it; `backlogs` is a cache by type name."""
+    reasons = _active_reasons(task, situation)
+    if reasons[0].kind in (ReasonKind.NEXT, ReasonKind.SLOTS) and situation.has_keyed_rate(task.type):
+        if task.type not in backlogs:
+            backlogs[task.type] = await _find_backlog(step, task.type, situation)
+        if (backlog := backlogs[task.type]) and ready_key(backlog[0]) < ready_key(task):
+            return [backlog[1]]
+    return reasons
+
+
+async def _find_backlog(step: Step, task_type: str, situation: Situation) -> _Backlog | None:
+    """Return the rate-limited tasks at the head of a type, if they are more than a claim looks past (S14.4)."""
+    head = await step.storage.get_ready(step.now, MOST_SKIPPED + 1, types=[task_type])
+    if len(head) <= MOST_SKIPPED:
+        return None
+    rates = [[one for one in situation.obstacles(task) if one.kind is ReasonKind.RATE] for task in head]
+    if not all(rates):
+        return None
+    soonest = min((one for of_task in rates for one in of_task), key=lambda one: one.until or EPOCH)
+    return head[-1], attrs.evolve(soonest, ahead=len(head))
 
 
 def _terminal_reasons(task: StoredTask) -> list[ExplanationReason]:
@@ -175,15 +234,16 @@ def _terminal_reasons(task: StoredTask) -> list[ExplanationReason]:
 
 def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationReason]:
     """Return the reasons why an unfinished task waits; at least one."""
+    failures = situation.refused_writes.get(task.id, situation.storage_failures)
+    storage = [ExplanationReason(kind=ReasonKind.STORAGE, count=failures)] if failures else []
     if task.status is TaskStatus.RUNNING:
-        return [_running_reason(task, situation)]
+        return [_running_reason(task, situation), *(storage if task.id in situation.refused_writes else ())]
     if is_expired(task, situation.now):
         return [ExplanationReason(kind=ReasonKind.EXPIRED, until=task.expires_at)]
     reasons = _task_reasons(task, situation) + _type_reasons(task, situation)
     if situation.run_state in _RUN_STATE_REASONS:
         reasons.append(ExplanationReason(kind=_RUN_STATE_REASONS[situation.run_state]))
-    if situation.storage_failures:
-        reasons.append(ExplanationReason(kind=ReasonKind.STORAGE, count=situation.storage_failures))
+    reasons += storage
     if not reasons and situation.free_slots <= 0:
         reasons.append(ExplanationReason(kind=ReasonKind.SLOTS, count=situation.slots))
     return reasons or [ExplanationReason(kind=ReasonKind.NEXT)]
@@ -191,8 +251,12 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
 
 def _running_reason(task: StoredTask, situation: Situation) -> ExplanationReason:
     if task.hand_off_reference is not None:
+        cluster = situation.outage(task)
         return ExplanationReason(
-            kind=ReasonKind.HANDED_OFF, since=task.updated_at, until=task.hand_off_deadline
+            kind=ReasonKind.HANDED_OFF,
+            since=task.updated_at,
+            until=task.hand_off_deadline,
+            outage=cluster.outage if cluster else None,
         )
     if task.id not in situation.running:
         return ExplanationReason(kind=ReasonKind.INTERRUPTED)
@@ -232,7 +296,15 @@ def _type_reasons(task: StoredTask, situation: Situation) -> list[ExplanationRea
         is_parked = task.hold_reason == "parked" or situation.parked_failure(task) is not None
         return [] if is_parked else [ExplanationReason(kind=ReasonKind.NO_HANDLER)]
     due = task.next_attempt_at or EPOCH
-    return [reason for reason in situation.obstacles(task) if reason.until is None or reason.until > due]
+    reasons = [reason for reason in situation.obstacles(task) if reason.until is None or reason.until > due]
+    cluster = situation.outage(task)
+    if cluster is None:
+        return reasons
+    if any(one.name == cluster.name for one in reasons) or is_eligible(task, situation.now):
+        # The runner's gate and limit, which have this name, only follow from the outage.
+        return [cluster, *(one for one in reasons if one.name != cluster.name)]
+    # An adaptive cluster rests without workers until a task is due.
+    return reasons
 
 
 async def _get_readable(step: Step, task_id: str) -> StoredTask | None:

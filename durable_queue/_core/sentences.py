@@ -32,7 +32,7 @@ _MEMBER_LABELS = {
     ReasonKind.EXPIRED: "too late to start",
     ReasonKind.NO_HANDLER: "without a handler",
     ReasonKind.POSTPONED: "postponed",
-    ReasonKind.LIMIT: "waiting for others of their type",
+    ReasonKind.LIMIT: "waiting for a concurrency limit",
     ReasonKind.RATE: "waiting for a rate limit",
     ReasonKind.GATE: "waiting for a gate",
     ReasonKind.SLOTS: "waiting for a slot",
@@ -87,7 +87,7 @@ def about_group(
     if unfinished:
         kinds = ", ".join(f"{count} {_MEMBER_LABELS[kind]}" for kind, count in reasons.items())
         ended.append(f"{unfinished} unfinished ({kinds})")
-    first = f" The first of these: {members[0]}" if members else ""
+    first = f" {'The first of these: ' if unfinished > 1 else ''}{members[0]}" if members else ""
     return f"{_count(total, 'task')}: {', '.join(ended)}.{first}"
 
 
@@ -131,8 +131,15 @@ def _reason_phrase(task: StoredTask, reason: ExplanationReason, cause: Cause | N
             return f"is ready and waits for the limit {reason.name!r}, under which {reason.count} may run at once"
         case ReasonKind.LIMIT:
             return f"is ready and waits for others of its type, of which {reason.count} may run at once"
+        case ReasonKind.RATE if reason.ahead:
+            return (
+                f"is ready and waits behind at least {reason.ahead} tasks of its type whose keys have reached the rate "
+                f"limit {reason.name!r}, until {until} at the earliest"
+            )
         case ReasonKind.RATE:
             return f"is ready and waits for the rate limit {reason.name!r}, until {until} at the earliest"
+        case ReasonKind.GATE if reason.outage:
+            return f"cannot start, because {reason.outage}"
         case ReasonKind.GATE:
             return f"is ready and waits for the gate {reason.name!r} to open"
         case ReasonKind.SLOTS:
@@ -141,6 +148,8 @@ def _reason_phrase(task: StoredTask, reason: ExplanationReason, cause: Cause | N
             began = "" if reason.since is None else f", which began at {_time(reason.since)}"
             asked = ", and has been asked to stop" if task.cancel_requested else ""
             return f"is running attempt {task.attempts} of {_max_attempts(task)}{began}{asked}"
+        case ReasonKind.HANDED_OFF if reason.outage:
+            return f"was handed off at {_time(reason.since or task.updated_at)}, but {reason.outage}"
         case ReasonKind.HANDED_OFF:
             report = f"must be reported on by {until}" if until else "has not been reported on yet"
             return f"was handed off at {_time(reason.since or task.updated_at)} and {report}"
@@ -208,7 +217,8 @@ def _position_phrase(reason: ExplanationReason) -> str:
     taken = "the only one is taken" if reason.count == 1 else f"all {reason.count} are taken"
     if reason.ahead is None:
         return f": {taken}"
-    place = "it is the next" if reason.ahead == 0 else f"{_count(reason.ahead, 'ready task')} come before it"
+    others = "1 ready task comes" if reason.ahead == 1 else f"{reason.ahead} ready tasks come"
+    place = "it is the next" if reason.ahead == 0 else f"{others} before it"
     return f": {taken}, and {place}"
 
 

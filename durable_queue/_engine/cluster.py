@@ -106,6 +106,7 @@ class Watch:
         self.is_stopped = self._is_broken = False
         self._failing_since: float | None = None
         self._asked_at = 0.0
+        self._has_workers = True
         self._link, self._queue, self._worker = link, link.queue, link.queue._worker
         self._storage, self._faults = link.queue._storage, link.queue._worker._faults
         self._calls: dict[str, Call] = {}
@@ -146,6 +147,7 @@ class Watch:
             return
         self.is_stopped = True
         self._worker.flow.set_limit(self._link.name, AHEAD, ())
+        self._worker.outages.end(self._link.name)
         self._link.gate.close()
         self._wake.set()
         for task in self._tasks:
@@ -228,6 +230,7 @@ class Watch:
         self._calls[str(call.reference)] = call
         if not self.is_stopped:
             self._worker.flow.handed_off[call.type.name] += 1
+            self._worker.outages.discard_unwatched(call.record.id)
 
     def _drop(self, call: Call) -> None:
         if self._calls.pop(str(call.reference), None):
@@ -283,6 +286,7 @@ class Watch:
                     self._failing_since = self._asked_at if isinstance(error, TimeoutError) else now()
                     logger.warning("no connection to the Dask scheduler %s: %r; trying again", address, error)
                 await self._refresh()
+                self._note_silence()
                 if not is_first and now() - self._failing_since >= self._link.lost_after.total_seconds():
                     for call in self._unwatched():
                         if not call.is_new:
@@ -314,6 +318,11 @@ class Watch:
                 if is_last:
                     return
                 self._failing_since = None
+                if self._has_workers:
+                    self._worker.outages.end(self._link.name)
+                else:
+                    # The gate stays open: an adaptive cluster starts workers only for calls that it has.
+                    self._report_outage("has no workers")
                 if not (self.is_stopped or self._to_load):
                     self._link.gate.open()
                 with suppress(TimeoutError):
@@ -330,16 +339,30 @@ class Watch:
     async def _answer(self, request: Awaitable[Any], within: float | None = None) -> Any:
         """Return the scheduler's answer. One that is slow may only be busy, but gets no new tasks."""
         loop, lost_after = asyncio.get_running_loop(), self._link.lost_after.total_seconds()
-        self._asked_at, silence = loop.time(), loop.call_later(SILENT_AFTER, self._link.gate.close)
+        self._asked_at, silence = loop.time(), loop.call_later(SILENT_AFTER, self._note_silence)
         try:
             async with asyncio.timeout(within or min(ANSWER_WITHIN, max(SILENT_AFTER, lost_after))):
                 return await request
         finally:
             silence.cancel()
 
+    def _note_silence(self) -> None:
+        self._link.gate.close()
+        self._report_outage("does not answer")
+
+    def _report_outage(self, state: str) -> None:
+        if not self.is_stopped:
+            self._worker.outages.report(
+                self._link.name,
+                f"the Dask cluster {self._link.options['address']} {state}",
+                {*self._types, *(call.type.name for call in self._calls.values())},
+                has_hand_offs=bool(self._calls),
+            )
+
     async def _poll(self, client: Any) -> None:
         identity = await self._answer(client.scheduler.identity(n_workers=0))
         self._scheduler, limit = digest(identity["id"]), AHEAD + 2 * identity["total_threads"]
+        self._has_workers = identity["total_threads"] > 0
         if limit != self._limit and not self.is_stopped:
             self._limit = limit
             self._worker.flow.set_limit(self._link.name, limit, self._types)

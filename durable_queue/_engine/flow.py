@@ -330,6 +330,10 @@ class Flow:
         self.rates.append(Rate(name, limit, types, key_of))
         self.is_limited = True
 
+    def has_keyed_rate(self, task_type: str) -> bool:
+        """Whether a rate limit with keys applies to a type."""
+        return any(rate.is_keyed and rate.applies_to(task_type) for rate in self.rates)
+
     def add_limit(self, name: str, most: int, types: Collection[str]) -> None:
         """Add a concurrency limit that several types share; ValueError if the name is taken."""
         if name in self._shared:

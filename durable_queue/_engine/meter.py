@@ -15,13 +15,15 @@ import attrs
 from durable_queue._core.outcomes import Completed, Failed
 from durable_queue._engine.attempt import Attempt
 from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.events import QueueEvent, TaskCompleted, TaskFailed, TaskRetryScheduled
 from durable_queue.health import AttemptDurations
 from durable_queue.limits import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad
+from durable_queue.tasks import StoredTask, TaskStatus
 
 logger = logging.getLogger("durable_queue")
 
-Sample: TypeAlias = tuple[str, timedelta, bool]
-"""The type name of an attempt, how long it took, and whether it failed."""
+Sample: TypeAlias = tuple[str, timedelta, bool, bool]
+"""The type name of an attempt, how long it took, whether it failed, and whether it held a slot for that time."""
 
 MAX_SAMPLES = 4_096
 """How many attempts are remembered."""
@@ -44,19 +46,24 @@ NOISE_FLOOR = 0.001
 """Seconds added to each duration, so that smaller differences are ignored as noise."""
 
 _ZERO = timedelta(0)
+_ATTEMPT_ENDS = (
+    (TaskStatus.COMPLETED, TaskCompleted),
+    (TaskStatus.FAILED, TaskFailed),
+    (TaskStatus.RETRY_SCHEDULED, TaskRetryScheduled),
+)
 
 
 class Meter:
     """Records the durations and outcomes of recent attempts.
 
-    Attempts that were put back, deferred or handed off are left out.
+    Attempts that were put back, deferred or postponed are left out.
 
     Args:
         monotonic: the time to measure by.
 
     Attributes:
         samples: the latest attempts, oldest first.
-        count: how many attempts there have been in all.
+        count: how many samples there have been in all.
     """
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
@@ -78,20 +85,36 @@ class Meter:
                 failed = not (outcome.cancels or attempt.task.cancel_requested)
             else:
                 continue
-            self.samples.append((attempt.task.type, outcome.duration or _ZERO, failed))
+            self.samples.append((attempt.task.type, outcome.duration or _ZERO, failed, True))
             ended += 1
         if ended:
             self.count += ended
-            second = int(self._monotonic())
-            if second == self._second[0]:
-                self._second[1] += ended
-            else:
-                self._second = [second, ended]
-                self._seconds.append(self._second)
+            self._add_to_throughput(ended)
 
-    def since(self, count: int) -> list[Sample]:
-        """Return the samples recorded since `self.count` had this value, latest first."""
-        return list(islice(reversed(self.samples), self.count - count))
+    def record_hand_off(self, task: StoredTask, event: type[QueueEvent] | None) -> None:
+        """Record a stored change of a task with a hand-off reference, if it has completed or failed the attempt."""
+        # A reopened task keeps the reference, and may be failed by a dependency before its first attempt.
+        if (task.status, event) not in _ATTEMPT_ENDS or not task.attempts:
+            return
+        self._add_to_throughput(1)
+        if task.started_at is not None:
+            # By the wall clock, because a hand-off outlasts the process.
+            duration = max(_ZERO, task.updated_at - task.started_at)
+            self.samples.append((task.type, duration, event is not TaskCompleted, False))
+            self.count += 1
+
+    def _add_to_throughput(self, ended: int) -> None:
+        second = int(self._monotonic())
+        if second == self._second[0]:
+            self._second[1] += ended
+        else:
+            self._second = [second, ended]
+            self._seconds.append(self._second)
+
+    def since(self, count: int) -> list[tuple[str, timedelta, bool]]:
+        """Return the samples of attempts in slots since `self.count` had this value, latest first."""
+        latest = islice(reversed(self.samples), self.count - count)
+        return [(name, duration, failed) for name, duration, failed, in_slot in latest if in_slot]
 
     def throughput(self) -> float:
         """Return how many attempts have ended per second, over the last minute or since the first one."""
@@ -104,7 +127,7 @@ class Meter:
     def durations(self) -> dict[str, AttemptDurations]:
         """Return how long the remembered attempts have taken, by type name."""
         by_type: defaultdict[str, list[tuple[timedelta, bool]]] = defaultdict(list)
-        for name, duration, failed in self.samples:
+        for name, duration, failed, _ in self.samples:
             by_type[name].append((duration, failed))
         return {name: _summary(by_type[name]) for name in sorted(by_type)}
 

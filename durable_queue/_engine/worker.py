@@ -23,6 +23,7 @@ from durable_queue._engine.context import Services
 from durable_queue._engine.faults import Faults, Retries, log_failed, operation_of
 from durable_queue._engine.flow import Flow, StepLimits
 from durable_queue._engine.meter import Meter, SlotTuner
+from durable_queue._engine.outages import Outages
 from durable_queue._engine.progress import ProgressBoard
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.subscriptions import Listeners
@@ -107,6 +108,7 @@ class Worker:
         self.wakeups = Wakeups(storage, clock, self._wake_if_started)
         self.chores = Chores(self.wakeups, registry, keep_failures, self.invalidate)
         self.flow = Flow(clock, registry, self.claim_again)
+        self.outages = Outages(storage, clock, self._wake_if_started)
         self.meter = Meter(clock.monotonic)
         self.tuner = None if isinstance(slots, int) else SlotTuner(slots, clock, self.meter, self._set_slots)
         self.progress = ProgressBoard(clock, listeners.emit, self.attempts.keys)
@@ -143,7 +145,7 @@ class Worker:
             runner.stop()
         if self.tuner is not None:
             self.tuner.stop()
-        for collection in (self.cache, self.progress, self._ended, self.parts, self.retries):
+        for collection in (self.cache, self.progress, self._ended, self.parts, self.retries, self.outages):
             collection.clear()
         if self._suspension is not None:
             self._suspension.cancel()
@@ -165,6 +167,15 @@ class Worker:
     def refused_claims(self) -> list[str]:
         """The ids of the tasks whose claim waits for the delay."""
         return [task.id for part in self.retries.parts for task in part.claimed]
+
+    @property
+    def refused_writes(self) -> dict[str, int]:
+        """By task id, how often the storage has refused a claim or outcome that waits for the delay."""
+        return {
+            task.id: part.failures
+            for part in self.retries.parts
+            for task in (*part.claimed, *(attempt.task for attempt in part.attempts))
+        }
 
     @property
     def slots_used(self) -> int:
@@ -251,6 +262,9 @@ class Worker:
         for task_id, task, event, _ in step.journal:
             if task is None:
                 continue
+            if task.hand_off_reference is not None and task.status is not TaskStatus.RUNNING:
+                self.outages.discard_unwatched(task_id)
+                self.meter.record_hand_off(task, event)
             attempt = self.attempts.get(task_id)
             if attempt is not None and task.status is TaskStatus.RUNNING:
                 attempt.task = task
@@ -314,6 +328,8 @@ class Worker:
         try:
             await self._faults.report_unreadable(self._storage)
             await self.wakeups.read_bounds()
+            while self.outages.has_changed and self.is_started:
+                await self.outages.publish()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             self.report_failure(Batch([]), error, is_write=False)
             self.retries.back_off()
