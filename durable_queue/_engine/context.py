@@ -17,6 +17,7 @@ import cattrs
 from durable_queue._checks import check_delay, check_name, is_generator_function
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.progress import ProgressBoard, Subject
+from durable_queue._engine.references import default_reference
 from durable_queue._engine.threads import HandlerThreads, Process, Returned, is_in
 from durable_queue.clock import QueueClock, check_instant, later
 from durable_queue.effects import running_step
@@ -135,7 +136,7 @@ class TaskContext:
         """Leave the task to outside work: when the handler returns, it stays running and holds no slot.
 
         Args:
-            reference: what the report must name, unique per attempt; None makes ``{task_id}:{attempt}``.
+            reference: what the report must name, unique per attempt; None makes one that never repeats (S9.3).
             deadline: when the report must have come, aware; after it the attempt fails.
 
         Returns:
@@ -155,9 +156,7 @@ class TaskContext:
             raise HandOffError(
                 f"task {self.task_id!r} is postponed; an attempt postpones or hands off, not both"
             )
-        if reference is None:
-            reference = f"{self.task_id}:{self.attempt}"
-        check_name(reference, "reference")
+        reference = default_reference(self._task) if reference is None else check_name(reference, "reference")
         self._hand_off = (reference, None if deadline is None else check_instant(deadline, "deadline"))
         return reference
 

@@ -200,7 +200,7 @@ async def test_a_report_after_cancel_changes_nothing(queue):
     assert await queue.complete_hand_off(task_id, reference=f"{task_id}:1") is False
     await queue.resume()
     await queue.drain()
-    assert handler.references == [f"{task_id}:1"] * 2
+    assert len(set(handler.references)) == 2
 
 
 async def test_reports_that_do_not_fit_are_refused(make_queue):
