@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import os
 import pickle
+import signal
 import sys
 import threading
 from contextlib import suppress
@@ -97,6 +98,8 @@ def main() -> None:
     with Channel(handle) as channel, suppress(EOFError, OSError):
         if sys.platform == "win32":
             os.set_handle_inheritable(handle, False)
+            # Ctrl+Break reaches every process of the console, but the grace is the queue's to end.
+            signal.signal(signal.SIGBREAK, lambda *_: None)
         else:
             os.set_inheritable(handle, False)
             os.register_at_fork(after_in_child=channel.close)
