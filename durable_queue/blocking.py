@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import contextvars
 import inspect
 import weakref
 from collections.abc import Callable, Coroutine
@@ -91,6 +92,7 @@ class BlockingQueue:
         self._stop_grace: timedelta | None = options.get("stop_grace")
         self.asynchronous = DurableQueue(storage, **{**options, "clock": self._clock})
         self._storage = storage
+        self._variables = contextvars.copy_context()
         self._is_closed = False
         self._thread: LoopThread | None = None
         self._is_shared = False  # whether more than one call has used the thread
@@ -119,13 +121,15 @@ class BlockingQueue:
         """Open the storage, recover what was interrupted, then run tasks; see `DurableQueue.start`.
 
         If it fails, the queue can be started again; a storage that no other call has used is closed meanwhile.
+        Handlers get the context variables from when the queue was made, or from its ``with`` statement.
 
         Args:
             paused: recover and wait for `resume`.
         """
         queue, thread = self.asynchronous, self._open()
         try:
-            thread.call(lambda: queue.start(paused=paused))
+            # Not the caller's: a web application starts its queue inside the request of its first visitor.
+            self._variables.copy().run(thread.call, lambda: queue.start(paused=paused))
         except BaseException:
             # The caller gets the first error.
             with suppress(Exception):
@@ -301,6 +305,7 @@ class BlockingQueue:
     wait_all = _verb(DurableQueue.wait_all)
 
     def __enter__(self) -> Self:
+        self._variables = contextvars.copy_context()
         self.start()
         return self
 
