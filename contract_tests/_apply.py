@@ -26,7 +26,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue.storage import Change
+from durable_queue.storage import Change, KnownDependents, Preconditions, WriteConflictError
 
 
 def needs_atomic(storage: QueueStorage) -> None:
@@ -244,3 +244,39 @@ class ApplyArea(ContractBase):
                 await asyncio.gather(call, return_exceptions=True)
                 await storage.save(make_task(f"later {turns}"))
                 assert await storage.get_by_group(f"g{turns}") in ([], tasks)
+
+    @pytest.mark.asyncio
+    async def test_preconditions_are_checked_wholly_or_not_at_all(self, open_storage: OpenStorage) -> None:
+        """C9.8, S7.14: a list whose preconditions do not hold stores nothing, and the error names what breaks them."""
+        broken = Preconditions(
+            holders={"key": ()},
+            statuses={"gone": {TaskStatus.PENDING}, "root": {None}},
+            dependents=[KnownDependents(["root"], known=())],
+        )
+        holding = Preconditions(
+            holders={"key": {"holder"}},
+            statuses={"gone": {None}, "root": {TaskStatus.PENDING}},
+            dependents=[
+                KnownDependents(["root"], {"dependent"}),
+                KnownDependents(["root"], (), only_waiting=True),
+            ],
+        )
+        async with open_storage() as storage:
+            needs_atomic(storage)
+            await fill(
+                storage,
+                make_task("root"),
+                make_task("holder", deduplication_key="key"),
+                in_status(TaskStatus.COMPLETED, "dependent", depends_on=("root",), deduplication_key="key"),
+            )
+            try:
+                await storage.apply([Save(make_task("new")), Delete("root", preconditions=broken)])
+            except WriteConflictError as error:
+                conflicts = error.task_ids
+            else:
+                pytest.skip("this adapter checks no preconditions, so the calls of two queues can race")
+            assert conflicts == ["dependent", "gone", "holder", "root"]
+            assert set(await storage.get_many(["new", "root"])) == {"root"}
+
+            await storage.apply([Delete("root"), Save(make_task("new"), preconditions=holding)])
+            assert set(await storage.get_many(["new", "root"])) == {"new"}

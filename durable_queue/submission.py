@@ -28,6 +28,7 @@ from durable_queue._engine.drafts import EnqueueOptions as EnqueueOptions
 from durable_queue._engine.drafts import SharedOptions as SharedOptions
 from durable_queue._engine.registry import RegisterOptions as RegisterOptions
 from durable_queue._engine.registry import Registry
+from durable_queue._ordering import is_expired
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.queue import DurableQueue
@@ -56,6 +57,8 @@ class Lookups(Protocol):
     async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
         """See `QueueStorage.find_active_by_deduplication_key`.
 
+        Pass over records for which `Submission.is_expired` is true: they would hide the next holder of the key.
+
         If the object also has `get_waiting_dependents_of`, that is used to find a task which has taken over the key
         of a running one (``deduplicate_running=False``). Otherwise the enqueue finds only the running task.
         """
@@ -72,6 +75,10 @@ class Submission(Generic[T]):
         self._created_at = drafter.created_at(self._now)
         self._ids_may_repeat = drafter.id_generator is not None
         self._answer = answer
+
+    def is_expired(self, task: StoredTask) -> bool:
+        """Whether a task is past its `expires_at` for this call, and so holds no key (S8.3)."""
+        return is_expired(task, self._now)
 
     def decide(self, lookups: Lookups) -> tuple[list[StoredTask], T]:
         """Return the records to insert. Call it inside the transaction, with the write lock held.

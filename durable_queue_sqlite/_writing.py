@@ -10,6 +10,7 @@ from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, Tas
 from durable_queue.mailbox import Request
 from durable_queue.storage import Change, Delete, Save
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+from durable_queue_sqlite import _preconditions
 from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._reading import as_json, get
 from durable_queue_sqlite._row_cache import MOST_ROWS, NOTHING, Known
@@ -36,9 +37,14 @@ def apply(
     Raises:
         TaskAlreadyExistsError: a `Save` found another record under its id.
         TaskNotFoundError: an `Update` found none.
+        WriteConflictError: the preconditions of a change do not hold.
     """
 
     def write() -> int:
+        for change in changes:
+            # A write that may be stored already would conflict with itself.
+            if change.preconditions is not None and not session.is_repeating:
+                _preconditions.check(session, change.preconditions)
         if forgotten:
             session.database.execute(sql.DELETE_STEPS, (as_json(forgotten),))
         for request in answers:

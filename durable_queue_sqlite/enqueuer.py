@@ -122,7 +122,7 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 
     def _store(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
         def store(session: Session) -> _T:
-            tasks, answer = submission.decide(_Lookups(session))
+            tasks, answer = submission.decide(_Lookups(session, submission))
             if tasks:
                 _writing.insert(session, tasks)
             return answer
@@ -135,8 +135,9 @@ class _Lookups:
 
     has_steps = True
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, submission: Submission[Any]) -> None:
         self._session = session
+        self._submission = submission
 
     async def get(self, task_id: str) -> StoredTask | None:
         return _reading.get(self._session, task_id)
@@ -149,7 +150,7 @@ class _Lookups:
 
     async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
         found = self._session.records(self._session.fetch(_queries.GET_ACTIVE_BY_KEY, (key,)))
-        return found[0] if found else None
+        return next((task for task in found if not self._submission.is_expired(task)), None)
 
     async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
         rows = self._session.fetch(_queries.GET_WAITING_DEPENDENTS, (_reading.as_json(ids),))

@@ -10,6 +10,7 @@ import attrs
 
 from durable_queue._core.dependencies import (
     Blocked,
+    Fact,
     Free,
     end_blocked,
     end_expired,
@@ -24,6 +25,11 @@ from durable_queue._ordering import dependencies_first, is_expired
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError
 from durable_queue.events import TaskEnqueued
 from durable_queue.tasks import StoredTask, TaskStatus
+
+_NOT_STORED = frozenset({None})
+
+_MAY_BECOME = {status: frozenset({status} if status.is_terminal else TaskStatus) for status in TaskStatus}
+"""What a dependency may be at the insert. An active one may end, since the consumer judges what others insert."""
 
 
 @attrs.define(repr=False)
@@ -83,8 +89,13 @@ async def admit(
         TaskAlreadyExistsError: an id is taken.
         TaskNotFoundError: a dependency is neither a draft nor stored.
     """
-    if drafts and drafts[0].is_keyed and await step.get_many([draft.record.id for draft in drafts]):
-        return {draft.name: draft.record.id for draft in drafts}
+    if drafts and drafts[0].is_keyed:
+        if await step.get_many([draft.record.id for draft in drafts]):
+            return {draft.name: draft.record.id for draft in drafts}
+        for draft in drafts:
+            if draft.record.id not in step.records:
+                step.reads.expect_status(draft.record.id, _NOT_STORED)
+    holders: dict[str, Fact] = {}
     id_of: dict[str, str] = {}
     id_by_key: dict[str, str] = {}
     records: dict[str, StoredTask] = {}
@@ -97,6 +108,7 @@ async def admit(
         record = freeze(copy)
         if (key := record.deduplication_key) is not None:
             if key not in id_by_key and (holder := await find_holder(step, key, overdue)):
+                holders[holder.id] = fact_of(holder.id, holder)
                 # With remembered steps, a task does not redo its work either (S20.5).
                 if not draft.deduplicate_running and (
                     holder.status is TaskStatus.RUNNING or await step.step_names(holder)
@@ -113,14 +125,16 @@ async def admit(
     if ids_may_repeat:
         await _check_ids_unused(step, [record.id for record in records.values()])
     if has_edges:
-        await _put_graph(step, records, id_of)
+        await _put_graph(step, records, id_of, holders)
     else:
         for record in records.values():
             step.put(record, TaskEnqueued)
     return id_of
 
 
-async def _put_graph(step: Step, records: Mapping[str, StoredTask], id_of: Mapping[str, str]) -> None:
+async def _put_graph(
+    step: Step, records: Mapping[str, StoredTask], id_of: Mapping[str, str], holders: Mapping[str, Fact]
+) -> None:
     """Put records with their dependencies first, and judge each at once: a dependency may have ended already (S2.4)."""
     name_of = {record.id: name for name, record in records.items()}
     needs = {
@@ -130,12 +144,17 @@ async def _put_graph(step: Step, records: Mapping[str, StoredTask], id_of: Mappi
     order = dependencies_first(
         {name: [name_of[id_] for id_ in ids if id_ in name_of] for name, ids in needs.items()}
     )
-    facts = await read_facts(step, {id_ for ids in needs.values() for id_ in ids if id_ not in name_of})
+    outside = {id_ for ids in needs.values() for id_ in ids if id_ not in name_of}
+    # Not read again: the caller has not named the holder of a key, and must not be refused because it has gone.
+    facts = {id_: fact for id_, fact in holders.items() if id_ in outside and id_ not in step.records}
+    facts |= await read_facts(step, outside - facts.keys())
     for task_id, fact in facts.items():
         if not fact.is_readable:
             raise CorruptRecordError("cannot be read, so nothing can depend on it", task_id=task_id)
         if fact.status is None:
             raise TaskNotFoundError(task_id, f"no task with id {task_id!r} is stored; nothing was enqueued")
+        if task_id not in step.records:
+            step.reads.expect_status(task_id, _MAY_BECOME[fact.status])
     for index, name in enumerate(order, 1):
         record = changed(records[name], depends_on=needs[name], status=TaskStatus.WAITING)
         verdict = judge(record, facts)

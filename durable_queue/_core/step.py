@@ -10,13 +10,14 @@ from typing import Any, NamedTuple, TypeAlias
 
 import attrs
 
+from durable_queue._core.reads import Reads
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, is_expired, order_key
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
 from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
 from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
-from durable_queue.storage import Change, Delete, QueueStorage, Save, Update
+from durable_queue.storage import Change, Delete, KnownDependents, QueueStorage, Save, Update
 from durable_queue.tasks import StoredTask, TaskStatus
 
 CHECKPOINT_EVERY = 64
@@ -70,6 +71,8 @@ class Step:
 
     __slots__ = (
         "_by_key",
+        "_reads",
+        "_rivals",
         "by_dependency",
         "forgotten",
         "journal",
@@ -93,6 +96,20 @@ class Step:
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
         self.by_dependency: dict[str, list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
+        self._reads: Reads | None = None
+        self._rivals: dict[str | None, list[StoredTask]] = {}
+
+    @property
+    def reads(self) -> Reads:
+        """What has to be unchanged when the step is written."""
+        if self._reads is None:
+            self._reads = Reads()
+        return self._reads
+
+    async def include_rivals(self, ids: Collection[str]) -> None:
+        """Make `key_holders` see the tasks that an earlier try has conflicted with: a storage finds one for a key."""
+        for task in (await self.get_many(ids)).values():
+            self._rivals.setdefault(task.deduplication_key, []).append(task)
 
     # Changes
 
@@ -139,6 +156,7 @@ class Step:
         if len(self.journal) > mark:
             kept = self.only(self.journal[:mark])
             kept.requests, kept.forgotten = self.requests, self.forgotten
+            kept._reads, kept._rivals = self._reads, self._rivals  # noqa: SLF001 - the same class
             for name in self.__slots__:
                 setattr(self, name, getattr(kept, name))
 
@@ -159,7 +177,10 @@ class Step:
                 updates[task_id] = task
         if updates:
             changes += map(Update, updates.values() if self.storage.atomic else _safe_order(updates))
-        return changes + deletes
+        changes += deletes
+        if changes and self._reads and (needed := self._reads.preconditions(self.records, self._by_key)):
+            changes[0] = attrs.evolve(changes[0], preconditions=needed)
+        return changes
 
     def events(self) -> list[QueueEvent]:
         """Return the events to publish after the write, in causal order."""
@@ -210,6 +231,7 @@ class Step:
         """Return the dependents of any of these tasks in order, except some that the caller has already."""
         # Ids first: a wide join depends on many, and reading it costs by its width each time.
         found = {*await self.storage.get_dependent_ids(ids), *self._changed_dependents(ids)}
+        self.reads.dependents.append(KnownDependents(tuple(ids), found))
         tasks = await self.get_many([task_id for task_id in found if task_id not in without])
         return sorted(tasks.values(), key=order_key)
 
@@ -219,7 +241,11 @@ class Step:
         With `judgeable` the storage may leave out those that have another dependency which it holds as active.
         """
         read = self.storage.get_judgeable if judgeable else self.storage.get_waiting_dependents_of
-        found = self._overlay(await read(ids), self._changed_dependents(ids))
+        stored = await read(ids)
+        found = self._overlay(stored, self._changed_dependents(ids))
+        if not judgeable:
+            known = [task.id for task in stored]
+            self.reads.dependents.append(KnownDependents(tuple(ids), known, only_waiting=True))
         return [task for task in found if task.status is TaskStatus.WAITING]
 
     async def group(self, group: str, status: TaskStatus | None = None) -> list[StoredTask]:
@@ -240,7 +266,7 @@ class Step:
         return [task for task in found if is_expired(task, self.now)]
 
     async def key_holders(self, key: str) -> list[StoredTask]:
-        """Return the active tasks with a deduplication key in order: at most one that runs and one that follows it."""
+        """Return the active tasks with a deduplication key in order, but one that follows another after that one."""
         first = await self.storage.find_active_by_deduplication_key(key)
         stored = [] if first is None else [first]
         # The lookups of an application's transaction need not have this method; see `submission.Lookups`.
@@ -250,9 +276,16 @@ class Step:
             and hasattr(self.storage, "get_waiting_dependents_of")
         ):
             stored += await self.storage.get_waiting_dependents_of([first.id])
+        stored[:0] = self._rivals.get(key, ())
+        self.reads.expect_holders(key, {task.id for task in stored if not task.status.is_terminal})
         found = self._overlay(stored, self._by_key.get(key, ()))
-        active = (task for task in found if task.deduplication_key == key and not task.status.is_terminal)
-        return sorted(active, key=order_key)
+        active = {
+            task.id: task for task in found if task.deduplication_key == key and not task.status.is_terminal
+        }
+        # A follower from another process can have the earlier `created_at`.
+        return sorted(
+            active.values(), key=lambda task: (any(id_ in active for id_ in task.depends_on), order_key(task))
+        )
 
     async def step_names(self, task: StoredTask) -> Sequence[str]:
         """Return the names under which `context.step` has stored results for a task."""

@@ -304,7 +304,7 @@ class Drafter:
         except TaskAlreadyExistsError:
             if not drafts[0].is_keyed:
                 raise
-            # Another process has stored the graph since the lookup.
+            # Another process has stored the graph since the lookup, and the storage checks no preconditions.
             return await ledger.submit(decide)
         except OverdueHolderError:
             # An expired task holds the key, and only the consumer may cancel it.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any, TypeVar
 
 import attrs
@@ -23,12 +23,15 @@ from durable_queue._engine.worker import Batch, Worker
 from durable_queue.clock import QueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageClosedError
 from durable_queue.mailbox import answers, is_borrowing
-from durable_queue.storage import QueueStorage
+from durable_queue.storage import QueueStorage, WriteConflictError
 
 T = TypeVar("T")
 
 CALLS_PER_STEP = 256
 """How many public calls share one write at most."""
+
+MAX_REPEATED_CONFLICTS = 20
+"""How often a write may conflict with tasks that it has read again; more means a fault of the storage."""
 
 _CLOSED = "the queue was closed before the storage had answered"
 
@@ -98,7 +101,7 @@ class Ledger:
         """Return a future of what a rule returns, done once its changes are stored and its events published.
 
         Args:
-            decide: the rule; it is called again when a joint write has failed.
+            decide: the rule; it is called again when a joint write has failed, or after a conflict.
             needs_consumer: whether an idle queue has to take the consumer claim for the step (S7.13).
             on_written: called with the answer after the write, also when the caller no longer waits.
         """
@@ -241,7 +244,24 @@ class Ledger:
             self._listeners.check_conditions()
 
     async def _write(self, batch: Batch | None, calls: list[_Call]) -> None:
-        """Decide, store, publish."""
+        """Write a step, and decide it again while other queues change what it has read (S7.14)."""
+        rivals: set[str] = set()
+        repeats = 0
+        while (conflict := await self._try_write(batch, calls, rivals)) is not None:
+            repeats += rivals.issuperset(conflict.task_ids)
+            rivals.update(conflict.task_ids)
+            if repeats > MAX_REPEATED_CONFLICTS:
+                for call in calls:
+                    self._fail(call.future, conflict)
+                return
+            # Only calls conflict, so outcomes and claims go ahead alone.
+            batch = None
+            await self._try_write(self._worker.take_batch(), [], ())
+
+    async def _try_write(
+        self, batch: Batch | None, calls: list[_Call], rivals: Collection[str]
+    ) -> WriteConflictError | None:
+        """Decide, store, publish; or return a conflict, after which nothing is stored and the batch is given back."""
         worker = self._worker
         step = Step(self._storage, self._clock.now())
         if batch is not None:
@@ -264,6 +284,9 @@ class Ledger:
                 continue
             mark, answered = len(step.journal), {**step.requests}
             try:
+                if rivals:
+                    await step.include_rivals(rivals)
+                    rivals = ()
                 call.answer = await call.decide(step)
                 if step.used_runs:
                     await plan_next_runs(step, worker.chores.factories)
@@ -280,8 +303,13 @@ class Ledger:
                     else self._storage.apply(step.changes())
                 )
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+                if isinstance(error, WriteConflictError) and decided:
+                    if batch is not None:
+                        worker.take_back(batch)
+                        self.batch = None
+                    return error
                 if not await self._recover(step, batch, decided, error):
-                    return
+                    return None
             self._publish(step)
         if batch is not None:
             worker.finish(batch, step)
@@ -291,6 +319,7 @@ class Ledger:
                 call.on_written(call.answer)
             if not call.future.done():
                 call.future.set_result(call.answer)
+        return None
 
     async def _apply_with_more(self, step: Step) -> None:
         token = answers.set(list(step.requests.values()))

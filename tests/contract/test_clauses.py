@@ -69,6 +69,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
     assert set(re.findall(r"`(\w+)`", " ".join(first_column))) == {
         *full_task().to_json(),
         "startedAt",
+        "attemptsReset",
         "name",
     }
 

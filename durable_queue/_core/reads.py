@@ -1,0 +1,44 @@
+"""What a step has read and another queue can change before the write: keys, dependencies and dependents (S7.14).
+
+Only the consumer changes stored tasks, but every queue inserts. No lock is held while a step decides: the event loop
+runs the application's code meanwhile, which may wait for the same lock. The storage checks these reads instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from durable_queue.storage import KnownDependents, Preconditions
+from durable_queue.tasks import StoredTask, TaskStatus
+
+
+class Reads:
+    """Collects the preconditions of one write. What was read twice has to agree with both answers."""
+
+    def __init__(self) -> None:
+        self.dependents: list[KnownDependents] = []
+        self._holders: dict[str, set[str]] = {}
+        self._statuses: dict[str, frozenset[TaskStatus | None]] = {}
+
+    def expect_holders(self, key: str, ids: set[str]) -> None:
+        """Note the only stored tasks that may be active with a key."""
+        self._holders[key] = ids & self._holders.get(key, ids)
+
+    def expect_status(self, task_id: str, allowed: frozenset[TaskStatus | None]) -> None:
+        """Note the statuses that an id may have; None stands for not stored."""
+        before = self._statuses.get(task_id)
+        self._statuses[task_id] = allowed if before is None else allowed & before
+
+    def preconditions(
+        self, records: Mapping[str, StoredTask | None], ids_by_key: Mapping[str, Collection[str]]
+    ) -> Preconditions | None:
+        """Return the reads that matter to a write of these records, or None."""
+        holders = {key: ids.union(ids_by_key[key]) for key, ids in self._holders.items() if key in ids_by_key}
+        dependents = [
+            read._replace(task_ids=deleted)
+            for read in self.dependents
+            if (deleted := [id_ for id_ in read.task_ids if id_ in records and records[id_] is None])
+        ]
+        if holders or dependents or self._statuses:
+            return Preconditions(holders=holders, statuses=self._statuses, dependents=dependents)
+        return None
