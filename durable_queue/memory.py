@@ -25,11 +25,13 @@ from durable_queue.errors import TaskAlreadyExistsError, TaskNotFoundError
 from durable_queue.storage import (
     Change,
     Delete,
+    Preconditions,
     QueueStorage,
     ReadyHead,
     Save,
     StoredStep,
     Survey,
+    WriteConflictError,
     check_limit,
 )
 from durable_queue.tasks import (
@@ -138,6 +140,8 @@ class MemoryQueueStorage(QueueStorage):
         # Check the whole list before the first write. None stands for a deleted record.
         outcome: dict[str, StoredTask | None] = {}
         for change in changes:
+            if change.preconditions is not None:
+                self._check(change.preconditions)
             if isinstance(change, Delete):
                 outcome[change.task_id] = None
                 continue
@@ -151,6 +155,14 @@ class MemoryQueueStorage(QueueStorage):
             outcome[task.id] = task
         for task_id, record in outcome.items():
             self._replace(task_id, record)
+
+    def _check(self, preconditions: Preconditions) -> None:
+        if conflicts := preconditions.find_conflicts(
+            holders=lambda keys: [(key, id_) for key in keys for id_ in self._by_key.rows.get(key, ())],
+            statuses=lambda ids: {id_: self._tasks[id_].status for id_ in ids if id_ in self._tasks},
+            dependents=lambda ids: [one for id_ in ids for one in self._by_dependency.rows.get(id_, ())],
+        ):
+            raise WriteConflictError(task_ids=conflicts)
 
     async def get_pending(self) -> list[StoredTask]:
         """Return every pending record, in order."""
