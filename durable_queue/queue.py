@@ -24,7 +24,7 @@ from durable_queue._checks import (
     check_plain,
     instant_before,
 )
-from durable_queue._core import explaining, scheduling, sentences
+from durable_queue._core import explaining, scheduling
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import failure_of
 from durable_queue._core.requests import purgeable
@@ -1181,6 +1181,7 @@ class DurableQueue:
         self._lifecycle.bind()
         (told, consumer), counts = await self._dispatcher.ask(verbs.Health()), await self._queries.survey()
         if told is None and consumer is not None:
+            counts["outage"] = consumer.outage
             counts["warning"] = (
                 f"the consumer, {consumer}, did not answer, so this is all that the file tells"
             )
@@ -1302,9 +1303,7 @@ class DurableQueue:
             self._registry.types or self._worker.is_started
         )
         found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or is_onlooker)
-        if consumer is None:
-            return found
-        return attrs.evolve(found, sentence=sentences.unanswered(found.sentence, consumer))
+        return found if consumer is None else explaining.unanswered(found, consumer)
 
 
 def _schedule_of(run: StoredTask, rule: ScheduleRule) -> Schedule:

@@ -168,6 +168,9 @@ class Queries:
             has_handler=worker.registry.has_handler,
             parked_failure=failure_if_parked,
             obstacles=obstacles,
+            has_keyed_rate=worker.flow.has_keyed_rate,
+            outage=worker.outages.reason_for,
+            refused_writes=worker.refused_writes,
         )
 
     def health(self) -> QueueHealth:
@@ -180,8 +183,9 @@ class Queries:
             slots_allowed=worker.slots,
             throughput=worker.meter.throughput(),
             durations=worker.meter.durations(),
-            storage_failures=self._faults.consecutive,
+            storage_failures=max([self._faults.consecutive, *worker.refused_writes.values()]),
             recovery=self._status.recovery,
+            outage=worker.outages.oldest(),
         )
 
     async def survey(self) -> dict[str, Any]:

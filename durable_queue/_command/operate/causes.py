@@ -52,7 +52,7 @@ class Search:
         return {task.id: task for task in found}
 
     async def questions(self) -> list[StoredTask]:
-        """Return the tasks to ask the consumer about: a running one, and a ready one of each type."""
+        """Return the tasks to ask the consumer about: a running one, and a handed-off and a ready one of each type."""
         file, now = self._file, datetime.now(UTC)
         try:
             types = sorted(await file.storage.get_ready_types(now))
@@ -67,8 +67,13 @@ class Search:
             for status in (TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED):
                 page = await file.page([status], newest_first=True, limit=SAMPLE)
                 ready += [one for one in page + await self._older_examples(page) if kind_of(one) == "ready"]
-        running = [one for one in await file.page([TaskStatus.RUNNING]) if kind_of(one) == "running"]
-        return [*running[:1], *{one.type: one for one in ready if file.group in (None, one.group)}.values()]
+        started = await file.page([TaskStatus.RUNNING], newest_first=True, limit=SAMPLE)
+        started += await self._older_examples(started)
+        return [
+            *[one for one in started if kind_of(one) == "running"][-1:],
+            *{one.type: one for one in started if kind_of(one) == "handed off"}.values(),
+            *{one.type: one for one in ready if file.group in (None, one.group)}.values(),
+        ]
 
     async def _newest(self, *statuses: TaskStatus, held: bool = False) -> list[StoredTask]:
         page = await self._file.page(statuses, held=held, newest_first=True, limit=SAMPLE)

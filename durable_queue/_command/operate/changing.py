@@ -271,5 +271,5 @@ async def _warn_of(file: QueueFile, refused: Mapping[str, Exception]) -> int:
     for task_id in list(refused)[:_MOST_ROWS]:
         warn(await _with_names(file, task_id, refused[task_id]))
     if len(refused) > _MOST_ROWS:
-        warn(f"{len(refused) - _MOST_ROWS:,} more were refused")
+        warn(f"and {len(refused) - _MOST_ROWS:,} more refused")
     return int(bool(refused))
