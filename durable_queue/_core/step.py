@@ -227,11 +227,16 @@ class Step:
             found |= await self.storage.get_many(unchanged[start : start + READ_BATCH])
         return found
 
+    async def stored_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
+        """Return the ids of the stored dependents of these tasks; a write that deletes one relies on the answer."""
+        found = await self.storage.get_dependent_ids(ids)
+        self.reads.dependents.append(KnownDependents(tuple(ids), found))
+        return found
+
     async def dependents_of(self, ids: Collection[str], without: Collection[str]) -> list[StoredTask]:
         """Return the dependents of any of these tasks in order, except some that the caller has already."""
         # Ids first: a wide join depends on many, and reading it costs by its width each time.
-        found = {*await self.storage.get_dependent_ids(ids), *self._changed_dependents(ids)}
-        self.reads.dependents.append(KnownDependents(tuple(ids), found))
+        found = {*await self.stored_dependent_ids(ids), *self._changed_dependents(ids)}
         tasks = await self.get_many([task_id for task_id in found if task_id not in without])
         return sorted(tasks.values(), key=order_key)
 
