@@ -60,6 +60,7 @@ class Consumer:
         is_borrowed: whether it holds the claim for one call, and runs no tasks.
         is_stopped: whether its queue has stopped, and keeps the claim until a handler ends (S7.12).
         outage: as in its `QueueHealth`.
+        is_confirmed: false if this user may not read the lock, so that there may be no such process.
     """
 
     pid: int | None = None
@@ -69,8 +70,11 @@ class Consumer:
     is_borrowed: bool = False
     is_stopped: bool = False
     outage: Outage | None = None
+    is_confirmed: bool = True
 
     def __str__(self) -> str:
+        if not self.is_confirmed:
+            return "an unknown process, if any (this user may not read the lock)"
         if self.since is None:
             return "an unknown process"
         details = f"{self.program} on {self.host}, since {self.since:%Y-%m-%d %H:%M:%S %Z}"
@@ -89,6 +93,7 @@ class Consumer:
             "borrowed": self.is_borrowed,
             **({"stopped": True} if self.is_stopped else {}),
             **({"outage": self.outage.to_json()} if self.outage else {}),
+            **({} if self.is_confirmed else {"confirmed": False}),
         }
 
 

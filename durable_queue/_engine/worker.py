@@ -74,6 +74,7 @@ class Worker:
         put_back: ids of the attempts that a stop has interrupted so far.
         parts: what is to be written one by one, at once.
         retries: the parts that were refused alone.
+        threads: where plain functions run.
         refresh_at: when `refresh` is due at the latest, on the monotonic clock.
         wake: starts the ledger; set by the queue.
         start_runners: starts those of the registry; set by the queue.
@@ -115,6 +116,7 @@ class Worker:
         self._services = Services(
             storage, clock, faults, self.flow, self.progress, registry.converter, lambda: self.is_started
         )
+        self.threads = self._services.threads
         self._storage = storage
         self._clock = clock
         self._faults = faults
