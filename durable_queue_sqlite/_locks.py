@@ -10,7 +10,6 @@ that its log is still in place.
 from __future__ import annotations
 
 import os
-import struct
 import sys
 import time
 from contextlib import suppress
@@ -18,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from durable_queue.errors import StorageError
-from durable_queue_sqlite import _opening
+from durable_queue_sqlite import _ofd, _opening
 from durable_queue_sqlite._opening import Identity, identity
 
 if sys.platform != "win32":
@@ -39,16 +38,6 @@ _INDEX: Final = _Part("-shm", 128, 1)
 
 _OWNERS: Final = _Part("-wal", 2**40, 2**40)
 """One byte for each database that a log may belong to. SQLite locks nothing in a log."""
-
-_FLOCK: Final = "@hhqqi4x"
-"""A `struct flock`: Python has no function for OFD locks."""
-
-_OFD_GETLK: int | None = None
-_OFD_SETLK: int | None = None
-if sys.platform != "win32":
-    # A Python that was built against old headers, as conda's is, lacks the names although the kernel has the locks.
-    _OFD_GETLK = getattr(fcntl, "F_OFD_GETLK", 36 if sys.platform == "linux" else None)
-    _OFD_SETLK = getattr(fcntl, "F_OFD_SETLK", 37 if sys.platform == "linux" else None)
 
 _log_locks: list[LogLock] = []
 
@@ -129,8 +118,6 @@ class LogLock:
         return identity(log), identity(index)
 
     def _lock_again(self, wait: bool) -> None:
-        if sys.platform == "win32":
-            return
         for part in (_DATABASE, _INDEX):
             file = identity(self.path + part.suffix)
             descriptor = self._descriptors.get(part, -1)
@@ -142,7 +129,8 @@ class LogLock:
             give_up_at = time.monotonic() + _opening.BUSY_SECONDS
             while True:
                 try:
-                    fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, part.length, part.start)
+                    if sys.platform != "win32":
+                        fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, part.length, part.start)
                     break
                 except OSError:
                     # A process that is closing the database holds the lock briefly.
@@ -157,21 +145,12 @@ def check_log(path: str) -> None:
     Raises:
         StorageError: there is one. SQLite would take it for the log of the database that is here now.
     """
-    if sys.platform == "win32" or _OFD_GETLK is None:
-        return
-    with suppress(OSError):
-        log = os.open(f"{path}-wal", os.O_RDONLY)
-        try:
-            lock = struct.pack(_FLOCK, fcntl.F_WRLCK, os.SEEK_SET, _OWNERS.start, _OWNERS.length, 0)
-            kind, _, owner, _, _ = struct.unpack(_FLOCK, fcntl.fcntl(log, _OFD_GETLK, lock))
-        finally:
-            os.close(log)
-        if kind != fcntl.F_UNLCK and owner != _place_of(identity(path)):
-            raise StorageError(
-                f"{path}: the file that was here before is still open, and {path}-wal belongs to it; close it in every "
-                "program first",
-                kind="locked",
-            )
+    if _ofd.find(f"{path}-wal", _OWNERS.start, _OWNERS.length) not in (None, _place_of(identity(path))):
+        raise StorageError(
+            f"{path}: the file that was here before is still open, and {path}-wal belongs to it; close it in every "
+            "program first",
+            kind="locked",
+        )
 
 
 def _place_of(database: Identity) -> int:
@@ -180,17 +159,12 @@ def _place_of(database: Identity) -> int:
 
 def _lock(path: str, part: _Part, *, keep: bool = True) -> bool:
     """Take or release an OFD lock; return whether the system supports it."""
-    if sys.platform == "win32":
-        return True
-    if _OFD_SETLK is None:
-        return False
+    if _ofd.ABI is None:
+        # Windows needs none.
+        return sys.platform == "win32"
     is_supported = False
     for descriptor in _descriptors_of(identity(path + part.suffix)):
-        with suppress(OSError):
-            kind = fcntl.F_RDLCK if keep else fcntl.F_UNLCK
-            lock = struct.pack(_FLOCK, kind, os.SEEK_SET, part.start, part.length, 0)
-            fcntl.fcntl(descriptor, _OFD_SETLK, lock)
-            is_supported = True
+        is_supported |= _ofd.set_shared(descriptor, part.start, part.length, keep=keep)
     return is_supported
 
 
