@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from durable_queue._error_json import error_from_json
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueInUseError, StorageError
-from durable_queue.health import Consumer
+from durable_queue.health import Consumer, Outage
 
 PATIENCE = 10.0
 """Seconds that a caller waits for a consumer to take its request, or to appear at all."""
@@ -129,6 +129,9 @@ class Mailbox(ABC):
     @abstractmethod
     async def consumer(self) -> Consumer | None:
         """Return the holder of the consumer claim, or None, without taking the claim."""
+
+    async def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:  # noqa: B027 - optional
+        """Have `consumer` return these fields, in any process, until the claim that this storage holds ends."""
 
     async def compact(self) -> int:
         """Return free space to the system, with the claim held, and return the number of bytes saved."""

@@ -14,8 +14,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import attrs
+
 from durable_queue.errors import QueueInUseError, StorageError
-from durable_queue.health import Consumer
+from durable_queue.health import Consumer, Outage
 from durable_queue_sqlite._opening import MEMORY, Identity, identity
 
 if sys.platform != "win32":
@@ -44,6 +46,7 @@ class ConsumerClaim:
         self._lock: FileLock | None = None
         self._locked: Identity = None
         self._is_held = self._is_borrowed = False
+        self._note = Consumer()
 
     def acquire(self, *, is_borrowed: bool = False) -> None:
         """Take the claim; `is_borrowed` if it is for one call.
@@ -55,6 +58,7 @@ class ConsumerClaim:
             name = "this storage" if self._path == MEMORY else self._path
             raise QueueInUseError(f"{name}: a live queue consumes it through this object already")
         self._is_borrowed = is_borrowed
+        self._note = Consumer()
         self._take()
         self._is_held = True
 
@@ -81,6 +85,8 @@ class ConsumerClaim:
                 since=datetime.fromisoformat(note["since"]),
                 program=note["program"],
                 is_borrowed=note["borrowed"],
+                is_stopped=note.get("stopped", False),
+                outage=Outage.from_json(note["outage"]) if "outage" in note else None,
             )
         except (OSError, ValueError, LookupError, TypeError):
             return Consumer()
@@ -102,19 +108,27 @@ class ConsumerClaim:
                 return True
         return False
 
+    def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
+        """Change what `holder` returns while this claim is held."""
+        self._note = attrs.evolve(self._note, is_stopped=is_stopped, outage=outage)
+        if self._lock is not None and not self.needs_renewal():
+            self._write_note()
+
     def _write_note(self) -> None:
-        holder = Consumer(
+        self._note = attrs.evolve(
+            self._note,
             pid=os.getpid(),
             host=platform.node(),
-            since=datetime.now(UTC),
+            since=self._note.since or datetime.now(UTC),
             program=Path(sys.argv[0].removesuffix("__main__.py") if sys.argv else sys.executable).name,
             is_borrowed=self._is_borrowed,
         )
         # The claim holds without it, for example on a full disk.
         with suppress(OSError), Path(self._lock_path).open("r+b") as file:
+            # Padded instead of truncated, so that a reader never finds the end of a longer note after it.
+            length = file.seek(0, os.SEEK_END) - _NOTE_AT
             file.seek(_NOTE_AT)
-            file.write(json.dumps(holder.to_json()).encode() + b"\n")
-            file.truncate()
+            file.write(json.dumps(self._note.to_json()).encode().ljust(length - 1) + b"\n")
 
     def needs_renewal(self) -> bool:
         """Whether it is held by a lock whose file is no longer there."""

@@ -11,7 +11,7 @@ from typing import Any, Final
 import attrs
 
 from durable_queue.clock import SystemQueueClock
-from durable_queue.health import Consumer
+from durable_queue.health import Consumer, Outage
 from durable_queue.mailbox import ABANDONED_AFTER, Mailbox, Request
 from durable_queue_sqlite import _maintenance
 from durable_queue_sqlite import _statements as sql
@@ -59,6 +59,11 @@ class SqliteMailbox(Mailbox):
 
     async def consumer(self) -> Consumer | None:
         return await self._connection().run("consumer", _holder)
+
+    async def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
+        await self._connection().run(
+            "publish", lambda session: session.claim.publish(is_stopped=is_stopped, outage=outage)
+        )
 
     async def compact(self) -> int:
         return await self._connection().run("compact", _maintenance.compact)

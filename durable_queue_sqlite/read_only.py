@@ -16,6 +16,7 @@ from durable_queue.errors import StorageError
 from durable_queue.storage import Survey
 from durable_queue_sqlite import _opening
 from durable_queue_sqlite import _statements as sql
+from durable_queue_sqlite._integrity import find_damage
 from durable_queue_sqlite._schema import MIGRATIONS, check_identity, is_shared, migrate, with_prefix
 from durable_queue_sqlite._session import Session, set_busy_timeout
 from durable_queue_sqlite.storage import SqliteQueueStorage
@@ -62,8 +63,12 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
             await self._run("snapshot", lambda _: stack.close())
 
     async def is_intact(self) -> bool:
-        """Read every page of the queue's tables, and return whether SQLite finds them in order."""
-        return await self._run("is_intact", lambda session: _opening.is_intact(session.database))
+        """Return whether `find_damage` finds nothing."""
+        return await self.find_damage() is None
+
+    async def find_damage(self) -> str | None:
+        """Check the queue's schema, pages, indexes and totals; return the first damage in words, or None."""
+        return await self._run("find_damage", lambda session: find_damage(session.database, self.path))
 
     async def survey(self, now: datetime) -> Survey:
         """Count the unfinished records; the warning is about the SQLite of this process, whoever writes."""
@@ -121,6 +126,14 @@ class _ReadOnlySession(Session):
         database, self._database = self._database, None
         if database is not None:
             database.close()
+
+    def refresh_markers(self) -> None:
+        try:
+            super().refresh_markers()
+        except sqlite3.OperationalError as error:
+            # A file that has lost a table still opens, so that it can be checked and exported.
+            if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
+                raise
 
     def ensure_log(self) -> bool:
         return False

@@ -186,12 +186,13 @@ class Lifecycle:
             keep_failures=worker.keep_failures,
         )
         after = None
+        worker.outages.clear()
         while True:
             (tasks, after), became = await self._ledger.submit(partial(recover, after=after))
             statuses.update(became)
             for task in tasks:
                 worker.wakeups.add_deadline(task)
-                self._faults.log_unwatched(task, worker.registry.types.get(task.type))
+                worker.outages.check_watched(task, worker.registry.types.get(task.type))
             if after is None:
                 break
         await self._faults.report_unreadable(self._storage)
@@ -265,6 +266,9 @@ class Lifecycle:
                 self.dispatcher.stop()
             for runner in worker.registry.runners:
                 await runner.wait_stopped()
+            if self._survivors:
+                with suppress(TimeoutError):
+                    await within(self._clock, LAST_SECOND, worker.outages.publish(is_stopped=True), "")
             if any(attempt.is_running for attempt in self._survivors):
                 for attempt in self._survivors:
                     attempt.when_done(partial(self._ledger.exclusive, self._release_unused_claim))
