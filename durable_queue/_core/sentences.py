@@ -40,7 +40,7 @@ _MEMBER_LABELS = {
     ReasonKind.RUNNING: "running",
     ReasonKind.HANDED_OFF: "handed off",
     ReasonKind.INTERRUPTED: "running elsewhere or interrupted",
-    ReasonKind.QUEUE_IDLE: "ready in a queue that is not started",
+    ReasonKind.QUEUE_IDLE: "ready",
     ReasonKind.QUEUE_PAUSED: "ready in a paused queue",
     ReasonKind.QUEUE_STOPPING: "ready in a queue that is stopping",
     ReasonKind.STORAGE: "ready while the storage fails",

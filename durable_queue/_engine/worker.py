@@ -123,6 +123,8 @@ class Worker:
         self._listeners = listeners
         self._random_fraction = random_fraction
         self._ended: list[Attempt] = []
+        # Unlike `retries.parts`, it keeps a part while that is being tried again.
+        self._refused: set[Batch] = set()
         self._suspension: TimerHandle | None = None
         self._process = Process.current
 
@@ -143,11 +145,12 @@ class Worker:
         self.is_started = self.is_claiming = False
         self.wakeups.stop()
         self.flow.stop()
+        self.outages.clear()
         for runner in self.registry.runners:
             runner.stop()
         if self.tuner is not None:
             self.tuner.stop()
-        for collection in (self.cache, self.progress, self._ended, self.parts, self.retries, self.outages):
+        for collection in (self.cache, self.progress, self._ended, self.parts, self.retries, self._refused):
             collection.clear()
         if self._suspension is not None:
             self._suspension.cancel()
@@ -172,10 +175,10 @@ class Worker:
 
     @property
     def refused_writes(self) -> dict[str, int]:
-        """By task id, how often the storage has refused a claim or outcome that waits for the delay."""
+        """By task id, how often the storage has refused a claim or outcome that is still unwritten."""
         return {
             task.id: part.failures
-            for part in self.retries.parts
+            for part in self._refused
             for task in (*part.claimed, *(attempt.task for attempt in part.attempts))
         }
 
@@ -287,6 +290,8 @@ class Worker:
         if self._faults.is_failing:
             self._faults.clear(wrote=bool(step.records), quiet=bool(self.retries.parts or self.parts))
         self.chores.taken = None
+        if batch.is_part:
+            self._refused.discard(batch)
         for attempt in batch.attempts:
             self.attempts.pop(attempt.task.id, None)
             if isinstance(attempt.outcome, PutBack) and attempt.outcome.has_started:
@@ -362,6 +367,7 @@ class Worker:
             attempt.is_being_written = False
         if batch.is_part:
             self.retries.add(batch)
+            self._refused.add(batch)
         else:
             self._ended[:0] = [attempt for attempt in batch.attempts if attempt.task.id in self.attempts]
 

@@ -11,13 +11,13 @@ from durable_queue import DurableQueueError, TaskStatus
 from durable_queue._command.journal import Journal
 from durable_queue._command.operate.output import Output, describe_consumer, describe_counts
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
-from durable_queue._display import describe_count, describe_duration
+from durable_queue._display import describe_count, describe_duration, describe_stopped
 
 
 async def check(file: QueueFile, options: Namespace, out: Output) -> int:
-    """Print one line on the queue's health, from the file alone; return 1 if it is damaged or over a limit."""
-    if options.deep and not await file.storage.is_intact():
-        return report_check(file, out, problems=["the file is damaged; restore a backup"])
+    """Print one line on the queue's health, without writing; return 1 if it is damaged, blocked or over a limit."""
+    if options.deep and (damage := await file.storage.find_damage()):
+        return report_check(file, out, problems=[f"the file is damaged: {damage}; restore a backup"])
     now = datetime.now(UTC)
     survey, counts, consumer = (
         await file.storage.survey(now),
@@ -35,8 +35,19 @@ async def check(file: QueueFile, options: Namespace, out: Output) -> int:
             pass
         if file.unreadable:
             problems.append(describe_count(len(file.unreadable), "unreadable record"))
-    notes = [] if problems else [describe_counts(counts, file.noun)]
-    notes.append(describe_consumer(consumer))
+    notes: list[str] = []
+    if consumer is not None and consumer.outage is not None:
+        # Only a problem after a while, as for a ready task: an adaptive cluster begins without workers.
+        waited = now - consumer.outage.since
+        text = f"handed-off work waits {describe_duration(waited)}, because {consumer.outage.description}"
+        is_late = options.max_age is not None and waited > options.max_age
+        (problems if is_late else notes).append(text)
+    if consumer is not None and consumer.is_stopped:
+        problems.append(describe_stopped(consumer))
+    else:
+        notes.append(describe_consumer(consumer))
+    if not problems:
+        notes.insert(0, describe_counts(counts, file.noun))
     if survey.warning is not None:
         notes.append(f"warning: {survey.warning}")
     figures = {

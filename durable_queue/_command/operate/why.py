@@ -13,6 +13,7 @@ import attrs
 from durable_queue import (
     Consumer,
     Explanation,
+    ExplanationReason,
     ReasonKind,
     StoredTask,
     TaskNotFoundError,
@@ -32,7 +33,7 @@ from durable_queue._command.operate.output import (
 )
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.stored_run import job_name
-from durable_queue._display import describe_count, mentioned_ids, sentence
+from durable_queue._display import describe_count, describe_stopped, mentioned_ids, sentence
 from durable_queue.tasks import ACTIVE_STATUSES
 
 MOST_CAUSES = 10
@@ -49,9 +50,12 @@ _FOR_THE_PROGRAM = {
     ReasonKind.NO_HANDLER: "Register a handler for its type in the program.",
     ReasonKind.GATE: "Only the program can open the gate.",
     ReasonKind.QUEUE_PAUSED: "Only the program can resume it.",
+    ReasonKind.QUEUE_STOPPING: "The program has to start it again.",
     ReasonKind.STORAGE: "Look at the free space of the disk and at the program's log.",
 }
+_FOR_THE_CLUSTER = "Look at the cluster and at the program's log."
 _TOO_OLD = "The program has an older durable-queue, and cannot be asked about its gates, limits and slots."
+_UNCONFIRMED = "To learn whether a program runs these tasks, run this as the owner of the file."
 _START = "Start the program that runs these tasks."
 
 
@@ -126,23 +130,40 @@ class _Examiner:
     consumer: Consumer | None
 
     @property
+    def _standstill(self) -> str | None:
+        """Why no task at all can start, or None."""
+        if self.consumer is None:
+            return describe_consumer(None)
+        return describe_stopped(self.consumer) if self.consumer.is_stopped else None
+
+    @property
     def _can_ask(self) -> bool:
-        return self.consumer is not None and self.consumer.pid is not None and self.file.storage.is_live
+        is_known = self.consumer is not None and self.consumer.pid is not None
+        return is_known and not self._standstill and self.file.storage.is_live
+
+    @property
+    def _why_unasked(self) -> str:
+        return _TOO_OLD if self.consumer and self.consumer.is_confirmed else _UNCONFIRMED
 
     async def one(self, task: StoredTask) -> _Finding:
         """Explain a task. The consumer takes up to half a second, so it is asked only if the file has no reason."""
         told = await self._stored(task)
         root = told.cause or told
-        is_unexplained = told.can_run and _kinds(root) <= {ReasonKind.QUEUE_IDLE, ReasonKind.INTERRUPTED}
+        is_unexplained = told.can_run and _kinds(root) <= {
+            ReasonKind.QUEUE_IDLE,
+            ReasonKind.INTERRUPTED,
+            ReasonKind.HANDED_OFF,
+        }
         is_asked = is_unexplained and self._can_ask
         if is_asked:
             told = await self.file.queue.explain(task.id)
         finding = await self._finding(task, told, is_asked=is_asked)
-        if is_unexplained and self.consumer and not (is_asked or finding.command):
-            finding.add(_TOO_OLD)
-        if self.consumer is None and told.can_run and not finding.is_stuck:
+        if is_unexplained and not (self._standstill or is_asked or finding.command):
+            finding.add(self._why_unasked)
+        if self._standstill and told.can_run and not finding.is_stuck:
             finding = await self._described(task, told)
-            self._advise_start(finding, "No process works on the file.")
+            finding.add(f"{self._standstill.capitalize()}.")
+            self._advise_start(finding)
         return finding
 
     async def everything(self, search: Search) -> list[_Finding]:
@@ -153,25 +174,29 @@ class _Examiner:
             asyncio.gather(*map(self._ask, asked)), search.stored(), file.counts()
         )
         findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
-        causes, is_partial = by_cause(tasks), search.is_sampled
+        # The file tells all about a hand-off, unless it is stuck.
+        findings = [one for one in findings if one.is_stuck or kind_of(one.task) != "handed off"]
+        answered = {(kind_of(one.task), one.task.type) for one in findings}
+        causes = [alike for alike in by_cause(tasks) if (kind_of(alike[0]), alike[0].type) not in answered]
+        is_partial = search.is_sampled
         left_out = len(causes[MOST_CAUSES:]) + sum(one.is_stuck for one in findings)
         findings = sorted(findings, key=lambda one: not one.is_stuck)[:MOST_CAUSES]
         left_out -= sum(one.is_stuck for one in findings)
         for alike in causes[:MOST_CAUSES]:
             with suppress(TaskNotFoundError):
                 findings.append(await self._cause(alike, list(tasks.values()), is_partial=is_partial))
-        if self.consumer is None and (unfinished := await file.page(ACTIVE_STATUSES, limit=1)):
+        if self._standstill and (unfinished := await file.page(ACTIVE_STATUSES, limit=1)):
             count = sum(counts[status] for status in ACTIVE_STATUSES)
-            text = f"{describe_count(count, f'unfinished {file.noun}')} cannot go on,"
+            text = f"{describe_count(count, f'unfinished {file.noun}')} cannot go on, because {self._standstill}."
             findings.insert(0, _Finding(task=unfinished[0], text=text, reasons=["queueIdle"], count=count))
-            self._advise_start(findings[0], "because no process works on the file.")
+            self._advise_start(findings[0])
         out.say(f"{describe_counts(counts, file.noun)}. {describe_consumer(self.consumer).capitalize()}.")
         if is_partial:
             out.say(f"The numbers below count only the newest {SAMPLE} of each status.", "dim")
         if left_out:
             out.say(f"Not shown: {describe_count(left_out, 'more cause')}.", "dim")
-        if self.consumer and not self._can_ask:
-            out.say(_TOO_OLD)
+        if not (self._standstill or self._can_ask):
+            out.say(self._why_unasked)
         elif search.is_complete and not file.unreadable and not any(finding.is_stuck for finding in findings):
             out.say("Nothing is stuck.", "green")
         if details := next(filter(None, (finding.details for finding in findings)), None):
@@ -223,9 +248,10 @@ class _Examiner:
         """Return a finding without advice."""
         file, root = self.file, told.cause or told
         text = told.sentence.replace(_IDLE, "")
-        text = (text.rpartition(_UNANSWERED)[0] or text).replace(
-            _ELSEWHERE, "is running" if self.consumer else "was interrupted"
-        )
+        if told.is_unanswered:
+            text = text.rpartition(_UNANSWERED)[0] or text
+        if self.consumer is None or self.consumer.is_confirmed:
+            text = text.replace(_ELSEWHERE, "is running" if self.consumer else "was interrupted")
         text = sentence(attrs.evolve(told, sentence=text), await file.names(mentioned_ids(told)))
         details = None
         if root.failure is not None and (source := await file.queue.get_task(root.task_id)):
@@ -268,9 +294,10 @@ class _Examiner:
                 await self._advise_without_retries(finding)
             return finding
         root = told.cause or told
-        kinds = _kinds(told) | _kinds(root)
-        advice = [text for kind, text in _FOR_THE_PROGRAM.items() if kind in kinds]
-        if is_asked and self.consumer and _UNANSWERED in told.sentence:
+        advice = list(dict.fromkeys(filter(None, map(_advice_on, (*told.reasons, *root.reasons)))))
+        if told.cause is None and any(reason.task_ids for reason in told.reasons):
+            advice.append("Restore a backup, or have the program delete that record.")
+        if is_asked and self.consumer and told.is_unanswered:
             advice.append(
                 f"Process {self.consumer.pid} works on the file but did not answer: it is blocked or stopped."
             )
@@ -291,25 +318,26 @@ class _Examiner:
 
     async def _advise_without_retries(self, finding: _Finding) -> None:
         """Advise on a task that needs more retries than an explanation names, or that cannot be retried."""
-        file, preview = self.file, self.file.queue.preview()
-        if cause_id(finding.task):
-            for failed in await file.page([TaskStatus.FAILED], newest_first=True, limit=SAMPLE):
-                with suppress(TaskStateError):
-                    await preview.retry(failed.id, dependents=True)
         try:
-            if finding.task.id not in preview.changes:
-                await preview.retry(finding.task.id)
+            await self.file.queue.preview().retry(finding.task.id, causes=True)
         except TaskStateError as error:
             finding.add(f"A retry is refused: {error}.")
         else:
-            finding.add(f"It needs many failed {file.noun}s; to retry all that have failed.")
-            finding.command = file.command("retry", "--failed")
+            finding.purpose = "To retry it with all its causes"
+            finding.command = await self.file.command_on("retry", [finding.task.id], "--causes")
 
-    def _advise_start(self, finding: _Finding, reason: str) -> None:
+    def _advise_start(self, finding: _Finding) -> None:
         finding.is_stuck = True
-        finding.command = self.file.run_command(finding.task)
-        finding.purpose = "To go on"
-        finding.add(reason if finding.command else f"{reason} {_START}")
+        if self.consumer is not None:
+            finding.add("End that process, and start the program again.")
+        elif command := self.file.run_command(finding.task):
+            finding.command, finding.purpose = command, "To go on"
+        else:
+            finding.add(_START)
+
+
+def _advice_on(reason: ExplanationReason) -> str | None:
+    return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM.get(reason.kind)
 
 
 def _kinds(told: Explanation) -> set[ReasonKind]:
