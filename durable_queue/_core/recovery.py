@@ -92,6 +92,8 @@ async def replan_batch(step: Step, after: StoredTask | None, factories: Mapping[
         due, failure = task.next_attempt_at, task.last_failure
         if (
             task.status is TaskStatus.RETRY_SCHEDULED
+            # The time of a postponement does not come from the last failure.
+            and not task.is_postponed
             and due
             and failure
             and min(due, failure.failed_at) > step.now

@@ -96,3 +96,20 @@ async def test_a_time_is_at_least_a_second_ahead(queue, clock, ahead, delay):
 )
 async def test_wrong_use_raises(queue, call, text):
     assert text in (await outcome(queue, lambda task, context: call(context))).last_failure.error
+
+
+async def test_an_earlier_failure_does_not_move_a_postponement_with_the_clock(queue, clock):
+    """S12.5: it keeps its time, as one without a failure does."""
+    until = clock.now() + HOUR
+
+    async def work(task, context):
+        if context.attempt == 1:
+            raise ConnectionError
+        context.postpone(until=until)
+
+    task_id = await submit(queue, work, retry_policy=tries(2))
+    await queue.drain()
+    await queue.stop()
+    clock.set(clock.now() - 5 * HOUR)
+    await run_all(queue)
+    assert_task(await queue.get_task(task_id), "retryScheduled", next_attempt_at=until)
