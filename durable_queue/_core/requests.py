@@ -326,7 +326,7 @@ async def _facts_of(step: Step, task: StoredTask) -> dict[str, Fact]:
         if start:
             await checkpoint()
         facts |= await read_facts(step, task.depends_on[start : start + EDGES_PER_SLICE])
-    if task.attempts > 0 or (facts and await step.step_names(task)):
+    if task.attempts > 0 or task.started_at is not None:
         # The task has started before, so a dependency that was deleted since counts as completed (S6.7).
         for id_, fact in facts.items():
             if fact.status is None:
