@@ -35,6 +35,23 @@ def test_retry_takes_names_in_any_order(cli, words, prune):
     assert states() == {"dump": "completed", "upload": "pending", "prune": prune}
 
 
+def test_retry_with_causes(cli):
+    store(
+        *nightly(), task("sign", "failed"), task("tell", "cancelled", needs=["prune", "sign"], cause="sign")
+    )
+    before = states()
+    assert cli("retry q.db tell --causes --dry-run").lines[-1] == "would retry 4 tasks"
+    assert "leave out --alone" in cli("retry q.db tell --causes --alone").err
+    assert states() == before
+    assert cli("retry q.db tell --causes").status == 0
+    assert states() == before | {
+        "upload": "pending",
+        "sign": "pending",
+        "prune": "waiting",
+        "tell": "waiting",
+    }
+
+
 def test_a_refusal_changes_nothing(cli):
     store(*nightly())
     before = states()
