@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from durable_queue._core.requests import PURGE_BATCH
 from durable_queue._core.step import Step
 from durable_queue._core.transitions import COMPLETED
-from durable_queue.storage import KnownDependents
 from durable_queue.tasks import StoredTask
 
 
@@ -74,15 +73,13 @@ class Sweep:
 
 async def _needs_of_dependents(step: Step, ids: set[str]) -> dict[str, Collection[str]]:
     """Return, for each dependent of some completed tasks that can still run, which of them it depends on."""
-    stored = set(await step.storage.get_dependent_ids(ids))
-    known = stored.union(*(step.by_dependency.get(task_id, ()) for task_id in ids))
-    step.reads.dependents.append(KnownDependents(tuple(ids), known))
-    found = await step.get_many(known - ids)
+    stored = set(await step.stored_dependent_ids(ids)) - ids
+    found = await step.get_many(stored.union(*(step.by_dependency.get(task_id, ()) for task_id in ids)))
     needs: dict[str, Collection[str]] = {
         task.id: ids.intersection(task.depends_on) for task in found.values() if task.status is not COMPLETED
     }
     # An unreadable record may be repaired (S7.3), and only the storage knows what it depends on.
-    if unreadable := stored - ids - found.keys() - step.records.keys():
+    if unreadable := stored - found.keys() - step.records.keys():
         needed = [one for one in ids if unreadable.intersection(await step.storage.get_dependent_ids([one]))]
         needs |= dict.fromkeys(unreadable, needed)
     return needs
