@@ -33,6 +33,9 @@ def describe_start_error(
     if isinstance(command, str):
         return f"cannot start the shell: {reason}"
     program = command[0]
+    scripts = (f"{program}.cmd", f"{program}.bat") if sys.platform == "win32" else ()
+    if any(_find(script, cwd, env) for script in scripts):
+        return f"cannot start {program!r}: it is a script for cmd.exe; write run as a string"
     file = _find(program, cwd, env)
     if file is None:
         if error.errno == errno.ENOENT:
@@ -73,7 +76,7 @@ def _first_words(text: str) -> tuple[str, ...]:
 
 
 def _find(program: str, cwd: Path, env: Mapping[str, str]) -> Path | None:
-    folders = [""] if "/" in program else os.get_exec_path(env)
+    folders = [""] if "/" in program or os.sep in program else os.get_exec_path(env)
     return next(filter(os.path.isfile, (cwd / folder / program for folder in folders)), None)
 
 
