@@ -68,6 +68,9 @@ class JobRunner:
         self._say = say
         # Python buffers output to a file, so a log would lag behind, and lose its end when the job is killed.
         self._inherited = {"PYTHONUNBUFFERED": "1", **os.environ, **owner_environment()}
+        if sys.platform == "win32":
+            # Python would write to the log in a code page, and fail at the first character that this lacks.
+            self._inherited.setdefault("PYTHONIOENCODING", "utf-8")
 
     async def __call__(self, task: ShellJob, context: TaskContext) -> None:
         """Run a job's program once.

@@ -39,7 +39,7 @@ from durable_queue._command.process import Processes
 from durable_queue._command.report import Report, describe_plan, describe_progress, is_not_printed, stamped
 from durable_queue._command.store import RunStore, release_others
 from durable_queue._command.stored_run import database_of, job_name, log_folder, payload_of
-from durable_queue._command.terminal import Terminal, command_line
+from durable_queue._command.terminal import Terminal, can_be_pasted, command_line
 from durable_queue._display import describe_count, describe_duration
 from durable_queue.limits import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
@@ -380,7 +380,8 @@ class _Call:
         tasks = await queue.get_tasks(only_held=True, limit=_MOST_HOLDS_SHOWN + len(run.record.own_holds))
         held = {self._names[task.id] for task in tasks if task.id in self._remaining}
         for name in sorted(held - shown):
-            self._say("held", f"{name}: waits for {command_line('release', self._database, name)}")
+            task = name if can_be_pasted(name) and not name.startswith("-") else run.record.jobs[name].id
+            self._say("held", f"{name}: waits for {command_line('release', self._database, task)}")
         return held
 
     async def _stop(self, queue: DurableQueue, received: signal.Signals) -> None:

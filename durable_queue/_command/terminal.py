@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
-import subprocess
 import sys
 import unicodedata
 from contextlib import suppress
@@ -13,6 +13,9 @@ from typing import IO
 import attrs
 
 ERASE_LINE = "\r\x1b[K"
+
+_SPECIAL_IN_QUOTES = re.compile(r'[%!$`"“”„]|\\$')
+"""What cmd.exe or PowerShell interprets between double quotes."""
 
 _STYLES = {
     word: code
@@ -108,5 +111,27 @@ def pad(text: str, width: int) -> str:
 
 def command_line(*words: object) -> str:
     """Return a call of this command, quoted for the platform's shell."""
-    join = subprocess.list2cmdline if sys.platform == "win32" else shlex.join
-    return join(["durable-queue", *map(str, words)])
+    quote = _quote_for_windows if sys.platform == "win32" else shlex.quote
+    return " ".join(["durable-queue", *(quote(str(word)) for word in words)])
+
+
+def can_be_pasted(word: str) -> bool:
+    """Return whether a word of a printed `command_line` arrives unchanged when the line is pasted into a shell."""
+    try:
+        word.encode((sys.stdout and sys.stdout.encoding) or "utf-8")
+    except UnicodeEncodeError:
+        return False
+    if sys.platform == "win32" and _SPECIAL_IN_QUOTES.search(word):
+        return False
+    return word.isprintable() and bool(word.strip())
+
+
+def _quote_for_windows(word: str) -> str:
+    """Quote a word for cmd.exe, and for PowerShell too if it `can_be_pasted`."""
+    if re.fullmatch(r"[\w.:/\\=+-]+", word):
+        return word
+    # cmd.exe expands %NAME% also between quotes, where nothing can be escaped.
+    parts = word.split("%") if word.count("%") > 1 else [word]
+    # A program halves the backslashes before a quote.
+    doubled = (re.sub(r'(\\+)(?="|$)', r"\1\1", part).replace('"', '""') for part in parts)
+    return "^%".join(f'"{part}"' for part in doubled)

@@ -6,8 +6,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import os
+import stat
 import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
@@ -46,14 +48,14 @@ def perform(options: Namespace) -> int:
         print(end="", flush=True)
     except KeyboardInterrupt:
         return 130
-    except BrokenPipeError:
-        _end_output()
-        return 141
     except CommandError as error:
         warn(*error.args)
         return 2
     except (DurableQueueError, OSError) as error:
+        is_broken_pipe = _is_broken_pipe(error)
         _end_output()
+        if is_broken_pipe:
+            return 141
         warn(str(error), *getattr(error, "__notes__", ()))
         is_locked = isinstance(error, StorageError) and error.kind == "locked"
         return 3 if is_locked or isinstance(error, QueueInUseError) else 2
@@ -78,6 +80,14 @@ async def _perform(options: Namespace) -> int:
             *sorted(file.unreadable)[:5],
         )
     return status or int(bool(file.unreadable))
+
+
+def _is_broken_pipe(error: Exception) -> bool:
+    if sys.platform == "win32" and isinstance(error, OSError) and error.errno == errno.EINVAL:
+        # What a write gets there once the reader has left. The error for an invalid path has a file name.
+        with suppress(OSError):
+            return error.filename is None and stat.S_ISFIFO(os.fstat(1).st_mode)
+    return isinstance(error, BrokenPipeError)
 
 
 def _end_output() -> None:
