@@ -5,7 +5,6 @@ import json
 import logging
 import os
 import re
-import select
 import subprocess
 import sys
 import threading
@@ -21,9 +20,29 @@ import pytest
 import durable_queue
 from durable_queue.__main__ import main
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.platforms import IS_WINDOWS
 
 LONGEST = 60
 """Seconds after which a process of a test is killed, so that a fault fails the test instead of hanging it."""
+
+# Not `sys.executable`: in a virtual environment on Windows that is a launcher, which would be the job's parent.
+SHELL = (sys._base_executable, "-S", str(Path(__file__).with_name("job_script.py")))
+
+KILLED_STATUS = 9 if IS_WINDOWS else -9
+
+RAISES_SIGNALS = """
+import runpy, signal, sys, threading, time
+
+def raise_signals(file):
+    while True:
+        for number in file.read():
+            signal.raise_signal(number)
+        time.sleep(0.01)
+
+threading.Thread(target=raise_signals, args=[open(sys.argv.pop(1), "rb", buffering=0)], daemon=True).start()
+runpy.run_module("durable_queue", run_name="__main__", alter_sys=True)
+"""
+"""The command, with a thread that raises the signals in a file: Windows cannot send one to a single process."""
 
 
 @attrs.frozen
@@ -43,8 +62,9 @@ class Ended:
 class Running:
     """A run of the command that has not ended yet; its lines are read one by one."""
 
-    def __init__(self, process):
+    def __init__(self, process, signals):
         self.process = process
+        self._signals = signals
         self._lines = []
         self._watchdog = threading.Timer(LONGEST, process.kill)
         self._watchdog.start()
@@ -59,7 +79,11 @@ class Running:
 
     def send(self, number):
         """Send a signal to the command alone, not to its jobs."""
-        self.process.send_signal(number)
+        if IS_WINDOWS:
+            with self._signals.open("ab") as file:
+                file.write(bytes([number]))
+        else:
+            self.process.send_signal(number)
 
     def end(self):
         """Wait for the end; what is not read yet is read now."""
@@ -81,8 +105,9 @@ class Running:
 class Bench:
     """A folder with a jobs file, and the command over it."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, make_folder):
         self.folder = folder
+        self._make_folder = make_folder
         self.environment = {**os.environ, "PYTHONPATH": str(Path(durable_queue.__file__).parents[1])}
         # The command flushes its lines by itself, and is not compiled anew for every test.
         for name in ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE"):
@@ -91,20 +116,26 @@ class Bench:
 
     def write(self, *jobs, name="jobs.toml"):
         """Write a jobs file."""
-        (self.folder / name).write_text("".join(jobs), "utf-8")
+        (self.folder / name).write_bytes("".join(jobs).encode())
 
-    def start(self, *options, file="jobs.toml", warnings="error"):
+    def start(self, *options, file="jobs.toml", warnings="error", creationflags=0):
         """Start a run in a process of its own."""
+        program, signals = ["-m", "durable_queue"], None
+        if IS_WINDOWS:
+            signals = self._make_folder("signals") / "sent"
+            signals.touch()
+            program = ["-c", RAISES_SIGNALS, signals]
         process = subprocess.Popen(
-            [sys.executable, "-W", warnings, "-m", "durable_queue", "run", file, *options],
+            [sys.executable, "-W", warnings, *program, "run", file, *options],
             cwd=self.folder,
             env=self.environment,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             encoding="utf-8",
+            creationflags=creationflags,
         )
-        running = Running(process)
+        running = Running(process, signals)
         self.cleanup.callback(running.close)
         return running
 
@@ -152,7 +183,7 @@ class Bench:
     def read(self, name):
         """Return the lines of a file that the jobs have written."""
         path = self.folder / name
-        return path.read_text().splitlines() if path.exists() else []
+        return path.read_text("utf-8").splitlines() if path.exists() else []
 
     @staticmethod
     def is_alive(pid):
@@ -173,62 +204,66 @@ class Bench:
             time.sleep(0.01)
         return True
 
-    def fifo(self, name):
-        """Make a FIFO for the jobs; where there are none, the test is skipped."""
-        if not hasattr(os, "mkfifo"):
-            pytest.skip("this system has no FIFOs")
-        fifo = Fifo(self.folder / name)
-        self.cleanup.callback(os.close, fifo.descriptor)
-        return fifo
+    def channel(self, name):
+        """Return a file by which jobs and the test wait for each other."""
+        return Channel(self.folder / name)
 
 
-class Fifo:
-    """How a job and a test wait for each other: `take` for the job's ``echo > NAME``, `give` for its ``read``."""
+class Channel:
+    """`take` is for a job's ``note(NAME)``, `give` for its ``wait(NAME)``."""
 
     def __init__(self, path):
-        os.mkfifo(path)
-        self.path = path
-        # Open at both ends, so that neither opening nor writing waits for the other side.
-        self.descriptor = os.open(path, os.O_RDWR)
+        path.touch()
+        self._path = path
+        self._taken = 0
 
     def take(self):
-        """Wait for a job to write a line, and return it."""
-        line = b""
-        while not line.endswith(b"\n"):
-            readable, _, _ = select.select([self.descriptor], [], [], LONGEST)
-            assert readable, "no job has written"
-            line += os.read(self.descriptor, 1)
-        return line.decode().strip()
+        """Wait for a job to write a further line, and return it."""
+        end = time.monotonic() + LONGEST
+        while (text := self._path.read_text()).count("\n") <= self._taken:
+            assert time.monotonic() < end, "no job has written"
+            time.sleep(0.01)
+        self._taken += 1
+        return text.splitlines()[self._taken - 1]
 
     def give(self):
-        """Let a job go on that waits for it, now or later."""
-        os.write(self.descriptor, b"go\n")
+        """Let the jobs go on that wait for it, now or later."""
+        with self._path.open("a") as file:
+            file.write("go\n")
 
 
 @pytest.fixture
-def bench(tmp_path):
+def bench(tmp_path, tmp_path_factory):
     """A folder to run jobs files in."""
-    bench = Bench(tmp_path)
+    bench = Bench(tmp_path, tmp_path_factory.mktemp)
     with bench.cleanup:
         yield bench
 
 
 def neutral(line):
-    """Replace what differs from run to run: the time, and how long something took."""
+    """Replace what differs from run to run: the time, how long something took, and the separator in a log's path."""
+    line = re.sub(r"log: .*", lambda path: path[0].replace(os.sep, "/"), line)
     line = re.sub(r"^\d\d:\d\d:\d\d ", "T ", line.rstrip("\n"))
     return re.sub(r" in \d+\.\d s", " in N s", line)
 
 
-def job(name="a", run="true", more="", **keys):
+def job(name="a", run="exit 0", more="", **keys):
     """Return the TOML of a job, one line for each key, followed by the text `more`."""
     lines = [f"{key} = {json.dumps(value)}\n" for key, value in {"name": name, "run": run, **keys}.items()]
     return "".join(["[[job]]\n", *lines, more and f"{more}\n"])
 
 
-def step(name, *needs, then="true", **keys):
-    """Return a job that appends its name to the file ``starts`` and then runs a command."""
-    return job(name, f"echo '{name}' >> starts; {then}", needs=needs, **keys)
+def script(code):
+    """Return the command that runs Python with the names of job_script.py."""
+    return (*SHELL, code)
 
 
-STOP = "test -e stopped || { touch stopped; kill -9 $PPID; }"
+def step(name, *needs, then="", **keys):
+    """Return a job that appends its name to the file ``starts`` and then runs code as `script` does."""
+    return job(name, script(f"note('starts', {name!r}); {then}"), needs=needs, **keys)
+
+
+WAIT = "note('begun'); wait('go')"
+
+STOP = "once('stopped'); kill_command()"
 """Kills the command, the first time only. For `Bench.start`: under `Bench.run` the parent is the test itself."""

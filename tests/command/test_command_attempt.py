@@ -9,7 +9,10 @@ from durable_queue._command.attempt import JobFailedError, JobRunner, ShellJob
 from durable_queue._command.jobfile import read_job_file
 from durable_queue._command.process import Processes
 from tests.command.conftest import job
-from tests.platforms import needs_linux, needs_posix
+from tests.platforms import (
+    needs_linux,
+    needs_sh,
+)
 
 STRICT = 'shell = ["bash", "-euo", "pipefail", "-c"]\n'
 
@@ -32,7 +35,7 @@ def attempt(bench):
     return attempt
 
 
-@needs_posix
+@needs_sh
 @pytest.mark.parametrize("run", ["false | cat", "false\ntrue"])
 async def test_the_shell_is_the_jobs_or_the_files_or_the_systems(attempt, run):
     assert (await attempt(job(run=run))).error is None
@@ -65,13 +68,13 @@ async def test_ended_background_processes_are_reported(attempt, count, told):
     assert (ended.error, ended.said, ended.log) == (None, [("cleaned", text)], [f"--- {text}"])
 
 
-@needs_posix
+@needs_sh
 @pytest.mark.parametrize("text", [job(run="true & wait"), job(run="sleep 60 & wait", timeout=0.05)])
 async def test_awaited_processes_are_not_reported(attempt, text):
     assert (await attempt(text)).said == []
 
 
-@needs_posix
+@needs_sh
 @pytest.mark.parametrize(
     ("content", "run", "reason"),
     [
@@ -94,7 +97,7 @@ async def test_why_a_script_does_not_start(attempt, tmp_path, content, run, reas
     assert reason in (await attempt(job(run=run))).error
 
 
-@needs_posix
+@needs_sh
 @pytest.mark.parametrize(
     ("content", "status"),
     [("#!/bin/sh\nexit 127\n", 127), (f"#!{sys.executable} -Xa\r\nexit(1)\r\n", 1)],

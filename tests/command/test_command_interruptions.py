@@ -1,22 +1,30 @@
 """Runs that are interrupted: by signals, by SIGKILL at any moment, and by a second process."""
 
+import os
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import psutil
 import pytest
 
-from tests.command.conftest import job
-from tests.platforms import needs_linux, needs_posix
+from tests.command.conftest import KILLED_STATUS, WAIT, job, script, step
+from tests.platforms import (
+    IS_WINDOWS,
+    needs_linux,
+    not_on_windows,
+)
+
+ends_orphans = pytest.mark.skipif(
+    sys.platform not in ("linux", "win32"), reason="the jobs of a killed run live on here"
+)
+THIRD_SIGNAL = signal.SIGBREAK if IS_WINDOWS else signal.SIGHUP
+CLEANED = [] if IS_WINDOWS else ["T cleaned     second: ended what its interrupted attempt had left running"]
 
 # One job completed, one running until it is told to end, one that waits for it.
-INTERRUPTED = (
-    job("first", "echo first >> starts", priority=1)
-    + job("second", "echo second >> starts; echo $$ > begun; read x < go")
-    + job("third", "echo third >> starts", needs=["second"])
-)
+INTERRUPTED = step("first", priority=1) + step("second", then=WAIT) + step("third", "second")
 UNTIL_THERE = [
     "jobs.toml: 3 jobs, at most 1 at a time, kept in jobs.queue.db",
     "T started     first",
@@ -38,8 +46,8 @@ class Interrupted:
     def __init__(self, bench):
         self.bench = bench
         bench.write(INTERRUPTED)
-        self._begun = bench.fifo("begun")
-        self._go = bench.fifo("go")
+        self._begun = bench.channel("begun")
+        self._go = bench.channel("go")
         self.running = self.start()
         self.job = self.begun()
 
@@ -56,8 +64,8 @@ class Interrupted:
 
     def kill(self):
         """Kill the command as a crash would, without a word to its jobs."""
-        self.running.send(signal.SIGKILL)
-        assert self.running.end().status == -signal.SIGKILL
+        os.kill(self.running.process.pid, 9)
+        assert self.running.end().status == KILLED_STATUS
 
     def go_on(self):
         """Run the same command to its end."""
@@ -71,21 +79,21 @@ def interrupted(bench):
     return Interrupted(bench)
 
 
-@needs_linux
+@ends_orphans
 def test_goes_on_after_a_kill(bench, interrupted):
     """S13.12: after SIGKILL the same command runs what is left.
 
     No finished job runs again; the interrupted one does, after what the killed run left behind was ended.
     """
     interrupted.kill()
-    assert bench.is_alive(interrupted.job)
+    assert bench.ends(interrupted.job) if IS_WINDOWS else bench.is_alive(interrupted.job)
 
     ended = interrupted.go_on()
 
     assert ended.lines == [
         "jobs.toml: going on with 2 of 3 jobs, at most 1 at a time, kept in jobs.queue.db",
         "T interrupted second: it starts again",
-        "T cleaned     second: ended what its interrupted attempt had left running",
+        *CLEANED,
         *TO_THE_END,
     ]
     assert ended.status == 0
@@ -93,7 +101,7 @@ def test_goes_on_after_a_kill(bench, interrupted):
     assert bench.read("starts") == ["first", "second", "second", "third"]
 
 
-@needs_linux
+@ends_orphans
 def test_any_number_of_kills_fails_no_job(bench, interrupted):
     """S13.12: interruptions use up no attempt and are not bounded: this job has one attempt and survives five kills."""
     for _ in range(5):
@@ -102,27 +110,27 @@ def test_any_number_of_kills_fails_no_job(bench, interrupted):
         interrupted.begun()
     interrupted.go()
 
-    assert interrupted.running.end().lines[3:] == TO_THE_END
+    assert interrupted.running.end().lines[2:] == CLEANED + TO_THE_END
     assert bench.read("starts") == ["first"] + ["second"] * 6 + ["third"]
 
 
-@needs_linux
+@ends_orphans
 @pytest.mark.parametrize("name", ["second", "renamed"])
 def test_an_edit_after_a_kill_ends_the_old_attempt(bench, interrupted, name):
     """S13.12: also with `--again`, the run goes on, and the orphan of a replaced or removed job is ended."""
     interrupted.kill()
-    bench.write(job("first", "echo first >> starts"), job(name, "echo mended >> starts"))
+    bench.write(step("first"), job(name, script("note('starts', 'mended')")))
 
     assert bench.run("--again").status == 0
     assert not bench.is_alive(interrupted.job)
     assert bench.read("starts") == ["first", "second", "mended"]
 
 
-@needs_linux
+@ends_orphans
 def test_another_file_in_the_database_of_an_unfinished_run_is_refused(bench, interrupted):
     """A database holds one unfinished run at a time; the other file is named."""
     interrupted.kill()
-    bench.write(job("other", "echo other >> starts"), name="other.toml")
+    bench.write(job("other", script("note('starts', 'other')")), name="other.toml")
 
     assert bench.run("--db", "jobs.queue.db", file="other.toml").refusal() == (
         "durable-queue run: error: jobs.queue.db: holds an unfinished run of jobs.toml (2 of 3 jobs left); "
@@ -137,7 +145,7 @@ def test_a_second_process_is_refused(bench, interrupted):
     """S7.9: while a run is worked on, the same command answers 2 and touches nothing."""
     message = bench.run().refusal()
 
-    assert f"another process works on it: process {interrupted.running.process.pid} " in message
+    assert f"another process works on it: process {psutil.Process(interrupted.job).ppid()} " in message
     assert "; 1/3 done, 1 running: second (" in message
     assert bench.run("--plan").lines[-1] == "2 of 3 jobs would run."
     interrupted.go()
@@ -146,7 +154,7 @@ def test_a_second_process_is_refused(bench, interrupted):
     assert ended.status == 0
 
 
-@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", THIRD_SIGNAL.name])
 def test_a_signal_stops_the_run_gracefully(bench, interrupted, name):
     """The first signal ends running jobs after a grace and puts them back; the same command goes on."""
     number = signal.Signals[name]
@@ -189,8 +197,8 @@ def test_a_job_that_ends_within_the_grace_is_done(bench, interrupted):
 
 def test_a_stop_that_finds_everything_done_answers_as_usual(bench):
     """When the last job ends within the grace the run is finished, and so is its status."""
-    begun, go = bench.fifo("begun"), bench.fifo("go")
-    bench.write(job("only", "echo > begun; read x < go; exit 4"))
+    begun, go = bench.channel("begun"), bench.channel("go")
+    bench.write(job("only", script(f"{WAIT}; fail(4)")))
     running = bench.start()
     begun.take()
     running.send(signal.SIGINT)
@@ -202,15 +210,12 @@ def test_a_stop_that_finds_everything_done_answers_as_usual(bench):
     assert ended.status == 1
 
 
-STUBBORN = job(
-    "stubborn",
-    "trap '' TERM INT; test -e once && exit; touch once; echo $$ > begun; while :; do sleep 600; done",
-)
+STUBBORN = job("stubborn", script(f"ignore_sigterm(); once('once'); {WAIT}"))
 
 
 def asked_to_stop(bench):
     """Start the command with a job that ignores signals, and send it the first one; return both."""
-    begun = bench.fifo("begun")
+    begun = bench.channel("begun")
     bench.write(STUBBORN)
     running = bench.start()
     pid = int(begun.take())
@@ -240,16 +245,16 @@ def test_a_third_signal_ends_at_once(bench):
     """S13.9: the third signal kills the jobs and ends the command where it stands; the run goes on next time."""
     running, pid = asked_to_stop(bench)
     running.send(signal.SIGTERM)
-    running.send(signal.SIGHUP)
+    running.send(THIRD_SIGNAL)
     ended = running.end()
 
-    assert ended.status in {128 + signal.SIGTERM, 128 + signal.SIGHUP}
+    assert ended.status in {128 + signal.SIGTERM, 128 + THIRD_SIGNAL}
     assert ended.lines[-1].startswith("T stopping"), "there is no time for a summary"
     assert bench.ends(pid)
     assert bench.run().status == 0
 
 
-@needs_posix
+@not_on_windows("a process inherits no ignored signals on Windows")
 def test_an_ignored_signal_stays_ignored(bench):
     """What `nohup` or a shell's background job has had ignored does not stop the run."""
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)

@@ -9,13 +9,14 @@ from contextlib import closing
 
 import pytest
 
-from tests.command.conftest import LONGEST, STOP, step
-from tests.platforms import needs_linux, needs_posix
-
-pytestmark = needs_posix
+from tests.command.conftest import LONGEST, STOP, WAIT, step
+from tests.platforms import (
+    needs_linux,
+    removes_open_files,
+)
 
 KILLED = step("a") + step("b", "a", then=STOP)
-WAIT_ONCE = "test -e waited || { touch waited; exec 3< go; echo $$ > begun; read x <&3; }"
+WAIT_ONCE = f"once('waited'); {WAIT}"
 
 
 @pytest.fixture
@@ -56,7 +57,7 @@ def test_a_file_restored_with_its_database_is_not_an_edit(bench, database):
     bench.write(step("a"))
     bench.run()
     saved = backup(database)
-    bench.write(step("a", then=":"))
+    bench.write(step("a", then="pass"))
     bench.run()
     database.write_bytes(saved)
     bench.write(step("a"))
@@ -72,15 +73,17 @@ def test_an_emptied_database_starts_anew(bench, database):
     assert bench.ran() == (0, "a")
 
 
+@removes_open_files
 def test_deleted_logs_fail_no_job(bench):
-    bench.write(step("a", then="rm -r jobs.queue.db-logs"), step("b", "a"))
+    bench.write(step("a", then="import shutil; shutil.rmtree('jobs.queue.db-logs')"), step("b", "a"))
 
     assert bench.ran() == (0, "a b")
 
 
+@removes_open_files
 def test_a_database_deleted_during_the_run_ends_it(bench, monkeypatch):
     monkeypatch.setattr("durable_queue._command.run._LOST_SECONDS", 0)
-    bench.write(step("a", then="rm jobs.queue.db"), step("b", "a"))
+    bench.write(step("a", then="os.remove('jobs.queue.db')"), step("b", "a"))
     ended = bench.run()
 
     assert (ended.status, bench.read("starts")) == (2, ["a"])
@@ -90,7 +93,7 @@ def test_a_database_deleted_during_the_run_ends_it(bench, monkeypatch):
 @pytest.mark.parametrize("text", ["'{'", "'{}'", "json_set(text, '$.revision', 'x')"])
 def test_a_damaged_payload(bench, database, text):
     """A retry replaces the task. Without the journal nothing is known about the job."""
-    bench.write(step("a", then="test -e network"))
+    bench.write(step("a", then="require('network')"))
     bench.run()
     (bench.folder / "network").touch()
     execute(database, f"UPDATE payloads SET text = {text}")
@@ -110,7 +113,7 @@ def test_again_starts_over_if_only_removed_jobs_are_unfinished(bench):
 
 
 def test_a_warning_into_a_closed_pipe_stops_nothing(bench):
-    bench.write(step("a", then="mkdir later"), step("b", cwd="later"))
+    bench.write(step("a", then="os.mkdir('later')"), step("b", cwd="later"))
     assert "warning" in bench.run("--plan").errors
     reader, writer = os.pipe()
     os.close(reader)
@@ -125,7 +128,7 @@ def test_a_warning_into_a_closed_pipe_stops_nothing(bench):
 
 @needs_linux
 def test_leftovers_are_ended_although_the_database_was_deleted(bench, database):
-    begun, _ = bench.fifo("begun"), bench.fifo("go")
+    begun = bench.channel("begun")
     bench.write(step("a", then=WAIT_ONCE))
     running = bench.start()
     pid = begun.take()
@@ -138,7 +141,7 @@ def test_leftovers_are_ended_although_the_database_was_deleted(bench, database):
 
 @needs_linux
 def test_a_run_in_a_copied_folder_leaves_the_jobs_of_the_original_alone(bench):
-    begun, go = bench.fifo("begun"), bench.fifo("go")
+    begun, go = bench.channel("begun"), bench.channel("go")
     bench.write(step("a", then=WAIT_ONCE))
     running = bench.start()
     begun.take()

@@ -6,20 +6,20 @@ import re
 import subprocess
 import sys
 
-from tests.command.conftest import job, step
-from tests.platforms import needs_posix
-
-pytestmark = needs_posix
+from tests.command.conftest import job, script, step
+from tests.platforms import (
+    needs_modes,
+    needs_pty,
+)
 
 
 def test_a_job_that_waits_for_a_limit_occupies_no_slot(bench):
     """The limit spans jobs with different sets of `uses`."""
-    bench.fifo("go")
     bench.write(
         "[limits]\ngpu = 1\nnet = 2\n",
-        job("a", "read x < go", uses=["gpu"]),
+        job("a", script("wait()"), uses=["gpu"]),
         job("b", uses=["net", "gpu"]),
-        job("c", "echo > go", uses=["net"]),
+        job("c", script("note('go')"), uses=["net"]),
     )
 
     lines = bench.run("--jobs", "2").lines
@@ -28,6 +28,7 @@ def test_a_job_that_waits_for_a_limit_occupies_no_slot(bench):
     assert lines.index("T completed   a in N s") < lines.index("T started     b")
 
 
+@needs_modes
 def test_new_files_are_private_and_an_existing_folder_keeps_its_mode(bench):
     bench.write(job())
     bench.run()
@@ -41,7 +42,7 @@ def test_new_files_are_private_and_an_existing_folder_keeps_its_mode(bench):
 
 def test_a_cascade_is_one_line_and_its_cause_comes_last(bench):
     """With the end of its output, in which control characters are visible."""
-    install = job("install", r"seq 20; printf '\033]0;title\n'; false")
+    install = job("install", script(r"print(*range(1, 21), '\033]0;title', sep='\n'); fail()"))
     bench.write(install, *(step(f"t{number}", "install") for number in range(300)))
 
     assert bench.run().lines[3:] == [
@@ -54,11 +55,12 @@ def test_a_cascade_is_one_line_and_its_cause_comes_last(bench):
     ]
 
 
+@needs_pty
 def test_a_narrow_terminal_gets_colour_progress_and_wrapped_lines(bench):
     import termios  # noqa: PLC0415
 
-    go = bench.fifo("go")
-    bench.write(job("fetch"), job("encode", "read x < go; false", needs=["fetch"], timeout=30))
+    go = bench.channel("go")
+    bench.write(job("fetch"), job("encode", script("wait(); fail()"), needs=["fetch"], timeout=30))
     screen, terminal = os.openpty()
     bench.cleanup.callback(os.close, screen)
     termios.tcsetwinsize(terminal, (24, 40))

@@ -17,15 +17,14 @@ from durable_queue._command import attempt
 from durable_queue._command.jobfile import Job
 from durable_queue._command.leftovers import TASK_VARIABLE, end_leftovers
 from durable_queue._command.process import NotStartedError, Processes, describe_status
-from tests.command.conftest import job
-from tests.platforms import needs_linux, needs_posix
+from tests.command.conftest import WAIT, job, script
+from tests.platforms import (
+    IS_WINDOWS,
+    needs_linux,
+    not_on_windows,
+)
 
-# Writes to the FIFO named by its argument and then stays until it is killed.
-STAYS = "import signal, sys; open(sys.argv[1], 'w').write('\\n'); signal.pause()"
-STAYS_STUBBORNLY = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {STAYS}"
-# Starts its last argument in a process of its own and then does what the text before says.
-PARENT = "import subprocess, sys; subprocess.Popen([sys.executable, '-c', *sys.argv[2:]]); exec(sys.argv[1])"
-PAUSES = "import signal; signal.pause()"
+STUBBORN = f"ignore_sigterm(); {WAIT}"
 
 LONG = 20
 """Seconds that nothing here takes."""
@@ -45,8 +44,8 @@ def run(tmp_path):
 
 
 @pytest.fixture
-def pipe(bench):
-    return bench.fifo("pipe")
+def begun(bench):
+    return bench.channel("begun")
 
 
 def python(code, *arguments):
@@ -71,16 +70,15 @@ async def test_output_and_status(run, tmp_path):
     assert (tmp_path / "out").read_text() == "''\ne\n"
 
 
-@needs_posix
 async def test_a_text_is_for_the_shell(run, tmp_path):
     """A text goes to the shell, in the folder that was asked for."""
     (tmp_path / "sub").mkdir()
 
-    assert await run("pwd | tr a-z A-Z", cwd=tmp_path / "sub") == 0
-    assert (tmp_path / "out").read_text() == f"{tmp_path / 'sub'}\n".upper()
+    assert await run("cd" if IS_WINDOWS else "pwd | cat", cwd=tmp_path / "sub") == 0
+    assert (tmp_path / "out").read_text() == f"{tmp_path / 'sub'}\n"
 
 
-@needs_posix
+@not_on_windows("no signal ends a process on Windows")
 async def test_an_end_by_a_signal_is_told(run):
     """A program that a signal has ended says which."""
     status = await run("kill -9 $$")
@@ -89,68 +87,60 @@ async def test_an_end_by_a_signal_is_told(run):
     assert describe_status(4) == "exit status 4"
 
 
-@needs_posix
 async def test_what_cannot_start(run, tmp_path):
     """A missing program, one that may not run, and a missing folder are told apart."""
-    (tmp_path / "text").write_text("no program")
+    (tmp_path / "text.exe").write_text("no program")
 
     with pytest.raises(NotStartedError, match=r"^command not found: 'no-such-program'$"):
         await run(("no-such-program", "x"))
-    with pytest.raises(NotStartedError, match=r"cannot start .*text': Permission denied"):
-        await run((str(tmp_path / "text"),))
+    with pytest.raises(
+        NotStartedError, match=r"cannot start .*text.exe': " + ("" if IS_WINDOWS else "Permission denied")
+    ):
+        await run((str(tmp_path / "text.exe"),))
     with pytest.raises(NotStartedError, match=r"there is no folder .*none' to run it in"):
         await run(("true",), cwd=tmp_path / "none")
 
 
-@pytest.mark.parametrize("stays", [STAYS, STAYS_STUBBORNLY], ids=["ends", "ignores SIGTERM"])
-@needs_posix
-async def test_a_timeout_ends_the_whole_tree(pipe, run, tmp_path, stays):
-    """After the time-out neither the program nor what it started is alive, even if it ignores SIGTERM."""
-    with pytest.raises(TimeoutError):
-        await run(python(PARENT, PAUSES, stays, pipe.path), timeout=timedelta(seconds=1), cancel_grace=LONG)
+@pytest.mark.parametrize("stays", [WAIT, STUBBORN], ids=["ends", "ignores SIGTERM"])
+@pytest.mark.parametrize("error", [TimeoutError, asyncio.CancelledError])
+async def test_a_timeout_or_cancellation_ends_the_whole_tree(bench, begun, run, monkeypatch, stays, error):
+    """S7.11: also a process whose parent has ended. Each has a grace of its own; the other would outlast the test."""
+    deadline = asyncio.timeout(None)
+    other_grace = {"cancel_grace" if error is TimeoutError else "grace": 3600}
+    middle = f"spawn({stays!r})"
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio, "timeout", lambda _: deadline)
+        task = asyncio.create_task(run(script(f"note('begun'); spawn({middle!r}); wait()"), **other_grace))
+        pids = [await asyncio.to_thread(begun.take) for _ in range(2)]
+    deadline.reschedule(0) if error is TimeoutError else task.cancel()
 
-    await asyncio.to_thread(pipe.take)
-    assert alive(tmp_path) == []
-
-
-@pytest.mark.parametrize("stays", [STAYS, STAYS_STUBBORNLY], ids=["ends", "ignores SIGTERM"])
-@needs_posix
-async def test_a_cancellation_ends_the_whole_tree(pipe, run, tmp_path, stays):
-    """S7.11: after a cancellation the whole tree is gone within a grace of its own, short of the queue's one second."""
-    task = asyncio.create_task(run(python(PARENT, PAUSES, stays, pipe.path), grace=LONG))
-    await asyncio.to_thread(pipe.take)
-    task.cancel()
-    began = asyncio.get_running_loop().time()
-
-    with pytest.raises(asyncio.CancelledError):
+    with pytest.raises(error):
         await task
-    assert asyncio.get_running_loop().time() - began < LONG / 2
-    assert alive(tmp_path) == []
+    assert not any(map(bench.is_alive, pids))
 
 
-@needs_posix
-async def test_what_a_program_leaves_running_is_ended(pipe, run, tmp_path):
+@not_on_windows("on Windows what outlives a job's program is left alone")
+async def test_what_a_program_leaves_running_is_ended(bench, begun, run):
     """An attempt is over when its whole tree is over; its status is the program's own."""
-    code = f"open({str(pipe.path)!r}).read(1)"
-
-    assert await run(python(PARENT, code, STAYS, pipe.path)) == 0
-    assert alive(tmp_path) == []
+    assert await run(script(f"spawn({WAIT!r}); wait('begun')")) == 0
+    assert not bench.is_alive(begun.take())
 
 
 @needs_linux
-async def test_leftovers_of_a_task_are_ended(pipe, tmp_path):
+async def test_leftovers_of_a_task_are_ended(begun, tmp_path):
     """Processes that were started for a task are asked to end, then killed; no others are.
 
     They are found by the task's id, in whatever session.
     """
     processes = {}
-    for name, code in {"left": STAYS, "stubborn": STAYS_STUBBORNLY, "other": STAYS}.items():
+    for name, code in {"left": WAIT, "stubborn": STUBBORN, "other": WAIT}.items():
         processes[name] = await asyncio.create_subprocess_exec(
-            *python(code, pipe.path),
+            *script(code),
+            cwd=tmp_path,
             env={**os.environ, TASK_VARIABLE: f"{tmp_path}/{name}"},
             start_new_session=True,
         )
-        await asyncio.to_thread(pipe.take)
+        await asyncio.to_thread(begun.take)
 
     try:
         found = await end_leftovers(
@@ -184,8 +174,8 @@ def test_the_first_process_of_a_container_collects_what_jobs_leave_behind(bench)
     """S7.11: a process that leaves its job and ends is reaped. Signals reach the run."""
     bench.write(FIRST_PROCESS, name="sitecustomize.py")
     bench.environment["PYTHONPATH"] += os.pathsep + str(bench.folder)
-    orphan, go = bench.fifo("orphan"), bench.fifo("go")
-    bench.write(job("build", "(setsid sh -c 'echo $$ > orphan' &); read x < go"))
+    orphan, go = bench.channel("orphan"), bench.channel("go")
+    bench.write(job("build", "(setsid sh -c 'echo $$ > orphan' &); until test -s go; do sleep 0.01; done"))
     running = bench.start()
     entry = Path("/proc", orphan.take())
     end = time.monotonic() + LONG
@@ -213,7 +203,7 @@ def test_case_counts_in_names_where_it_does_for_the_system(monkeypatch, platform
     assert {name: value for name, value in given.items() if name.upper() == "PATH"} == expected
 
 
-@needs_posix
+@not_on_windows("Windows has no pidfd to do without")
 @pytest.mark.parametrize("refused", [False, True], ids=["missing", "refused"])
 async def test_children_are_awaited_without_pidfd(run, tmp_path, monkeypatch, refused):
     monkeypatch.delattr(os, "pidfd_open", raising=False)
@@ -226,7 +216,7 @@ async def test_children_are_awaited_without_pidfd(run, tmp_path, monkeypatch, re
     assert alive(tmp_path) == []
 
 
-@needs_posix
+@not_on_windows("counts file descriptors")
 async def test_many_children_at_once_leave_no_descriptor_open(run):
     before = psutil.Process().num_fds()
 

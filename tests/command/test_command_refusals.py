@@ -4,11 +4,16 @@ import pytest
 
 from durable_queue import StoredTask, SystemQueueClock, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.command.conftest import job
-from tests.platforms import needs_posix
+from tests.command.conftest import job, script
+from tests.platforms import (
+    IS_WINDOWS,
+    not_on_windows,
+)
 from tests.sqlite.support import execute
 
-ONE_JOB = job("one", "echo one >> done")
+needs_dev = not_on_windows("Windows has no /dev")
+
+ONE_JOB = job("one", script("note('done', 'one')"))
 
 
 @pytest.mark.parametrize(
@@ -67,11 +72,10 @@ def test_the_database_is_kept_where_it_is_asked_for(bench):
     assert not (bench.folder / "jobs.queue.db").exists()
 
 
-@needs_posix
 def test_a_file_elsewhere_brings_its_folder(bench):
     """The database, the logs and a job's folder go with the file, wherever the command is called."""
     (bench.folder / "sub").mkdir()
-    bench.write(job("a", "pwd > where"), name="sub/jobs.toml")
+    bench.write(job("a", script("note('where', os.getcwd())")), name="sub/jobs.toml")
 
     assert bench.run(file="sub/jobs.toml").status == 0
     assert bench.read("sub/where") == [str(bench.folder / "sub")]
@@ -96,8 +100,14 @@ def test_a_database_that_cannot_be_used(bench):
     assert bench.read("done") == []
 
 
-@needs_posix
-@pytest.mark.parametrize("arguments", [["-"], ["/dev/stdin"], ["jobs.toml", "--db", "/dev/null/run.db"]])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["-"],
+        pytest.param(["/dev/stdin"], marks=needs_dev),
+        pytest.param(["jobs.toml", "--db", "/dev/null/run.db"], marks=needs_dev),
+    ],
+)
 def test_a_database_that_would_not_last_is_refused(bench, arguments):
     """The message asks for `--db`."""
     bench.write(ONE_JOB)
@@ -105,10 +115,9 @@ def test_a_database_that_would_not_last_is_refused(bench, arguments):
     assert bench.call("run", *arguments).refusal().endswith(" with --db\n")
 
 
-@needs_posix
 def test_jobs_from_standard_input_are_one_run(bench):
     """However the stream is named."""
-    for file in ("-", "/dev/stdin"):
+    for file in ("-", "-" if IS_WINDOWS else "/dev/stdin"):
         running = bench.start("--db", "run.db", file=file)
         running.process.stdin.write(ONE_JOB)
         running.process.stdin.close()
@@ -135,9 +144,9 @@ TOKEN = "tok-EXAMPLE-7731"
 
 ENV = f'env = {{ API = "{TOKEN}" }}'
 JOBS = (
-    job("works", ["sh", "-c", f"test $API = {TOKEN}"], ENV)
-    + job("fails", f"test $API != {TOKEN}", ENV, retries=1, retry_delay=0)
-    + job("hangs", ["sleep", "60"], ENV, timeout="50ms")
+    job("works", script(f"assert os.environ['API'] == '{TOKEN}'"), ENV)
+    + job("fails", f"no-such-program {TOKEN}", ENV, retries=1, retry_delay=0)
+    + job("hangs", script("wait()"), ENV, timeout="50ms")
     + job("nothing", ["./nothing", TOKEN])
 )
 
@@ -145,10 +154,11 @@ JOBS = (
 def holders(folder):
     """Return the files below a folder that the token stands in."""
     files = [path for path in folder.rglob("*") if path.is_file()]
-    return sorted(str(path.relative_to(folder)) for path in files if TOKEN.encode() in path.read_bytes())
+    return sorted(
+        path.relative_to(folder).as_posix() for path in files if TOKEN.encode() in path.read_bytes()
+    )
 
 
-@needs_posix
 def test_a_run_tells_nothing_of_arguments_and_variables(bench):
     """S1.8: not when jobs work, fail, are retried, hang or cannot start, nor in debug mode; a log has its command."""
     bench.environment["PYTHONASYNCIODEBUG"] = "1"

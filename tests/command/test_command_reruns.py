@@ -6,16 +6,14 @@ import sys
 
 import pytest
 
-from tests.command.conftest import LONGEST, STOP, step
-from tests.platforms import needs_posix
+from tests.command.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, step
+from tests.sqlite.support import needs_fork
 from tests.sqlite.test_sqlite_earlier_release import release as release
 
-pytestmark = needs_posix
-
 CHAIN = step("a") + step("b", "a") + step("c", "b")
-FAILING = step("a") + step("b", "a", then="test -e network") + step("c", "b")
+FAILING = step("a") + step("b", "a", then="require('network')") + step("c", "b")
 KILLED = step("a") + step("b", "a", then=STOP) + step("c", "b")
-FAILED_AND_KILLED = step("x", then="test -e network") + KILLED
+FAILED_AND_KILLED = step("x", then="require('network')") + KILLED
 
 
 @pytest.mark.parametrize(
@@ -55,7 +53,7 @@ def test_the_table_of_runs(bench, first, second, plain, retry, again):
     ("keys", "expected"),
     [
         ({"more": 'env = {A = "1"}'}, "good bad"),
-        ({"shell": ["sh", "-ec"]}, "good bad"),
+        ({"shell": [SHELL[0], "-B", *SHELL[1:]]}, "good bad"),
         ({"cwd": "jobs.queue.db-logs/.."}, "good bad"),
         ({"timeout": 600}, "bad"),
         ({"priority": 1}, "bad"),
@@ -64,9 +62,10 @@ def test_the_table_of_runs(bench, first, second, plain, retry, again):
 )
 def test_what_counts_as_a_change(bench, keys, expected):
     """Settings rerun only a job that has not completed."""
-    bench.write(step("good"), step("bad", then="false"))
+    jobs = {"good": "note('starts', 'good')", "bad": "note('starts', 'bad'); fail()"}
+    bench.write(*(job(name, run, shell=SHELL) for name, run in jobs.items()))
     bench.run()
-    bench.write(step("good", **keys), step("bad", then="false", **keys))
+    bench.write(*(job(name, run, **{"shell": SHELL} | keys) for name, run in jobs.items()))
 
     assert bench.ran() == (1, expected)
 
@@ -144,7 +143,7 @@ def test_named_jobs_of_an_unfinished_run(bench):
     bench.write(FAILED_AND_KILLED, step("d"))
     bench.start("-j1").end()
     (bench.folder / "stopped").unlink()
-    assert bench.start("b").end().status == -9
+    assert bench.start("b").end().status == KILLED_STATUS
 
     assert bench.ran("b", "--retry") == (0, "b")
     assert not any(task.held for task in bench.tasks())
@@ -194,6 +193,7 @@ for number in range(100):
 """
 
 
+@needs_fork
 @pytest.mark.parametrize(
     ("first", "option", "put_back", "expected"),
     [(KILLED, "--retry", step("d"), "b c d"), (FAILING, "--again", "", "a b c")],
@@ -234,7 +234,7 @@ def test_a_run_of_the_earlier_release(bench, release, text, expected, retried):
 
     assert bench.run("--plan", file="old/jobs.toml").lines[0].startswith("keep   a")
     assert bench.ran(file="old/jobs.toml") == expected
-    bench.write(step("a"), step("b", "a", then=":"), name="old/jobs.toml")
+    bench.write(step("a"), step("b", "a", then="pass"), name="old/jobs.toml")
     assert bench.ran(file="old/jobs.toml") == (0, "b")
 
     shutil.rmtree(bench.folder / "old")

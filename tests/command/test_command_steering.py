@@ -4,17 +4,12 @@ import pytest
 
 from durable_queue import TaskStatus
 from durable_queue.tasks import TERMINAL_STATUSES
-from tests.command.conftest import STOP, step
-from tests.platforms import needs_posix
-
-pytestmark = needs_posix
-
-WAIT = "echo $$ > begun; read x < go"
+from tests.command.conftest import KILLED_STATUS, STOP, WAIT, step
 
 
 def test_a_retry_during_the_run_is_waited_for(bench):
-    begun, go = bench.fifo("begun"), bench.fifo("go")
-    bench.write(step("a", then="test -e network"), step("b", then=WAIT))
+    begun, go = bench.channel("begun"), bench.channel("go")
+    bench.write(step("a", then="require('network')"), step("b", then=WAIT))
     running = bench.start("-j1")
     begun.take()
     (bench.folder / "network").touch()
@@ -26,7 +21,7 @@ def test_a_retry_during_the_run_is_waited_for(bench):
 
 def test_a_cancel_ends_a_running_job(bench):
     """It stays cancelled until it is retried."""
-    begun, go = bench.fifo("begun"), bench.fifo("go")
+    begun, go = bench.channel("begun"), bench.channel("go")
     bench.write(step("a", then=WAIT, retries=3))
     running = bench.start()
     pid = begun.take()
@@ -45,7 +40,7 @@ def test_a_hold_survives_an_edit_and_is_waited_for(bench):
     bench.write(step("a", then=STOP), step("b", "a"))
     bench.start().end()
     bench.steer("hold", "b")
-    bench.write(step("a", then=STOP), step("b", "a", then=":"))
+    bench.write(step("a", then=STOP), step("b", "a", then="pass"))
     assert bench.ran("a") == (0, "a")
 
     running = bench.start()
@@ -57,7 +52,7 @@ def test_a_hold_survives_an_edit_and_is_waited_for(bench):
 
 @pytest.mark.parametrize("statuses", [{TaskStatus.COMPLETED}, TERMINAL_STATUSES])
 def test_a_purge_between_runs_repeats_nothing(bench, statuses):
-    bench.write(step("a"), step("b", "a", then="test -e network"), step("c", "a", "b"))
+    bench.write(step("a"), step("b", "a", then="require('network')"), step("c", "a", "b"))
     bench.run()
     (bench.folder / "network").touch()
     with bench.queue() as queue:
@@ -71,18 +66,18 @@ def test_a_purge_between_runs_repeats_nothing(bench, statuses):
 
 
 def test_a_purged_failure_still_blocks_a_new_dependent(bench):
-    bench.write(step("a", then="false"))
+    bench.write(step("a", then="fail()"))
     bench.run()
     bench.steer("delete", "a")
-    bench.write(step("a", then="false"), step("b", "a"))
+    bench.write(step("a", then="fail()"), step("b", "a"))
 
     assert '"b" needs "a", which did not complete and was purged' in bench.run().refusal()
     assert bench.run("--plan").lines[-1] == "2 of 2 jobs would run with --retry, none without."
 
 
-@pytest.mark.parametrize("then", ["true", STOP], ids=["finished", "killed"])
+@pytest.mark.parametrize("then", ["", STOP], ids=["finished", "killed"])
 def test_a_purge_during_the_run_repeats_nothing(bench, then):
-    begun, go = bench.fifo("begun"), bench.fifo("go")
+    begun, go = bench.channel("begun"), bench.channel("go")
     bench.write(step("a"), step("b", then=WAIT), step("c", then=then))
     running = bench.start("-j1")
     begun.take()
@@ -90,7 +85,7 @@ def test_a_purge_during_the_run_repeats_nothing(bench, then):
         assert queue.purge() == 1
     go.give()
 
-    assert running.end().status == (-9 if then == STOP else 0)
+    assert running.end().status == (KILLED_STATUS if then == STOP else 0)
     assert bench.ran() == (0, "c" if then == STOP else "")
 
 

@@ -10,6 +10,7 @@ from durable_queue import BlockingQueue
 from durable_queue.__main__ import main
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.operate.support import DEADLINE
+from tests.platforms import IS_WINDOWS
 
 
 class Result(NamedTuple):
@@ -31,6 +32,14 @@ class Result(NamedTuple):
         return self.lines[-1].split("durable-queue ", 1)[1]
 
 
+def split(line):
+    words = shlex.shlex(line, posix=True)
+    words.whitespace_split, words.commenters = True, ""
+    if IS_WINDOWS:
+        words.escape = ""
+    return list(words)
+
+
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
@@ -41,7 +50,7 @@ def folder(tmp_path, monkeypatch):
 def cli(capfd):
     def call(line):
         try:
-            status = main(shlex.split(line))
+            status = main(split(line))
         except SystemExit as end:
             status = end.code
         return Result(status, *capfd.readouterr())

@@ -7,6 +7,7 @@ import pytest
 
 from durable_queue._command.operate import log
 from tests.operate.support import execute, states, store, task
+from tests.platforms import IS_WINDOWS
 
 JOBS = """
 [[job]]
@@ -72,10 +73,11 @@ def test_parts_of_a_log(cli, path, end):
 
 
 def test_a_log_is_text_unless_raw(cli, path):
-    path.write_bytes(b"\x1b[31mred\x1b[0m\t\x1b[2J\r\n\xff")
-    assert cli("log q.db up").lines == ["red\t\\x1b[2J", "\\xff"]
+    path.write_bytes(b"\x1b[31mred\x1b[0m\t\x1b[2J\r\n\x94")
+    odd = b"\x94".decode("oem") if IS_WINDOWS else "\\x94"
+    assert cli("log q.db up").lines == ["red\t\\x1b[2J", odd]
     assert cli("log q.db up --raw").out.startswith("\x1b[31mred")
-    assert cli("log q.db up --json").objects[1] == {"line": "\\xff"}
+    assert cli("log q.db up --json").objects[1] == {"line": odd}
 
 
 def test_follow_waits_for_the_log_and_ends_with_the_job(cli, path, monkeypatch):

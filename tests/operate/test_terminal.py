@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.operate.support import ROOT, Mail, nightly, store, task
-from tests.platforms import needs_posix
+from tests.platforms import needs_pty, needs_sh
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def in_terminal(cli, monkeypatch):
     return call
 
 
-@needs_posix
+@needs_pty
 @pytest.mark.parametrize("width", [40, 57, 80])
 def test_output_fits_the_terminal(in_terminal, width):
     store(
@@ -76,7 +76,7 @@ def test_output_fits_the_terminal(in_terminal, width):
     )
 
 
-@needs_posix
+@needs_pty
 @pytest.mark.parametrize("setting", [("NO_COLOR", "1"), ("TERM", "dumb")])
 def test_colour_can_be_turned_off(in_terminal, monkeypatch, setting):
     store(*nightly())
@@ -86,7 +86,7 @@ def test_colour_can_be_turned_off(in_terminal, monkeypatch, setting):
     assert "\x1b" not in in_terminal("list q.db")
 
 
-@needs_posix
+@needs_pty
 def test_watch_redraws_with_progress_until_the_end(in_terminal, service):
     seen = threading.Event()
 
@@ -102,7 +102,6 @@ def test_watch_redraws_with_progress_until_the_end(in_terminal, service):
     assert text.endswith("\x1b[2A\x1b[J[####################]  2 of 2\n")
 
 
-@needs_posix
 def test_a_closed_pipe_and_an_ascii_locale_cause_no_traceback():
     store(*(task(f"é{n}" + "x" * 150) for n in range(600)))
     command = [sys.executable, "-m", "durable_queue", "list", "q.db", "--limit", "600"]
@@ -110,6 +109,17 @@ def test_a_closed_pipe_and_an_ascii_locale_cause_no_traceback():
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as child:
         assert rb"\xe90" in child.stdout.read(1000)
         child.stdout.close()
+        assert (child.wait(60), child.stderr.read()) == (141, b"")
+
+
+def test_a_reader_that_left_before_the_first_line():
+    store(task("a"))
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [sys.executable, "-m", "durable_queue", "list", "q.db"]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(command, env=environment, stdout=writer, stderr=subprocess.PIPE) as child:
+        os.close(writer)
         assert (child.wait(60), child.stderr.read()) == (141, b"")
 
 
@@ -146,7 +156,7 @@ def test_the_reference_has_every_option(cli):
         assert set(re.findall(r"--[a-z-]+", usage)) == options
 
 
-@needs_posix
+@needs_sh
 def test_bash_completes_commands_options_and_files(cli):
     Path("script").write_text(cli("completion bash").out)
     Path("mail.db").touch()
@@ -167,7 +177,7 @@ def test_bash_completes_commands_options_and_files(cli):
         assert done.stdout.split() == [expected]
 
 
-@needs_posix
+@needs_sh
 def test_zsh_loads_the_completion(cli):
     Path("script").write_text(cli("completion zsh").out)
     # Newer versions of shtab register the function before the first prompt.
