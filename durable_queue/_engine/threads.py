@@ -67,6 +67,12 @@ class HandlerThreads:
         self._condition = threading.Condition()
         self._jobs: deque[Callable[[], None]] = deque()
         self._idle = 0
+        self._calls: set[object] = set()
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a function has not returned yet; true beyond the end of its event loop, and safe in any thread."""
+        return bool(self._calls)
 
     async def run(self, function: Callable[[], Any], on_start: Callable[[], object]) -> Any:
         """Call a function in a thread, in a copy of the current context, and return what it returns.
@@ -92,12 +98,19 @@ class HandlerThreads:
                 value = context.run(function)
             except BaseException as error:  # noqa: BLE001 - raised again in the event loop
                 process.exit_child(error)
+                self._calls.discard(done)
                 post(_set_exception, done, error)
             else:
                 process.exit_child()
+                self._calls.discard(done)
                 post(_set_result, done, Returned(value))
 
-        self._submit(job)
+        self._calls.add(done)
+        try:
+            self._submit(job)
+        except RuntimeError:
+            self._calls.discard(done)
+            raise
         return (await done).value
 
     def _submit(self, job: Callable[[], None]) -> None:
