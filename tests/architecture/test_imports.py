@@ -29,8 +29,8 @@ EXTRAS = {
     "_engine.cluster_call": {"cloudpickle", "distributed"},
 }
 """Optional dependencies, imported on first use."""
-ENTRY_POINTS = {"", "__main__", "_command", "web"}
-"""The modules above all layers: the package's `__init__`, the command and the dashboard."""
+ENTRY_POINTS = {"", "__main__", "_command", "_pyinstaller", "web"}
+"""The modules above all layers: the package's `__init__`, the command, the hooks and the dashboard."""
 
 QUEUE_MODULES = [name for name in MODULES if name.split(".")[0] == "durable_queue"]
 ADAPTER_MODULES = [name for name in MODULES if name.split(".")[0] != "durable_queue"]
