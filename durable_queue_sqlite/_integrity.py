@@ -33,7 +33,7 @@ _HAS_STALE_ENTRIES: Final = tuple(
     )
     for migration in MIGRATIONS
 )
-"""For the partial indexes of each migration: ``integrity_check`` does not notice an entry too many in one."""
+"""For the partial indexes of each migration: in newer SQLite versions ``integrity_check`` misses surplus entries."""
 
 _FIRST_CONTRADICTION: Final = """
 SELECT CASE

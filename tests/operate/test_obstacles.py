@@ -255,6 +255,12 @@ def test_why_advises_one_retry_for_many_causes(cli):
     assert states() == {**dict.fromkeys(causes, "pending"), "other": "failed", "join": "waiting"}
 
 
+def test_why_counts_the_tasks_of_an_outage_once(scene, cli):
+    store(task("b", "running", hand_off_reference=f"dask:{'0' * 16}:"))
+    left_on_a_cluster(scene)
+    assert [(one["count"], one["stuck"]) for one in cli("why q.db --json").objects] == [(2, True)]
+
+
 def test_an_outage_ends_with_its_last_task(scene):
     scene.queue.cancel(left_on_a_cluster(scene).task_id)
     assert scene.queue.health().outage is None

@@ -77,6 +77,10 @@ class _Finding:
     def add(self, text: str) -> None:
         self.text += f" {text}"
 
+    def stand_for(self, alike: Sequence[StoredTask]) -> None:
+        self.count = len(alike)
+        self.heading = f"{kind_of(alike[0])}: {some_of([name_of(task) for task in alike])}"
+
     def print(self, out: Output) -> None:
         task = self.task
         out.record(
@@ -176,9 +180,15 @@ class _Examiner:
         findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
         # The file tells all about a hand-off, unless it is stuck.
         findings = [one for one in findings if one.is_stuck or kind_of(one.task) != "handed off"]
-        answered = {(kind_of(one.task), one.task.type) for one in findings}
-        causes = [alike for alike in by_cause(tasks) if (kind_of(alike[0]), alike[0].type) not in answered]
-        is_partial = search.is_sampled
+        for finding in findings:
+            if kind_of(finding.task) == "handed off":
+                alike = [
+                    one
+                    for one in tasks.values()
+                    if (kind_of(one), one.type) == ("handed off", finding.task.type)
+                ]
+                finding.stand_for([tasks.pop(one.id) for one in reversed(alike)] or [finding.task])
+        causes, is_partial = by_cause(tasks), search.is_sampled
         left_out = len(causes[MOST_CAUSES:]) + sum(one.is_stuck for one in findings)
         findings = sorted(findings, key=lambda one: not one.is_stuck)[:MOST_CAUSES]
         left_out -= sum(one.is_stuck for one in findings)
@@ -222,8 +232,7 @@ class _Examiner:
         first, ids, kind = alike[0], {task.id for task in alike}, kind_of(alike[0])
         finding = await self._finding(first, await self._stored(first))
         ended = [name_of(task) for task in reversed(tasks) if cause_id(task) in ids]
-        finding.count = len(alike)
-        finding.heading = f"{kind}: {some_of([name_of(task) for task in alike])}"
+        finding.stand_for(alike)
         if kind == "failed" and len(alike) > 1:
             errors = Counter(self.out.error_of(task) or "no error" for task in alike).most_common()
             finding.heading += f" ({some_of([f'{count:,} with {error}' for error, count in errors])})"
