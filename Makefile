@@ -4,21 +4,22 @@ PYTHON ?= python3
 VENV ?= .venv
 BENCH_VENV ?= .venv-bench
 AUDIT_VENV ?= .venv-audit
+export WINDOWS_VENV ?= .venv-windows
 DIST ?= dist
 SECONDS ?= 60
-# `EXTRA=test` leaves out the linters, GUI toolkits and web frameworks; name TESTS that need none of them.
-EXTRA ?= dev
 # At least four, because many tests wait for processes and the disk.
 WORKERS ?= $(shell $(PYTHON) -c "import os; print(max(4, os.cpu_count() or 1))")
 BIN := $(VENV)/bin
 # With the flags, because a free-threaded build (3.14t) needs an environment of its own.
 TELL_VERSION := -c "import sys; print('%d.%d' % sys.version_info[:2] + getattr(sys, 'abiflags', ''))"
 VERSION := $(shell $(PYTHON) $(TELL_VERSION) 2>/dev/null || echo missing)
+PYTEST = $(BIN)/python -m pytest --numprocesses $(WORKERS) --dist loadfile
 INSTALL := -m pip install --quiet --disable-pip-version-check
 
 # Installed again only when pyproject.toml has changed or another Python is asked for.
 RUN_READY := $(VENV)/.ready-to-run-$(VERSION)
-TEST_READY := $(VENV)/.ready-to-test-$(EXTRA)-$(VERSION)
+TEST_READY := $(VENV)/.ready-to-test-$(VERSION)
+DEV_READY := $(VENV)/.ready-to-develop-$(VERSION)
 BENCH_READY := $(BENCH_VENV)/.ready-to-bench-$(VERSION)
 AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 
@@ -26,7 +27,7 @@ AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test system-packages lint types check build torture soak bench audit clean
+.PHONY: help run test test-all test-windows system-packages lint types check build torture soak bench audit clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -34,23 +35,32 @@ help: ## List the targets
 run: $(RUN_READY) ## Run sample jobs, kill the run, and watch it resume
 	@$(BIN)/python docs/examples/kill_and_resume.py
 
-# Some of them: `make test TESTS=tests/queue`. One after the other: `make test WORKERS=0`.
-test: $(TEST_READY) $(if $(TESTS),,system-packages) ## Run all tests
-	$(BIN)/python -m pytest --numprocesses $(WORKERS) --dist loadfile $(TESTS)
+# Some of them, with their slow ones: `make test TESTS=tests/queue`. One after the other: `make test WORKERS=0`.
+test: $(TEST_READY) ## Test queue, storages, contract and command; needs only Python
+	$(PYTEST) --without-integration $(or $(TESTS),-m "not slow")
+	@echo "make test-all adds the slow tests (kills, load, scale) and those with a browser, Qt, Dask and web frameworks."
 
-system-packages: $(VENV)/.made-by-$(VERSION) ## Install the system packages that the tests need, or name them
+test-all: $(DEV_READY) $(if $(TESTS),,system-packages) ## Run all tests; installs or names the system packages
+	$(PYTEST) $(TESTS)
+
+test-windows: ## Run the demo and the core of the suite with a Windows Python under Wine
+	@PYTHON="$(PYTHON)" .ci/windows $(TESTS)
+
+system-packages: $(VENV)/.made-by-$(VERSION) ## Install the system packages that test-all needs, or name them
 	@.ci/system-packages $(BIN)/python
 
-lint: $(TEST_READY) ## Check style and format
+lint: $(DEV_READY) ## Check style and format
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-types: $(TEST_READY) ## Check types
-	$(BIN)/mypy
+types: $(DEV_READY) ## Check types for Linux, Windows and macOS
+	$(BIN)/mypy --platform linux --cache-dir .mypy_cache/linux
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
-check: lint types test ## Everything that must pass before a commit
+check: lint types test-all ## Everything that must pass before a commit
 
-build: $(TEST_READY) ## Build the wheel and the source archive
+build: $(DEV_READY) ## Build the wheel and the source archive
 	$(BIN)/python -m build --outdir $(DIST)
 
 # Some of it: `make torture ONLY="writes lives"`; there are writes, recoveries, random, command, lives, crowd and pool.
@@ -73,7 +83,7 @@ audit: $(AUDIT_READY) ## Look for known vulnerabilities in the run-time dependen
 	$(AUDIT_VENV)/bin/pip-audit --strict --progress-spinner off .
 
 clean: ## Remove what was built, installed and cached here
-	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) $(DIST) build run-demo *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) $(WINDOWS_VENV) $(DIST) build run-demo *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 
 $(VENV)/.made-by-$(VERSION) $(BENCH_VENV)/.made-by-$(VERSION) $(AUDIT_VENV)/.made-by-$(VERSION):
 	@$(PYTHON) -c "import sys; sys.exit(sys.version_info < (3, 11))" || { \
@@ -88,8 +98,12 @@ $(RUN_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	@touch $@
 
 $(TEST_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
-	$(BIN)/python $(INSTALL) --editable ".[$(EXTRA)]"
+	$(BIN)/python $(INSTALL) --editable ".[test]"
 	@touch $(RUN_READY) $@
+
+$(DEV_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
+	$(BIN)/python $(INSTALL) --editable ".[dev]"
+	@touch $(RUN_READY) $(TEST_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
 	$(BENCH_VENV)/bin/python $(INSTALL) --editable ".[dask]" --requirement tests/benchmarks/requirements.txt

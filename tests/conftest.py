@@ -1,8 +1,38 @@
 """What every test may count on, however the suite was started."""
 
 import signal
+from pathlib import Path
 
 import pytest
+
+INTEGRATION_FOLDERS = {
+    Path(__file__).with_name(name)
+    for name in ("cluster", "dashboard", "desktop", "type_checks", "web_frameworks")
+}
+"""All their tests have the marker `integration`, and their modules may import what the extra `test` lacks."""
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--without-integration", action="store_true", help="leave out what needs more than the extra `test`"
+    )
+
+
+def pytest_ignore_collect(collection_path, config):
+    # `-m` would import the modules first.
+    return (collection_path in INTEGRATION_FOLDERS and config.option.without_integration) or None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    for item in items:
+        if item.path.parent in INTEGRATION_FOLDERS:
+            item.add_marker(pytest.mark.integration)
+    if config.option.without_integration:
+        config.hook.pytest_deselected(
+            items=[item for item in items if item.get_closest_marker("integration")]
+        )
+        items[:] = [item for item in items if not item.get_closest_marker("integration")]
 
 
 @pytest.fixture(scope="session", autouse=True)
