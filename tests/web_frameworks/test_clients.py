@@ -37,6 +37,22 @@ for client in Client(), Client():
     task_id = client.post("/reports?pages=1").json()
     print(client.get(f"/reports/{task_id}/events").getvalue().decode())
 """
+VISITORS = """
+import flask
+from dataclasses import dataclass
+from web_flask import app, queue
+
+@dataclass
+class Look:
+    task_type = "look"
+
+@queue.handler(Look)
+def look(task, context):
+    return [flask.has_request_context(), flask.has_app_context()]
+
+app.get("/look")(lambda: queue.wait(queue.enqueue(Look())).result)
+print(*(app.test_client().get("/look").json for _ in range(2)))
+"""
 
 
 def output_of(program, folder):
@@ -53,3 +69,7 @@ def output_of(program, folder):
 @pytest.mark.parametrize("program", [FASTAPI, FLASK, DJANGO], ids=["fastapi", "flask", "django"])
 def test_two_clients_in_turn_each_get_their_report(program, tmp_path):
     assert output_of(program, tmp_path).count('["completed", "1 pages"]') == 2
+
+
+def test_no_handler_runs_inside_the_request_that_started_the_queue(tmp_path):
+    assert output_of(VISITORS, tmp_path) == "[False, False] [False, False]\n"
