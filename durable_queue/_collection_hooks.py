@@ -7,20 +7,20 @@ annotations.
 from __future__ import annotations
 
 import collections.abc
-import inspect
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, NotRequired, Required, TypeAlias, get_args, get_origin, get_type_hints
+from typing import Any, TypeAlias, get_args, get_origin
 
 import cattrs
-from cattrs.cols import is_namedtuple
 from cattrs.fns import identity
 
 from durable_queue import _json
+from durable_queue._annotations import is_anything, is_named_tuple, is_typed_dict, member_types
 from durable_queue.errors import PayloadError
 
+SCALARS: frozenset[type[Any]] = frozenset({str, int, float, bool, type(None)})
 JSON_NAMES: dict[type, str] = {
     str: "a string",
     int: "an integer",
@@ -52,21 +52,59 @@ class Inside(Exception):  # noqa: N818  # a wrapper that locates another error
         self.error = error
 
 
-def type_name(kind: Any) -> str:
-    """Return the name of a type for error messages."""
-    if get_origin(kind) is None and isinstance(kind, type):
-        return kind.__qualname__
-    return str(kind).replace("typing.", "")
-
-
 Read: TypeAlias = Callable[[Any, Any], Any]
 Write: TypeAlias = Callable[[Any], Any]
+
+
+class Writer(partial[Any]):
+    """A write hook that can measure a value first, so that a huge one is refused before it is copied.
+
+    Attributes:
+        measure: returns a lower bound of the bytes of JSON that the hook makes of a value, or raises PayloadError as
+            soon as they pass the limit. Strings are not copied, and are left to `_json.check`.
+    """
+
+    measure: Callable[[Any], int]
+
+    @classmethod
+    def of(cls, write: Write, measure: Callable[[Any], int]) -> Writer:
+        writer = cls(write)
+        writer.measure = measure
+        return writer
+
+
+def size_with(hook: Write, value: Any) -> int:
+    """Measure a value for a hook; 0 for a hook of the application, which may store a huge value as a short name."""
+    return hook.measure(value) if type(hook) is Writer else 0
+
+
+def chosen_writer(choose: Callable[[Any], Write]) -> Writer:
+    """Return a hook that writes each value with the hook that `choose` returns for it."""
+    return Writer.of(lambda value: choose(value)(value), lambda value: size_with(choose(value), value))
+
+
+def writer_by_class(converter: cattrs.Converter) -> Writer:
+    """Return a hook for values without a declared type."""
+    return chosen_writer(lambda value: converter.get_unstructure_hook(value.__class__))
+
+
+def _size_of_all(hook: Write, values: Collection[Any]) -> int:
+    size = _json.check_size(_json.ITEM_SIZE * len(values))
+    if type(hook) is Writer:
+        # A measure includes the first byte of its value, which has just been counted.
+        size -= len(values)
+        for value in values:
+            size = _json.check_size(size + (hook.measure(value) or 1))
+    return size
+
 
 _ARRAYS: dict[Any, Callable[[list[Any]], Any]] = {
     list: list,
     collections.abc.MutableSequence: list,
     tuple: tuple,
     collections.abc.Sequence: tuple,
+    Collection: tuple,
+    Iterable: tuple,
     set: set,
     collections.abc.MutableSet: set,
     frozenset: frozenset,
@@ -75,13 +113,6 @@ _ARRAYS: dict[Any, Callable[[list[Any]], Any]] = {
 }
 _OBJECTS = frozenset({dict, collections.abc.Mapping, collections.abc.MutableMapping})
 _OTHER_OBJECTS = frozenset({OrderedDict, Counter, defaultdict, ChainMap})
-# Python has it since 3.13; before, typing_extensions has one of its own.
-_READ_ONLY = frozenset({"typing.ReadOnly", "typing_extensions.ReadOnly"})
-
-
-def is_anything(kind: Any) -> bool:
-    """Whether a type stands for every JSON value."""
-    return kind is Any or kind is object
 
 
 def _is_array(kind: Any) -> bool:
@@ -93,12 +124,12 @@ def _array(kind: Any, converter: cattrs.Converter) -> Read:
     arguments = get_args(kind) or (Any,)
     build = _ARRAYS[origin]
     if origin is tuple and get_args(kind) and arguments[-1] is not Ellipsis:
-        hooks = [read_hook(argument, converter) for argument in arguments]
+        hooks = [converter.get_structure_hook(argument) for argument in arguments]
         return partial(_read_tuple, list(zip(hooks, arguments, strict=True)), len(arguments))
     inner = arguments[0]
     if is_anything(inner):
         return partial(_read_plain, list, build)
-    return partial(_read_array, read_hook(inner, converter), inner, build)
+    return partial(_read_array, converter.get_structure_hook(inner), inner, build)
 
 
 def _read_plain(expected: type, build: Callable[[Any], Any], value: Any, _: Any) -> Any:
@@ -133,48 +164,16 @@ def _read_tuple(members: list[tuple[Read, Any]], fewest: int, value: Any, _: Any
     return tuple(elements)
 
 
-def is_named_tuple(kind: Any) -> bool:
-    return is_namedtuple(get_origin(kind) or kind)
-
-
-def is_typed_dict(kind: Any) -> bool:
-    # Those of typing_extensions too, which typing does not know before Python 3.13.
-    return hasattr(get_origin(kind) or kind, "__required_keys__")
-
-
-def member_types(kind: Any) -> dict[str, tuple[Any, bool]]:
-    """Return the type of each member of a named tuple or typed dict, and whether its key is required."""
-    origin = get_origin(kind) or kind
-    filled = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
-    members = {}
-    for name, annotation in get_type_hints(origin, include_extras=True).items():
-        hint: Any = Annotated[annotation, None]
-        if hint.__parameters__:
-            hint = hint[tuple(filled.get(parameter, parameter) for parameter in hint.__parameters__)]
-        # `__required_keys__` ignores Required and NotRequired in string annotations.
-        is_required = name in getattr(origin, "__required_keys__", ())
-        while (form := get_origin(hint)) in (Annotated, Required, NotRequired) or repr(form) in _READ_ONLY:
-            is_required = form is Required or (is_required and form is not NotRequired)
-            hint = get_args(hint)[0]
-        try:
-            hash(hint)
-        except TypeError:
-            # cattrs looks hooks up by type, and the metadata of an `Annotated` inside may be a dict.
-            hint = get_type_hints(origin)[name]
-        members[name] = hint, is_required
-    return members
-
-
 def _named_tuple(kind: Any, converter: cattrs.Converter) -> Read:
     origin = get_origin(kind) or kind
-    members = [(read_hook(hint, converter), hint) for hint, _ in member_types(kind).values()]
+    members = [(converter.get_structure_hook(hint), hint) for hint, _ in member_types(kind).values()]
     read = partial(_read_tuple, members, len(members) - len(origin._field_defaults))
     return lambda value, _: origin(*read(value, None))
 
 
 def _typed_dict(kind: Any, converter: cattrs.Converter) -> Read:
     members = {
-        name: (read_hook(hint, converter), hint, is_required)
+        name: (converter.get_structure_hook(hint), hint, is_required)
         for name, (hint, is_required) in member_types(kind).items()
     }
 
@@ -209,10 +208,10 @@ def _object(kind: Any, converter: cattrs.Converter) -> Read:
         key_kind = str
     if key_kind is str and is_anything(inner):
         return partial(_read_plain, dict, dict)
-    key_hook = read_hook(key_kind, converter)
+    key_hook = converter.get_structure_hook(key_kind)
     if key_kind is not str:
         key_hook = partial(_read_key, key_hook)
-    return partial(_read_object, key_hook, key_kind, read_hook(inner, converter), inner)
+    return partial(_read_object, key_hook, key_kind, converter.get_structure_hook(inner), inner)
 
 
 def _other_object(kind: Any, converter: cattrs.Converter) -> Read:
@@ -250,18 +249,40 @@ def _array_writer(kind: Any, converter: cattrs.Converter) -> Write:
     origin = get_origin(kind) or kind
     arguments = get_args(kind) or (Any,)
     if origin is tuple and get_args(kind) and arguments[-1] is not Ellipsis:
-        hooks = [write_hook(argument, converter) for argument in arguments]
-        return partial(_write_tuple, tuple, hooks)
-    order = _in_order if issubclass(origin, collections.abc.Set) else list
-    return partial(_write_array, origin, write_hook(arguments[0], converter), order)
+        hooks = [converter.get_unstructure_hook(argument) for argument in arguments]
+        return _tuple_writer(tuple, hooks)
+    hook = converter.get_unstructure_hook(arguments[0])
+
+    def write(value: Any) -> Any:
+        if type(value) is origin is list:
+            return list(map(hook, value))
+        if not _is_array_of(origin, value):
+            return value
+        return (_in_order if isinstance(value, collections.abc.Set) else list)(map(hook, value))
+
+    return Writer.of(write, lambda value: _size_of_all(hook, value) if _is_array_of(origin, value) else 0)
 
 
-def _write_array(origin: type, hook: Write, order: Callable[[Iterable[Any]], Any], value: Any) -> Any:
-    return order(map(hook, value)) if _is_exactly(value, origin) else value
+def _is_array_of(origin: type, value: Any) -> bool:
+    # An iterator would be used up, a string fall into letters, and a mapping lose its values.
+    return type(value) is origin or (
+        isinstance(value, origin)
+        and isinstance(value, Collection)
+        and not isinstance(value, (str, bytes, Mapping))
+    )
+
+
+def _tuple_writer(kind: Any, hooks: list[Write]) -> Write:
+    def measure(value: Any) -> int:
+        return (
+            _json.check_size(len(value) + sum(map(size_with, hooks, value))) if isinstance(value, kind) else 0
+        )
+
+    return Writer.of(partial(_write_tuple, kind, hooks), measure)
 
 
 def _write_tuple(kind: Any, hooks: list[Write], value: Any) -> Any:
-    if type(value) is not kind:
+    if not isinstance(value, kind):
         return value
     # A tuple of the wrong length is written whole, so that reading it back refuses it with its path.
     return [hook(item) for hook, item in zip(hooks, value, strict=False)] + list(value[len(hooks) :])
@@ -277,23 +298,22 @@ def _in_order(items: Iterable[Any]) -> list[Any]:
 
 
 def _object_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    key_kind, inner = get_args(kind) or (Any, Any)
-    return partial(
-        _write_object,
-        get_origin(kind) or kind,
-        _key_writer(key_kind, converter),
-        write_hook(inner, converter),
-    )
+    origin = (get_origin(kind) or kind) if _is_object(kind) else Mapping
+    key_kind, inner = (*get_args(kind), Any, Any)[:2]
+    key_hook, hook = converter.get_unstructure_hook(key_kind), converter.get_unstructure_hook(inner)
+    if kind in _OTHER_OBJECTS:
+        key_hook = hook = writer_by_class(converter)
+    is_flat = not isinstance(key_hook, Writer) and not isinstance(hook, Writer)
 
+    def measure(value: Any) -> int:
+        if not isinstance(value, origin):
+            return 0
+        if is_flat:
+            return _json.ITEM_SIZE * len(value)
+        return _size_of_all(key_hook, value) + _size_of_all(hook, value.values())
 
-def _other_object_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    write = _key_writer(get_args(kind)[0], converter)
-    return converter.gen_unstructure_mapping(kind, key_handler=write)  # type: ignore[arg-type]  # gets the key alone
-
-
-def _key_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    hook = write_hook(kind, converter)
-    return hook if kind is str or is_anything(kind) else partial(_write_key, hook)
+    write_key = key_hook if key_kind is str or is_anything(key_kind) else partial(_write_key, key_hook)
+    return Writer.of(partial(_write_object, origin, write_key, hook), measure)
 
 
 def _write_key(hook: Write, key: Any) -> Any:
@@ -306,57 +326,33 @@ def _write_key(hook: Write, key: Any) -> Any:
         return key  # to be refused with its path
 
 
-def _write_object(origin: type, key_hook: Write, hook: Write, value: Any) -> Any:
-    if not _is_exactly(value, origin):
+def _write_object(origin: Any, key_hook: Write, hook: Write, value: Any) -> Any:
+    if not isinstance(value, origin):
         return value
     members = {key_hook(key): hook(item) for key, item in value.items()}
     # Two keys with one text: the value is left as it is, and refused because of its keys.
     return members if len(members) == len(value) else value
 
 
-def _is_exactly(value: Any, origin: type) -> bool:
-    """Whether a value may be written as this collection; a subclass would come back as the plain class."""
-    if type(value) is origin:
-        return True
-    return inspect.isabstract(origin) and isinstance(value, origin) and not isinstance(value, (str, bytes))
-
-
 def _typed_dict_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    hooks = {name: write_hook(hint, converter) for name, (hint, _) in member_types(kind).items()}
+    hooks = {name: converter.get_unstructure_hook(hint) for name, (hint, _) in member_types(kind).items()}
 
     def write(value: Any) -> Any:
+        if not isinstance(value, dict):
+            return value
         # Undeclared keys are written too, so that the round trip reports their loss.
         return {key: hooks.get(key, identity)(item) for key, item in value.items()}
 
-    return partial(write_exactly, dict, write)
+    def measure(value: Any) -> int:
+        names = hooks.keys() & value if isinstance(value, dict) else ()
+        return _json.check_size(sum(len(name) + size_with(hooks[name], value[name]) for name in names))
+
+    return Writer.of(write, measure)
 
 
 def _named_tuple_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    hooks = [write_hook(hint, converter) for hint, _ in member_types(kind).values()]
-    return partial(_write_tuple, get_origin(kind) or kind, hooks)
-
-
-def write_exactly(kind: type, write: Write, value: Any) -> Any:
-    """Write a value of the class itself; anything else stays as it is, to be refused with its path."""
-    return write(value) if type(value) is kind else value
-
-
-def write_hook(kind: Any, converter: cattrs.Converter) -> Write:
-    """Return the hook that writes a type."""
-    try:
-        return converter.get_unstructure_hook(kind)
-    except RecursionError:
-        # A recursive class: cattrs is still building its hook.
-        return converter.unstructure
-
-
-def read_hook(kind: Any, converter: cattrs.Converter) -> Read:
-    """Return the hook that reads a type."""
-    try:
-        return converter.get_structure_hook(kind)
-    except RecursionError:
-        # A recursive class: cattrs is still building its hook.
-        return converter.structure
+    hooks = [converter.get_unstructure_hook(hint) for hint, _ in member_types(kind).values()]
+    return _tuple_writer(get_origin(kind) or kind, hooks)
 
 
 READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Read]], ...] = (
@@ -372,7 +368,7 @@ WRITERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Wr
     (is_typed_dict, _typed_dict_writer),
     (_is_array, _array_writer),
     (_is_object, _object_writer),
-    (_is_other_object, _other_object_writer),
+    (lambda kind: _is_other_object(kind) or kind in _OTHER_OBJECTS, _object_writer),
     (is_named_tuple, _named_tuple_writer),
 )
 """Pairs of a type predicate and a factory of write hooks."""

@@ -1,4 +1,4 @@
-"""Strict cattrs hooks for scalars, enums, unions and classes; see `serialization.make_converter`.
+"""Strict cattrs hooks for scalars, aliases and classes; see `serialization.make_converter`.
 
 cattrs coerces by default: ``int("7")``, ``bool(1)``. These read hooks check the type of the JSON value first (S1.11).
 Write hooks pass a value of the wrong type through, so that the JSON check or the round trip reports it with its path.
@@ -10,72 +10,135 @@ import base64
 import dataclasses
 import inspect
 import os
-import types
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum, Flag
-from functools import cache, partial, reduce
-from operator import or_
+from enum import Enum
+from functools import partial
 from pathlib import Path, PurePath
-from typing import Any, Literal, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, TypeVar, get_args
 from urllib.parse import quote, unquote_to_bytes
 from uuid import UUID
 
 import attrs
 import cattrs
 from cattrs.fns import identity
+from cattrs.gen import (
+    make_dict_structure_fn_from_attrs,
+    make_dict_unstructure_fn,
+    make_dict_unstructure_fn_from_attrs,
+    override,
+)
 
+from durable_queue import _json
+from durable_queue._annotations import (
+    aliased,
+    attributes,
+    field_types,
+    has_fields,
+    is_alias,
+    is_anything,
+    is_literal,
+    is_union,
+    origin_of,
+)
 from durable_queue._checks import has_lone_surrogate
 from durable_queue._collection_hooks import (
     JSON_NAMES,
     READERS,
+    SCALARS,
     WRITERS,
     Read,
-    Refusal,
     Write,
-    is_anything,
+    Writer,
+    chosen_writer,
     mismatch,
-    read_hook,
-    write_exactly,
+    size_with,
+    writer_by_class,
 )
+from durable_queue._union_hooks import literal_reader, read_enum, union_reader, union_writer, write_enum
 from durable_queue.clock import check_instant
 from durable_queue.tasks import format_instant
 
 _MICROSECOND = timedelta(microseconds=1)
-_SCALARS: frozenset[type[Any]] = frozenset({str, int, float, bool, type(None)})
-# Not str(value) and the like, which a subclass may override.
-_PLAIN: dict[type, Write] = {str: str.__str__, int: int.__int__, float: float.__float__}
 # The prefix for a file name that is not Unicode. No normalized path starts with it, because of the double slash.
 _FILE = "file://"
 # The options of a cattrs converter that change the keys or hooks of fields.
 _OPTIONS = ("omit_if_default", "type_overrides")
 
 
+class _UnderWay(threading.local):
+    """The hooks that this thread is making, outermost first."""
+
+    def __init__(self) -> None:
+        self.hooks: list[tuple[Any, Any]] = []
+
+
+_under_way = _UnderWay()
+
+
 class Converter(cattrs.Converter):
-    """A converter that writes fields declared as subclasses of str, int or float as their plain value."""
+    """A converter for types that contain themselves, and for subclasses of str, int and float.
+
+    Attributes:
+        union_readers: the application's read hooks for unions, which cattrs would rank below `union_reader`.
+    """
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        self.union_readers: dict[Any, Read] = {}
+        super().__init__(*args, **options)
+
+    def register_structure_hook(self, cl: Any, func: Any = None) -> Any:
+        if is_union(cl):
+            self.union_readers[cl] = func
+        return super().register_structure_hook(cl, func)
+
+    def copy(self, *args: Any, **options: Any) -> Any:
+        copied: Any = super().copy(*args, **options)
+        copied.union_readers.update(self.union_readers)
+        return copied
+
+    def get_structure_hook(self, type: Any, cache_result: bool = True) -> Read:
+        hook = self._unless_under_way(super().get_structure_hook, type, cache_result)
+        return hook or (lambda value, _: self.structure(value, type))
 
     def get_unstructure_hook(self, type: Any, cache_result: bool = True) -> Write:
-        hook = super().get_unstructure_hook(type, cache_result)
-        # A hook registered for str sees only the value, so it could not tell these fields from plain str fields.
-        if hook in (identity, _write_enum) and inspect.isclass(type) and not issubclass(type, Enum):
-            for plain, write in _PLAIN.items():
-                if issubclass(type, plain) and type not in _SCALARS:
-                    return partial(write_exactly, type, write)
+        hook: Write | None = self._unless_under_way(super().get_unstructure_hook, type, cache_result)
+        if hook is None:
+            return chosen_writer(lambda _: self.get_unstructure_hook(type))
+        # A hook registered for int would also take the enums and subclasses that the application has a hook for.
+        if hook in (identity, write_enum) and inspect.isclass(type) and not issubclass(type, Enum | bool):
+            return next((write for plain, write in _PLAIN.items() if issubclass(type, plain)), hook)
         return hook
 
+    def _unless_under_way(self, get: Callable[[Any, bool], Any], kind: Any, cache_result: bool) -> Any:
+        """Return a hook, or None if the type contains itself and this thread is still making its hook."""
+        under_way = _under_way.hooks
+        if (get, kind) in under_way:
+            return None
+        under_way.append((get, kind))
+        try:
+            return get(kind, cache_result)
+        except RecursionError:  # how cattrs says the same of the hooks that it makes for the application
+            return None
+        finally:
+            under_way.pop()
 
-def configure(converter: cattrs.Converter) -> None:
+
+def configure(converter: Converter) -> None:
     """Register every hook on a new converter."""
-    for kind in _SCALARS:
-        converter.register_structure_hook(kind, partial(_scalar, kind))
-    converter.register_structure_hook(Enum, _read_enum)
+    for kind in SCALARS:
+        converter.register_structure_hook(kind, _scalar_reader(kind))
+    converter.register_structure_hook(Enum, read_enum)
     # cattrs dispatches an enum derived from str to the hook for str.
     for kind in (Enum, str):
-        converter.register_unstructure_hook(kind, _write_enum)
+        converter.register_unstructure_hook(kind, write_enum)
     for kind, form in _FORMS.items():
-        converter.register_unstructure_hook(kind, partial(_write, kind, form.write))
+        converter.register_unstructure_hook(
+            kind, Writer.of(partial(_write, kind, form.write), partial(_measure, kind, form))
+        )
         converter.register_structure_hook(kind, partial(_read, kind, form))
     for reads, reader in (*_READERS, *READERS):
         converter.register_structure_hook_factory(reads, reader)
@@ -108,34 +171,45 @@ def _are_built_in(*hooks: Any) -> bool:
     functions = (hook.func if isinstance(hook, partial) else hook for hook in hooks)
     # Not by `__module__`, which `functools.wraps` copies to an application's wrapper.
     return all(
-        function in (identity, write_exactly) or getattr(function, "__globals__", None) is globals()
-        for function in functions
+        function is identity or getattr(function, "__globals__", None) is globals() for function in functions
     )
 
 
-def field_types(kind: type) -> dict[str, Any]:
-    """Return the declared type of each field of an attrs class or dataclass; Any where it is unknown."""
-    hints: dict[str, Any] = {}
-    with suppress(Exception):  # a string annotation may fail to evaluate
-        hints = get_type_hints(kind, include_extras=True)
-    fields = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
-    return {
-        field.name: hints.get(field.name, Any) if isinstance(field.type, str) else field.type or Any
-        for field in fields
-    }
+def _plain_writer(plain: type, convert: Write) -> Write:
+    """Return a hook that writes an instance of a subclass as its plain value; JSON has a form of its own for a bool."""
+
+    def write(value: Any) -> Any:
+        if type(value) in SCALARS:
+            return value
+        if plain is str and isinstance(value, Enum):
+            return write_enum(value)
+        return convert(value) if isinstance(value, plain) else value
+
+    return write
 
 
-def _scalar(plain: type, value: Any, kind: Any) -> Any:
-    if type(value) is plain and kind is plain:
-        return value
-    # cattrs uses the hook of str or int for their subclasses too, enums among them.
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        return _read_enum(value, kind)
-    if plain is float and type(value) is int:
-        return float(value)
-    if type(value) is not plain:
-        raise mismatch(JSON_NAMES[plain], value)
-    return kind(value)
+# Not str(value) and the like, which a subclass may override.
+_PLAIN = {
+    str: _plain_writer(str, str.__str__),
+    int: _plain_writer(int, int.__int__),
+    float: _plain_writer(float, float.__float__),
+}
+
+
+def _scalar_reader(plain: type) -> Read:
+    def read(value: Any, kind: Any) -> Any:
+        if type(value) is plain and kind is plain:
+            return value
+        # cattrs uses the hook of str or int for their subclasses too, enums among them.
+        if isinstance(kind, type) and issubclass(kind, Enum):
+            return read_enum(value, kind)
+        if plain is float and type(value) is int:
+            return float(value)
+        if type(value) is not plain:
+            raise mismatch(JSON_NAMES[plain], value)
+        return kind(value)
+
+    return read
 
 
 class _Form(NamedTuple):
@@ -144,6 +218,7 @@ class _Form(NamedTuple):
     write: Callable[[Any], Any]
     read: Callable[[Any, Any], Any]
     scalar: type = str
+    least_size: Callable[[Any], int] = lambda _: len("00:00:00")
 
 
 def _write_instant(value: datetime) -> Any:
@@ -172,8 +247,10 @@ def _read_path(kind: Any, text: str) -> Any:
     return kind(text)
 
 
-_BY_CLASS = _Form(str, lambda kind, text: kind(text))
-_PATH = _Form(_write_path, _read_path)
+_BY_CLASS = _Form(
+    str, lambda kind, text: kind(text), least_size=lambda value: 36 if isinstance(value, UUID) else 3
+)
+_PATH = _Form(_write_path, _read_path, least_size=lambda path: len(str(path)))
 _FORMS: dict[type, _Form] = {
     UUID: _BY_CLASS,
     Decimal: _BY_CLASS,
@@ -186,16 +263,22 @@ _FORMS: dict[type, _Form] = {
         lambda value: timedelta.__floordiv__(value, _MICROSECOND),
         lambda kind, micros: kind(microseconds=micros),
         int,
+        least_size=lambda _: 1,
     ),
     bytes: _Form(
         lambda value: base64.b64encode(value).decode("ascii"),
         lambda kind, text: kind(base64.b64decode(text, validate=True)),
+        least_size=lambda value: len(value) * 4 // 3,
     ),
 }
 
 
 def _write(kind: type, write: Callable[[Any], Any], value: Any) -> Any:
     return write(value) if isinstance(value, kind) else value
+
+
+def _measure(kind: type, form: _Form, value: Any) -> int:
+    return form.least_size(value) if isinstance(value, kind) else 0
 
 
 def _read(base: type, form: _Form, value: Any, kind: Any) -> Any:
@@ -216,93 +299,47 @@ def _anything(_: Any, __: Any) -> Read:
     return lambda value, _: value
 
 
-@cache
-def _is_by_value(kind: type[Enum]) -> bool:
-    return issubclass(kind, Flag) or all(type(member.value) in (str, int) for member in kind)
+def _alias(kind: Any, converter: cattrs.Converter) -> Read:
+    target = aliased(kind)
+    hook = converter.get_structure_hook(target)
+    return lambda value, _: hook(value, target)
 
 
-def _write_enum(member: Any) -> Any:
-    if not isinstance(member, Enum):
-        return member
-    return member.value if _is_by_value(type(member)) else member.name
+def _alias_writer(kind: Any, converter: cattrs.Converter) -> Write:
+    if isinstance(kind, TypeVar):
+        # A result has no declared type that would fill it in.
+        return writer_by_class(converter)
+    return converter.get_unstructure_hook(aliased(kind))
 
 
-def _read_enum(value: Any, kind: type[Enum]) -> Enum:
-    if type(value) not in (str, int):
-        raise mismatch("a string or an integer", value)
-    return kind(value) if _is_by_value(kind) else kind[value]
+def _overrides(kind: Any, converter: cattrs.Converter) -> dict[str, Any]:
+    """Return the converter's `type_overrides` by field; as in cattrs, by the literal annotation of a dataclass."""
+    if not (overrides := converter.type_overrides):
+        return {}
+    origin = origin_of(kind)
+    fields: Any = attributes(kind) if attrs.has(origin) else dataclasses.fields(origin)
+    return {field.name: overrides[field.type] for field in fields if field.type in overrides}
 
 
-def _is_literal(kind: Any) -> bool:
-    return get_origin(kind) is Literal
+def _check_not_under_way(kind: Any, converter: cattrs.Converter) -> None:
+    """Raise RecursionError if cattrs is making a hook for this class for the application.
 
-
-def _literals(kind: Any) -> dict[tuple[type, Any], Any]:
-    """Return the members of a literal keyed by JSON type and value, because 1 == True == 1.0."""
-    allowed: dict[tuple[type, Any], Any] = {}
-    for member in get_args(kind):
-        plain = _write_enum(member)
-        allowed[type(plain), plain] = member
-    return allowed
-
-
-def _literal(kind: Any, _: Any) -> Read:
-    allowed = _literals(kind)
-
-    def read(value: Any, _: Any) -> Any:
-        if type(value) not in _SCALARS or (type(value), value) not in allowed:
-            raise Refusal("is none of the literal values")
-        return allowed[type(value), value]
-
-    return read
-
-
-def _is_mixed_union(kind: Any) -> bool:
-    """Whether a type is a union with a scalar or literal member."""
-    return get_origin(kind) in (Union, types.UnionType) and any(
-        member in _SCALARS or _is_literal(member) for member in get_args(kind)
-    )
-
-
-def _union(kind: Any, converter: cattrs.Converter) -> Read:
-    members = get_args(kind)
-    scalars = _SCALARS.intersection(members)
-    allowed = {
-        key: value for member in members if _is_literal(member) for key, value in _literals(member).items()
-    }
-    # What is left is one type, or a union that cattrs or the user has a hook for.
-    others = [member for member in members if member not in scalars and not _is_literal(member)]
-    rest = reduce(or_, others) if others else None
-    hook = read_hook(rest, converter) if others else None
-    float_only = float in scalars and int not in scalars
-
-    def read(value: Any, _: Any) -> Any:
-        plain = type(value)
-        if plain in scalars:
-            return value
-        if plain in _SCALARS and (plain, value) in allowed:
-            return allowed[plain, value]
-        if plain is int and float_only:
-            return float(value)
-        if hook is None:
-            raise mismatch(_either(scalars, bool(allowed)), value)
-        return hook(value, rest)
-
-    return read
-
-
-def _either(scalars: frozenset[type[Any]], has_literals: bool) -> str:
-    names = [name for kind, name in JSON_NAMES.items() if kind in scalars]
-    return " or ".join([*names, *(["a literal value"] if has_literals else [])])
-
-
-def _is_fields(kind: Any) -> bool:
-    origin = get_origin(kind) or kind
-    return isinstance(origin, type) and (attrs.has(origin) or dataclasses.is_dataclass(origin))
+    The class then contains itself, and its inner instances must get that hook too. cattrs tells only by refusing to
+    make a second one.
+    """
+    nothing: dict[str, Any] = {name: override(omit=True) for name in field_types(kind)}
+    with suppress(NameError):
+        make_dict_unstructure_fn(origin_of(kind), converter, _cattrs_use_linecache=False, **nothing)
 
 
 def _fields(kind: Any, converter: cattrs.Converter) -> Read:
-    hook: Any = converter.gen_structure_attrs_fromdict(kind)
+    _check_not_under_way(kind, converter)
+    origin = origin_of(kind)
+    # cattrs insists on a type for each variable, but `attributes` has filled them in.
+    variables = {each.__name__: each for each in getattr(origin, "__parameters__", ())}
+    hook: Any = make_dict_structure_fn_from_attrs(
+        attributes(kind), origin, converter, variables, **_overrides(kind, converter)
+    )
 
     def read(value: Any, _: Any) -> Any:
         if type(value) is not dict:
@@ -315,17 +352,51 @@ def _fields(kind: Any, converter: cattrs.Converter) -> Read:
 
 
 def _fields_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    return partial(write_exactly, get_origin(kind) or kind, converter.gen_unstructure_attrs_fromdict(kind))
+    _check_not_under_way(kind, converter)
+    origin, fields, overrides = origin_of(kind), attributes(kind), _overrides(kind, converter)
+    hook = make_dict_unstructure_fn_from_attrs(
+        fields, origin, converter, _cattrs_omit_if_default=converter.omit_if_default, **overrides
+    )
+    always_written = {
+        field.name: converter.get_unstructure_hook(field.type or Any)
+        for field in fields
+        if field.init
+        and field.name not in overrides
+        and not any(isinstance(each, type(override())) for each in get_args(field.type))
+        and not (converter.omit_if_default and field.default is not attrs.NOTHING)
+    }
+    measures = [(name, each.measure) for name, each in always_written.items() if isinstance(each, Writer)]
+    size_of_keys = len('"x":,') * len(always_written)
+
+    def hook_for_other(value: Any) -> Write:
+        # A subclass is written whole. That suits a result, and a payload is refused when it comes back as less.
+        return converter.get_unstructure_hook(type(value)) if isinstance(value, origin) else identity
+
+    def write(value: Any) -> Any:
+        return hook(value) if type(value) is origin else hook_for_other(value)(value)
+
+    def measure(value: Any) -> int:
+        if type(value) is not origin:
+            return size_with(hook_for_other(value), value)
+        size = size_of_keys
+        for name, measure_field in measures:
+            size += measure_field(getattr(value, name))
+        return _json.check_size(size)
+
+    return Writer.of(write, measure)
 
 
-_READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Read]], ...] = (
+_READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, Any], Read]], ...] = (
     (is_anything, _anything),
-    (_is_literal, _literal),
-    (_is_mixed_union, _union),
-    (_is_fields, _fields),
+    (is_alias, _alias),
+    (is_literal, literal_reader),
+    (is_union, lambda kind, converter: union_reader(kind, converter, converter.union_readers)),
+    (has_fields, _fields),
 )
 
 _WRITERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Write]], ...] = (
     (is_anything, lambda _, __: identity),
-    (_is_fields, _fields_writer),
+    (is_alias, _alias_writer),
+    (is_union, union_writer),
+    (has_fields, _fields_writer),
 )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from enum import Enum
 from typing import Any
@@ -26,6 +26,10 @@ DIGIT_LIMIT = 640
 SIZE_LIMIT = 16 * 1024 * 1024
 """The longest payload or result, in bytes of UTF-8."""
 
+ITEM_SIZE = 2
+"""The fewest bytes of an element of a list or object, with its comma."""
+
+_SHORT_INT = 10**9
 _INT_BOUND = 10**DIGIT_LIMIT
 
 _REQUIRED: Any = object()
@@ -42,7 +46,7 @@ def encode(value: object, *, checked: bool = False) -> JsonText:
 
     Args:
         value: the value.
-        checked: whether the caller knows that its types, numbers and depth are valid.
+        checked: whether the caller knows that it would pass `check`.
 
     Returns:
         Text that decodes to an equal value of the same types.
@@ -51,7 +55,7 @@ def encode(value: object, *, checked: bool = False) -> JsonText:
         PayloadError: a value would not survive the round trip; the error has its path.
     """
     if not checked:
-        _check(value)
+        check(value)
     text = "".join(_chunks(value, False))
     try:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
@@ -96,7 +100,7 @@ def _refuse_constant(name: str) -> Any:
 
 
 def _make_encoder() -> Callable[[object, bool], Iterable[str]]:
-    """Return a function like `JSONEncoder.iterencode` for values that have passed `_check`."""
+    """Return a function like `JSONEncoder.iterencode` for values that have passed `check`."""
     encoder = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
     try:
         # The same options, without the check for cycles. This is not a documented interface, hence the fallback.
@@ -112,42 +116,52 @@ _chunks = _make_encoder()
 _decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
 
 
-def _check(root: object) -> None:
-    """Raise PayloadError unless a value survives a round trip through JSON (S2.2)."""
+def check_size(size: int) -> int:
+    """Return a lower bound of the size of some JSON, or raise PayloadError if it is beyond the limit."""
+    if size > SIZE_LIMIT:
+        raise PayloadError(f"at least {size} bytes of JSON are more than the limit of {SIZE_LIMIT}")
+    return size
+
+
+def check(root: object) -> None:
+    """Raise PayloadError if a value would not survive a round trip through JSON, or is certainly too large (S2.2)."""
+    # Counted before any text is made: a value may hold the same long string or list many times.
+    size = 0
     # The stack is explicit so that deep nesting cannot raise RecursionError.
-    # Every value takes two bytes of JSON at least, so more values than that cannot fit the size limit: this ends
-    # the walk over a list that contains itself many times.
-    budget = SIZE_LIMIT // 2
-    stack: list[tuple[Any, int, Any]] = [(root, 0, None)]
+    stack: list[tuple[Iterator[tuple[Any, Any]], Any]] = [(iter([(None, root)]), None)]
     while stack:
-        value, depth, where = stack.pop()
-        kind = type(value)
-        if kind is str or kind is bool or value is None:
-            continue
-        if kind is int:
-            if not -_INT_BOUND < value < _INT_BOUND:
-                raise PayloadError(f"an int of more than {DIGIT_LIMIT} digits cannot be stored", _path(where))
-        elif kind is float:
-            if not math.isfinite(value):
-                raise PayloadError("NaN and infinities are not JSON", _path(where))
-        elif kind is dict or kind is list:
-            budget -= len(value)
-            if depth == DEPTH_LIMIT:
-                raise PayloadError(f"nested deeper than {DEPTH_LIMIT} levels", _path(where))
-            if budget < 0:
-                raise PayloadError(f"more values than fit the limit of {SIZE_LIMIT} bytes")
-            if kind is list:
-                stack.extend((item, depth + 1, (where, i)) for i, item in enumerate(value))
-            else:
-                for key, item in value.items():
-                    if type(key) is not str:
-                        raise PayloadError(
-                            f"object keys must be strings, not {type(key).__name__}", _path(where)
-                        )
-                    if type(item) is not str:
-                        stack.append((item, depth + 1, (where, key)))
+        items, where = stack[-1]
+        for key, value in items:
+            kind = type(value)
+            if kind is str:
+                size += len(value)
+            elif kind is int:
+                if not -_SHORT_INT < value < _SHORT_INT:
+                    if abs(value) >= _INT_BOUND:
+                        reason = f"an int of more than {DIGIT_LIMIT} digits cannot be stored"
+                        raise PayloadError(reason, _path((where, key)))
+                    size += value.bit_length() // 4
+            elif kind is dict or kind is list:
+                if len(stack) > DEPTH_LIMIT:
+                    raise PayloadError(f"nested deeper than {DEPTH_LIMIT} levels", _path((where, key)))
+                size = check_size(size + ITEM_SIZE * len(value))
+                if kind is dict:
+                    for name in value:
+                        if type(name) is not str:
+                            reason = f"object keys must be strings, not {type(name).__name__}"
+                            raise PayloadError(reason, _path((where, key)))
+                        size += len(name)
+                stack.append((iter(value.items()) if kind is dict else enumerate(value), (where, key)))
+                break
+            elif kind is float:
+                if not math.isfinite(value):
+                    raise PayloadError("NaN and infinities are not JSON", _path((where, key)))
+                size += 2
+            elif kind is not bool and value is not None:
+                raise PayloadError(_not_json(value), _path((where, key)))
         else:
-            raise PayloadError(_not_json(value), _path(where))
+            stack.pop()
+    check_size(size)
 
 
 def _not_json(value: object) -> str:
@@ -160,7 +174,8 @@ def _path(where: Any) -> str:
     steps: list[str] = []
     while where is not None:
         where, last = where
-        steps.append(step(last))
+        if last is not None:
+            steps.append(step(last))
     return "$" + "".join(reversed(steps))
 
 

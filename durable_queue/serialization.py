@@ -7,27 +7,9 @@ change while its tasks are stored. Error messages never contain a value.
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
-from itertools import count, cycle
-from types import UnionType
-from typing import (
-    Annotated,
-    Any,
-    ClassVar,
-    Final,
-    Generic,
-    Protocol,
-    TypeAlias,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-)
+from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
-import attrs
 import cattrs
 from cattrs.errors import (
     AttributeValidationNote,
@@ -37,24 +19,18 @@ from cattrs.errors import (
 )
 
 from durable_queue import _json
+from durable_queue._annotations import has_fields, type_name
 from durable_queue._checks import check_name
-from durable_queue._collection_hooks import (
-    Inside,
-    Refusal,
-    is_anything,
-    is_named_tuple,
-    is_typed_dict,
-    member_types,
-    mismatch,
-    type_name,
-)
-from durable_queue._converter import Converter, configure, field_types, scalar_fields
+from durable_queue._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
+from durable_queue._converter import Converter, configure, scalar_fields
 from durable_queue._json import JsonText as JsonText
+from durable_queue._round_trip import Comparison, wrong_type
 from durable_queue.errors import PayloadError
 
 _T = TypeVar("_T")
 
-_SCALARS = frozenset({str, int, float, bool, type(None)})
+_SHORT_TEXT = 2**16
+_SMALL_NUMBER = 2**64
 _CONTAINERS = frozenset({list, tuple, dict})
 
 
@@ -75,7 +51,8 @@ def make_converter() -> cattrs.Converter:
     """Return a new converter with the strict rules of the queue.
 
     It supports attrs classes, dataclasses, typed dicts, named tuples, the JSON types, `typing.Any` and `object`
-    (JSON values only), lists, tuples, sets and dicts of any of these, unions, `typing.Literal`, enums, and
+    (JSON values only), lists, tuples, sets, dicts and their abstract types, unions, aliases, generics,
+    `typing.Literal`, enums, and
 
     * `datetime.datetime`: aware only, ISO-8601 text; comes back in UTC,
     * `datetime.date` and `datetime.time`: ISO-8601 text,
@@ -134,7 +111,7 @@ class PayloadCodec(Generic[_T]):
     def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
         if not isinstance(task_class, type):
             raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")
-        if not _has_fields(task_class):
+        if not has_fields(task_class):
             raise TypeError(
                 f"{task_class.__qualname__} must be an attrs class or a dataclass to be stored as a task"
             )
@@ -149,7 +126,6 @@ class PayloadCodec(Generic[_T]):
             ) from error
         # A class of JSON scalars skips the hooks as long as each value has exactly its declared type.
         self._scalars = scalar_fields(converter, task_class)
-        self._has_no_numbers = {int, float}.isdisjoint((self._scalars or {}).values())
 
     def encode(self, task: _T) -> JsonText:
         """Return the canonical JSON text of a task, after checking that it decodes to an equal task.
@@ -166,13 +142,12 @@ class PayloadCodec(Generic[_T]):
             )
         problem: tuple[str, str]
         try:
-            value = {}
-            for name in self._scalars or ():
-                value[name] = getattr(task, name)
-            if self._needs_no_hooks(value):
-                text = _json.encode(value, checked=self._has_no_numbers)
+            value = self._small_scalars(task)
+            if value is not None:
+                text = _json.encode(value, checked=True)
                 again = self.task_class(**value)
             else:
+                size_with(self._unstructure, task)
                 value = self._unstructure(task)
                 text = _json.encode(value)
                 if type(value) is not dict:
@@ -180,15 +155,16 @@ class PayloadCodec(Generic[_T]):
                 again = self._structure(_json.decode(text), self.task_class)
             if again == task:
                 return text
-            found = _difference(task, again, "$")
-            if found is None and _json.encode(self._unstructure(again)) == text:
+            comparison = Comparison()
+            found = comparison.difference(task, again, self.task_class)
+            if found is None and (comparison.is_complete or _json.encode(self._unstructure(again)) == text):
                 return text
             problem = found or ("does not come back equal", "$")
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
             if problem[0].endswith(" is not JSON"):
-                with suppress(Exception):  # not every annotation supports `isinstance`
-                    problem = _wrong_type(task, self.task_class, "$", problem[1]) or problem
+                with suppress(Exception):  # the first message is still true
+                    problem = wrong_type(task, self.task_class, "$", problem[1]) or problem
         # Raised outside the handler, so that no chained exception carries the value.
         raise PayloadError(*problem)
 
@@ -211,6 +187,19 @@ class PayloadCodec(Generic[_T]):
         else:
             return task
         raise PayloadError(*problem)
+
+    def _small_scalars(self, task: _T) -> dict[str, Any] | None:
+        """Return the fields of a task that needs neither hooks nor `_json.check`, or None for any other."""
+        if self._scalars is None:
+            return None
+        fields = {}
+        for name, kind in self._scalars.items():
+            value = fields[name] = getattr(task, name)
+            if type(fields[name]) is not kind:
+                return None
+            if not (len(value) < _SHORT_TEXT if kind is str else abs(value) < _SMALL_NUMBER):
+                return None
+        return fields
 
     def _needs_no_hooks(self, value: dict[str, Any]) -> bool:
         scalars = self._scalars
@@ -246,107 +235,31 @@ class _Plain:
     def __init__(self, converter: cattrs.Converter) -> None:
         self._converter = converter
         # Stop once the size limit is certain to be exceeded: a list may contain itself many times.
-        self._budget = _json.SIZE_LIMIT // 2
+        self._size = 0
 
     def __call__(self, value: object, path: str = "$", depth: int = 0) -> object:
         kind = type(value)
-        if kind in _SCALARS:
+        if kind in SCALARS:
             return value
         if depth > _json.DEPTH_LIMIT:
             raise PayloadError(f"nested deeper than {_json.DEPTH_LIMIT} levels", path)
         if isinstance(value, list | tuple | dict) and kind in _CONTAINERS:
-            self._budget -= len(value)
-            if self._budget < 0:
-                raise PayloadError(f"more values than fit the limit of {_json.SIZE_LIMIT} bytes")
+            self._size = _json.check_size(self._size + _json.ITEM_SIZE * len(value))
+            if SCALARS.issuperset(map(type, value.values() if isinstance(value, dict) else value)):
+                return list(value) if kind is tuple else value
             if isinstance(value, dict):
                 return {key: self(item, path + _json.step(key), depth + 1) for key, item in value.items()}
             return [self(item, path + _json.step(index), depth + 1) for index, item in enumerate(value)]
         if isinstance(value, set | frozenset):
             raise PayloadError(f"a value of type {kind.__qualname__} is not JSON; return a sorted list", path)
         try:
-            return self._converter.unstructure(value)
+            hook = self._converter.get_unstructure_hook(value.__class__)
+            # Its first byte has been counted with the list or dict that holds it.
+            self._size = _json.check_size(self._size + max(0, size_with(hook, value) - 1))
+            return hook(value)
         except Exception as error:  # noqa: BLE001  # application hooks may raise anything
             reason, inner = _explain(error, kind)
         raise PayloadError(reason, path + inner[1:])
-
-
-def _has_fields(kind: type) -> bool:
-    return attrs.has(kind) or dataclasses.is_dataclass(kind)
-
-
-def _compared_fields(kind: type) -> list[str]:
-    if attrs.has(kind):
-        return [field.name for field in attrs.fields(kind) if field.eq]
-    return [field.name for field in dataclasses.fields(kind) if field.compare]
-
-
-def _difference(ours: Any, theirs: Any, path: str) -> tuple[str, str] | None:
-    """Return the reason and path of the first value that the round trip changed, or None."""
-    kind, other = type(ours), type(theirs)
-    if isinstance(ours, datetime) and isinstance(theirs, datetime):
-        # In the hour that a zone repeats, no datetime of that zone equals one of another zone (PEP 495).
-        same = ours.astimezone(UTC) == theirs.astimezone(UTC)
-        return None if same else ("does not come back equal", path)
-    if kind is not other and not {kind, other} <= {int, float}:
-        return f"comes back as {other.__qualname__} instead of {kind.__qualname__}", path
-    if ours == theirs:
-        return None
-    pairs: list[tuple[str, Any, Any]]
-    if kind in (list, tuple) and len(ours) == len(theirs):
-        pairs = [(_json.step(index), *pair) for index, pair in enumerate(zip(ours, theirs, strict=True))]
-    elif kind is dict:
-        if ours.keys() != theirs.keys():
-            return "has a key that does not come back equal", path
-        pairs = [(_json.step(key), value, theirs[key]) for key, value in ours.items()]
-    elif _has_fields(kind):
-        pairs = [(f".{name}", getattr(ours, name), getattr(theirs, name)) for name in _compared_fields(kind)]
-    elif kind.__eq__ is object.__eq__:  # type: ignore[comparison-overlap]  # both are functions of the same slot
-        # The class has no equality of its own; `PayloadCodec.encode` compares what it is encoded to.
-        pairs = []
-    else:
-        return "does not come back equal", path
-    for step, one, two in pairs:
-        found = _difference(one, two, path + step)
-        if found is not None:
-            return found
-    return None
-
-
-def _wrong_type(value: Any, declared: Any, path: str, target: str) -> tuple[str, str] | None:
-    """Return the reason and path of a value that is not of its declared type, at the path `target` or above it."""
-    if get_origin(declared) in (Annotated, Final):
-        return _wrong_type(value, get_args(declared)[0], path, target)
-    kind = type(value)
-    members = get_args(declared) if get_origin(declared) in (Union, UnionType) else (declared,)
-    if kind in _SCALARS or any(is_anything(member) or isinstance(member, TypeVar) for member in members):
-        return None
-    classes = {dict if is_typed_dict(member) else get_origin(member) or member: member for member in members}
-    base = next((base for base in classes if isinstance(base, type) and isinstance(value, base)), None)
-    if base is None and path != target and not all(isinstance(member, type) for member in classes):
-        return None  # a NewType or alias, which the value may well match
-    if base is None or (path == target and kind not in classes):
-        found = kind.__qualname__ if base is None else f"its subclass {kind.__qualname__}"
-        return f"must be of type {type_name(declared)}, not {found}", path
-    for key, item, hint in _parts(value, classes[base]):
-        inner = path + _json.step(key)
-        is_on_path = f"{target}.".startswith((f"{inner}.", f"{inner}["))
-        if is_on_path and (problem := _wrong_type(item, hint, inner, target)):
-            return problem
-    return None
-
-
-def _parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
-    """Return the key, value and declared type of each field or element of a value."""
-    if _has_fields(type(value)):
-        return [(name, getattr(value, name), hint) for name, hint in field_types(type(value)).items()]
-    if is_typed_dict(declared):
-        return [(name, value.get(name), hint) for name, (hint, _) in member_types(declared).items()]
-    if is_named_tuple(declared):
-        return zip(count(), value, (hint for hint, _ in member_types(declared).values()))
-    hints = [hint for hint in get_args(declared) if hint is not Ellipsis]
-    if isinstance(value, Mapping):
-        return zip(value, value.values(), cycle(hints[1:]))
-    return zip(count(), value, cycle(hints)) if isinstance(value, Collection) else ()
 
 
 def _explain(error: Exception, expected: Any) -> tuple[str, str]:

@@ -111,7 +111,7 @@ def test_a_value_that_grows_without_end_is_refused_soon(monkeypatch):
     for _ in range(60):
         value = [value, value]
 
-    with pytest.raises(PayloadError, match="more values than fit the limit of 2000 bytes"):
+    with pytest.raises(PayloadError, match="more than the limit of 2000"):
         _json.encode(value)
 
 

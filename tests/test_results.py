@@ -47,6 +47,7 @@ from tests.payload_samples import (
         (Place(1, NOON), '[1,"2030-01-01T12:00:00.000005+00:00"]'),
         (Color.RED, '"red"'),
         (Level.HIGH, "3"),
+        (Text("x"), '"x"'),
         (Decimal("1.5"), '"1.5"'),
         (pathlib.PurePosixPath("a/b"), '"a/b"'),
     ],
@@ -70,7 +71,6 @@ def test_a_result_is_json_or_what_the_converter_makes_of_it(value, text):
         ([10**5000], r"^\$\[0\]: an int of more than 640 digits cannot be stored$"),
         ("\ud800", r"^\$: text with a lone surrogate cannot be stored$"),
         ({1: "a"}, r"^\$: object keys must be strings, not int$"),
-        (Text("x"), r"^\$: a value of type Text is not JSON$"),
         ({"at": NAIVE}, "a naive datetime cannot be stored; give it a time zone"),
         (RING, r"nested deeper than 100 levels$"),
         (Bill(Money(1)), r"^\$\.total: a value of type Money is not JSON$"),
@@ -109,5 +109,5 @@ def test_a_result_that_grows_without_end_is_refused_soon(monkeypatch):
     for _ in range(60):
         value = (value, value)
 
-    with pytest.raises(PayloadError, match="more values than fit the limit of 2000 bytes"):
+    with pytest.raises(PayloadError, match="more than the limit of 2000"):
         encode_result(make_converter(), value)

@@ -1,0 +1,286 @@
+"""What annotations mean: the types of fields with strings evaluated, type variables filled in and aliases opened."""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from collections import ChainMap
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from operator import is_
+from types import UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    LiteralString,
+    NewType,
+    NotRequired,
+    Required,
+    Self,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+import attrs
+from cattrs.cols import is_namedtuple
+
+# Python has it since 3.13; before, typing_extensions has one of its own.
+_READ_ONLY = frozenset({"typing.ReadOnly", "typing_extensions.ReadOnly"})
+
+
+def origin_of(kind: Any) -> Any:
+    """Return a type without its arguments."""
+    return get_origin(kind) or kind
+
+
+def type_name(kind: Any) -> str:
+    """Return the name of a type for error messages."""
+    if get_origin(kind) is None and isinstance(kind, type):
+        return kind.__qualname__
+    return str(kind).replace("typing.", "")
+
+
+def is_anything(kind: Any) -> bool:
+    """Whether a type stands for every JSON value."""
+    return kind is Any or kind is object
+
+
+def is_literal(kind: Any) -> bool:
+    return get_origin(kind) is Literal
+
+
+def is_union(kind: Any) -> bool:
+    return get_origin(kind) in (Union, UnionType)
+
+
+def has_fields(kind: Any) -> bool:
+    """Whether a type is an attrs class or a dataclass."""
+    origin = origin_of(kind)
+    return isinstance(origin, type) and (attrs.has(origin) or dataclasses.is_dataclass(origin))
+
+
+def is_named_tuple(kind: Any) -> bool:
+    return is_namedtuple(origin_of(kind))
+
+
+def is_typed_dict(kind: Any) -> bool:
+    # Those of typing_extensions too, which typing does not know before Python 3.13.
+    return hasattr(origin_of(kind), "__required_keys__")
+
+
+def is_alias(kind: Any) -> bool:
+    """Whether a type only stands for another, which `aliased` returns."""
+    if isinstance(kind, ForwardRef):
+        return kind.__forward_module__ is not None
+    # By name, because typing and typing_extensions each have such a class.
+    is_named = type(origin_of(kind)).__name__ == "TypeAliasType"
+    return (
+        is_named
+        or get_origin(kind) in (Annotated, Final)
+        or kind is LiteralString
+        or isinstance(kind, (NewType, TypeVar))
+    )
+
+
+def aliased(kind: Any) -> Any:
+    """Return what an alias stands for; for a type variable that is still open, all that it admits."""
+    if get_origin(kind) in (Annotated, Final):
+        return get_args(kind)[0]
+    if isinstance(kind, NewType):
+        return _resolved(kind.__supertype__, kind.__module__, {})
+    if kind is LiteralString:
+        return str
+    if isinstance(kind, ForwardRef):
+        return _resolved(kind.__forward_arg__, str(kind.__forward_module__), {})
+    if isinstance(kind, TypeVar):
+        return _resolved(union_of(kind.__constraints__ or [kind.__bound__ or Any]), kind.__module__, {})
+    return _resolved(kind.__value__, origin_of(kind).__module__, _variables(kind))
+
+
+def union_of(members: Iterable[Any]) -> Any:
+    """Return the union of some types, or the only one."""
+    return Union[tuple(members)]  # noqa: UP007  # not every annotation supports `|`
+
+
+def alternatives(kind: Any) -> list[Any]:
+    """Return the types that an annotation admits, without unions, aliases and qualifiers around them."""
+    if is_union(kind):
+        return [each for member in get_args(kind) for each in alternatives(member)]
+    return alternatives(aliased(kind)) if is_alias(kind) else [kind]
+
+
+def class_of(kind: Any) -> Any:
+    """Return the class that the values of one of the `alternatives` have."""
+    return dict if is_typed_dict(kind) else origin_of(kind)
+
+
+def is_instance(value: object, kind: Any) -> bool:
+    """Whether a value has the class of one of the `alternatives`, whatever it contains."""
+    try:
+        return isinstance(value, class_of(kind))
+    except TypeError:  # not every annotation supports `isinstance`
+        return False
+
+
+def attributes(kind: Any) -> list[attrs.Attribute[Any]]:
+    """Return the fields of an attrs class or dataclass, with their types resolved.
+
+    Raises:
+        NameError: a string annotation names something that its module does not have.
+    """
+    origin = origin_of(kind)
+    is_dataclass = dataclasses.is_dataclass(origin)
+    fields = list(map(_attribute, dataclasses.fields(origin))) if is_dataclass else attrs.fields(origin)
+    # As in cattrs. Metadata may rename a field, so heeding more of it would change what is stored.
+    extras = not (is_dataclass and any(isinstance(field.type, str) for field in fields))
+    bases = _bases(kind)
+    found = []
+    for field in fields:
+        owner = _owner(origin, field.name)
+        variables = {**_variables(bases.get(owner, owner)), Self: kind}
+        names = {**vars(owner), owner.__name__: owner}
+        hint = field.type
+        if hint is not None:
+            hint = _resolved(hint, owner.__module__, variables, names, extras=extras)
+        found.append(field.evolve(type=hint))
+    return found
+
+
+def field_types(kind: Any) -> dict[str, Any]:
+    """Return the type of each field of a class or typed dict, or nothing if they cannot be resolved."""
+    with suppress(Exception):  # a class with hooks of its own needs no valid annotations
+        if has_fields(kind):
+            return {field.name: field.type or Any for field in attributes(kind)}
+        return {name: hint for name, (hint, _) in member_types(kind).items()}
+    return {}
+
+
+def member_types(kind: Any) -> dict[str, tuple[Any, bool]]:
+    """Return the type of each member of a named tuple or typed dict, and whether its key is required."""
+    origin = origin_of(kind)
+    members = {}
+    # Without local names, typing reuses what a reference with the same text meant in another module.
+    names = {name: each for name, each in vars(origin).items() if isinstance(each, type)}
+    names |= {origin.__name__: origin} | {
+        each.__name__: each for base in _bases(kind) for each in _variables(base)
+    }
+    # A typed dict copies the annotations of its bases, so a member belongs to the last base that has it.
+    owners = {
+        name: base for each, base in _bases(kind).items() for name in getattr(each, "__annotations__", ())
+    }
+    for name, annotation in get_type_hints(origin, localns=names, include_extras=True).items():
+        hint = _filled(annotation, {**_variables(owners.get(name, kind)), Self: kind}, origin.__module__)
+        # `__required_keys__` ignores Required and NotRequired in string annotations.
+        is_required = name in getattr(origin, "__required_keys__", ())
+        while (form := get_origin(hint)) in (Annotated, Required, NotRequired) or repr(form) in _READ_ONLY:
+            is_required = form is Required or (is_required and form is not NotRequired)
+            hint = get_args(hint)[0]
+        members[name] = hint, is_required
+    return members
+
+
+@attrs.frozen
+class _Blank:
+    """Has a field to copy, because attrs has no public way to make one."""
+
+    field: Any
+
+
+def _attribute(field: dataclasses.Field[Any]) -> Any:
+    default = attrs.NOTHING if field.default is dataclasses.MISSING else field.default
+    if field.default_factory is not dataclasses.MISSING:
+        default = attrs.Factory(field.default_factory)
+    return attrs.fields(_Blank).field.evolve(
+        name=field.name,
+        alias=field.name,
+        type=field.type,
+        default=default,
+        init=field.init,
+        kw_only=field.kw_only,
+    )
+
+
+def _owner(origin: Any, name: str) -> Any:
+    """Return the class that declares a field."""
+    ancestors = origin.__mro__
+    if dataclasses.is_dataclass(origin):
+        field = origin.__dataclass_fields__[name]
+        bases: Iterable[Any] = filter(dataclasses.is_dataclass, reversed(ancestors))
+        return next(base for base in bases if field in dataclasses.fields(base))
+    for base in ancestors:
+        if any(each.name == name and not each.inherited for each in vars(base).get("__attrs_attrs__", ())):
+            return base
+    return origin
+
+
+def _bases(kind: Any) -> dict[Any, Any]:
+    """Return a class and its ancestors, each with the arguments that it has for this type."""
+    origin = origin_of(kind)
+    found = {origin: kind}
+    for base in vars(origin).get("__orig_bases__", origin.__bases__):
+        if has_fields(base) or is_typed_dict(base) or is_named_tuple(base):
+            found |= _bases(_resolved(base, origin.__module__, _variables(kind)))
+    return found
+
+
+def _variables(kind: Any) -> dict[Any, Any]:
+    """Return what each type variable of a generic stands for: its argument, its default, or itself."""
+    parameters = getattr(origin_of(kind), "__parameters__", ())
+    # Type variables have defaults since Python 3.13, and in typing_extensions.
+    unfilled = {
+        each: each.__default__ if getattr(each, "has_default", bool)() else each for each in parameters
+    }
+    return unfilled | dict(zip(parameters, get_args(kind), strict=False))
+
+
+def _resolved(
+    hint: Any,
+    module: str,
+    variables: Mapping[Any, Any],
+    class_names: dict[str, Any] | None = None,
+    *,
+    extras: bool = True,
+) -> Any:
+    """Return an annotation of a module with its strings evaluated and its type variables filled in."""
+    names = ChainMap(
+        {each.__name__: each for each in variables if isinstance(each, TypeVar)},
+        getattr(sys.modules.get(module), "__dict__", {}),
+        class_names or {},
+    )
+    holder = type("Holder", (), {"__annotations__": {"hint": hint}})
+    try:
+        return _filled(get_type_hints(holder, {}, names, extras)["hint"], variables, module)
+    except Exception:
+        if isinstance(hint, str):
+            raise
+        return _filled(hint, variables, None)  # the application may have a hook for the reference
+
+
+def _filled(hint: Any, variables: Mapping[Any, Any], module: str | None) -> Any:
+    if hint is Self or isinstance(hint, TypeVar):
+        return variables.get(hint, hint)
+    if isinstance(hint, ForwardRef) and module:
+        # Where an alias names itself, evaluation leaves the name.
+        return ForwardRef(hint.__forward_arg__, module=hint.__forward_module__ or module)
+    origin, old = origin_of(hint), get_args(hint)
+    new = [_filled(argument, variables, module) for argument in old]
+    if origin is Annotated:
+        # cattrs looks hooks up by type, and metadata may be a dict.
+        new[1:] = [each if _is_hashable(each) else None for each in old[1:]]
+    if all(map(is_, old, new)):
+        return hint
+    return union_of(new) if is_union(hint) else origin[new[0] if len(new) == 1 else tuple(new)]
+
+
+def _is_hashable(value: object) -> bool:
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return True

@@ -1,0 +1,160 @@
+"""The edges of what `test_type_grammar` generates: what stays refused, classes that change, and hooks."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from pathlib import Path
+from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import attrs
+import pytest
+from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
+from cattrs.strategies import configure_tagged_union
+
+from durable_queue.serialization import encode_result, make_converter
+from tests.payload_samples import (
+    FIVE,
+    Circle,
+    Node,
+    Point,
+    Point3,
+    Square,
+    codec_of,
+    refused,
+    round_trip,
+    undecodable,
+)
+
+T = TypeVar("T", bound=date)
+
+
+def task_with(kind):
+    return attrs.make_class("Task", {"field": attrs.field(type=kind)})
+
+
+@dataclass
+class Mail:
+    address: str
+    kind: Literal["mail"] = "mail"
+
+
+@dataclass
+class Letter:
+    address: str
+    kind: Literal["letter"] = "letter"
+
+
+@dataclass
+class Call:
+    number: Annotated[int, override(rename="n")]
+    kind: Literal["call"] = "call"
+
+
+@dataclass
+class Dated(Generic[T]):
+    days: list[T]
+
+
+class Size(NamedTuple):
+    width: int
+
+
+class Spot(NamedTuple):
+    left: int
+
+
+class FirstValues(dict):
+    def items(self):
+        return [(key, values[0]) for key, values in super().items()]
+
+
+REPEATED = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "back"),
+    [
+        (Sequence[str], ["a", "b"], ("a", "b")),
+        (Iterable[str], {"b": 1, "a": 2}.keys(), ("a", "b")),
+        (dict[str, int], defaultdict(int, a=1), {"a": 1}),
+        (tuple[int], Size(1), (1,)),
+        (Mail | Letter, Letter("a"), Letter("a")),
+        (Path | list[Path], [Path("a")], [Path("a")]),
+        (Dated, Dated([date.min]), Dated([date.min])),
+        (set[datetime], {REPEATED}, {REPEATED.astimezone(UTC)}),
+        (dict[datetime, int], {REPEATED: 1}, {REPEATED.astimezone(UTC): 1}),
+    ],
+    ids=str,
+)
+def test_a_value_comes_back_as_its_field_declares(kind, value, back):
+    """S2.2: with the same content."""
+    assert repr(round_trip(task_with(kind)(value)).field) == repr(back)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "message"),
+    [
+        (Iterable[int], iter([1]), "list_iterator is not JSON"),
+        (Iterable[str], {"a": 1}, "must be a list, not an object"),
+        (Sequence[Path], ["a"], "$.field[0]: comes back as"),
+        (Sequence[tuple[int]], [[1]], "$.field[0]: comes back as tuple instead of list"),
+        (Mapping[str, str], FirstValues(a=["b", "c"]), "$.field.a: comes back as str instead of list"),
+        (OrderedDict[str, int], OrderedDict(b=1, a=2), "would lose its order"),
+        (Path | UUID, FIVE, "could be Path or UUID once it is stored"),
+        (Size | Spot, Size(1), "could be Size or Spot once it is stored"),
+        (str | Path, Path("a"), "comes back as str"),
+        (date | list[date], 1, "is no valid date or list"),
+    ],
+)
+def test_a_value_that_would_lose_something_is_refused(kind, value, message):
+    """S2.2: nothing is guessed."""
+    assert message in refused(task_with(kind)(value))
+
+
+def test_classes_that_nothing_tells_apart_are_refused_at_registration():
+    """S2.2: the message says what they need."""
+    with pytest.raises(TypeError, match="need a Literal field"):
+        codec_of(task_with(task_with(int) | task_with(str)))
+
+
+def test_a_payload_from_before_the_tag_is_read_if_its_fields_tell():
+    """S1.11: a tag with a default is a new field like any other."""
+    text = '{"field":{"address":"a"}}'
+
+    assert codec_of(task_with(Mail | Call)).decode(text).field == Mail("a")
+    assert undecodable(task_with(Mail | Letter), text).startswith("$.field: has no valid kind")
+
+
+def test_metadata_in_a_string_annotation_of_a_dataclass_renames_nothing():
+    """S1.11: as in cattrs, by whose rule stored tasks were written."""
+    assert codec_of(Call).encode(Call(1)) == '{"kind":"call","number":1}'
+
+
+def test_the_hooks_of_an_application_for_a_union_come_first():
+    """S2.2: also in a copy of its converter."""
+    converter, kind = make_converter(), task_with(Circle | Square)
+    configure_tagged_union(Circle | Square, converter)
+    text = '{"field":{"_type":"%s","radius":1,"side":2}}'
+
+    for codec in codec_of(kind, converter), codec_of(kind, converter.copy()):
+        assert codec.encode(kind(Circle(1))) == '{"field":{"_type":"Circle","radius":1}}'
+        assert [codec.decode(text % name).field for name in ("Circle", "Square")] == [Circle(1), Square(2)]
+
+
+def test_an_application_renames_a_field_of_a_recursive_class():
+    """S2.2: at every depth."""
+    converter, renamed = make_converter(), override(rename="v")
+    converter.register_unstructure_hook(Node, make_dict_unstructure_fn(Node, converter, value=renamed))
+    converter.register_structure_hook(Node, make_dict_structure_fn(Node, converter, value=renamed))
+
+    assert codec_of(Node, converter).encode(Node(1, [Node(2, [Node(3)])], Node(4))).count('"v":') == 4
+
+
+def test_a_result_keeps_the_fields_of_a_subclass():
+    """S5.1: it need not come back as an instance."""
+    assert encode_result(make_converter(), task_with(Point)(Point3(1))) == '{"field":{"x":1,"y":0.0,"z":0}}'
