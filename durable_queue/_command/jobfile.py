@@ -334,6 +334,10 @@ class _Reader:
             self.errors.append(
                 self._about(job, "shell", "shell has no effect on a list; write run as a string")
             )
+        if sys.platform == "win32" and _gives_lines_to_cmd(job):
+            problem = "run has several lines, and cmd.exe would run only the first"
+            cure = "join them with &&, put them into a .cmd file, or name another shell"
+            self.errors.append(self._about(job, "run", f"{problem}; {cure}"))
         texts = {"run": [job.run] if isinstance(job.run, str) else job.run, "shell": job.shell or ()}
         for key, values in {**texts, "env": job.env.values()}.items():
             for text in values:
@@ -386,6 +390,15 @@ class _Reader:
                 cure = f"{unset[0]} has no value" if unset else "make it, or name the job that does in needs"
                 problem = f"cwd: there is no folder {str(job.cwd)!r}; {cure}"
                 (self.errors if refuse else self.warnings).append(self._about(job, "cwd", problem))
+
+
+def _gives_lines_to_cmd(job: Job) -> bool:
+    if isinstance(job.run, str) and job.shell is None:
+        return "\n" in job.run.strip()
+    program, *arguments = (*(job.shell or ()), job.run) if isinstance(job.run, str) else job.run
+    name = Path(program).name.lower()
+    is_cmd = name in ("cmd", "cmd.exe") or name.endswith((".bat", ".cmd"))
+    return is_cmd and "\n" in " ".join(arguments).rstrip()
 
 
 def _describe_escape(key: str, character: str) -> str:
