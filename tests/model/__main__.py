@@ -1,4 +1,4 @@
-"""Go for long walks; the shortest that goes wrong is printed."""
+"""Go for long walks; the first that goes wrong is printed, and then the shortest."""
 
 import argparse
 import logging
@@ -12,10 +12,11 @@ def main() -> None:
     parser.add_argument("--walks", type=int, default=500)
     parser.add_argument("--steps", type=int, default=60)
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
+    parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
     options = parser.parse_args()
     # Storages fail on purpose all the time.
     logging.disable(logging.CRITICAL)
-    go(walks=options.walks, steps=options.steps, number=options.seed)
+    go(walks=options.walks, steps=options.steps, number=options.seed, shrink=not options.no_shrink)
     print(
         f"{options.walks} walks of up to {options.steps} steps, on three storages each: all as the clauses say"
     )

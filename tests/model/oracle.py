@@ -1,4 +1,4 @@
-"""What the clauses say that a queue does, on plain data and by plain loops (S3, S4, S6).
+"""What the clauses say that a queue does, on plain data and by plain loops (S3, S4, S6, S14, S20).
 
 Nothing here is taken from the engine, and nothing is clever: no index, no cascade, no plan. A task is an `Item`, and
 `Oracle.rest` goes over all of them again and again until no clause changes anything any more.
@@ -14,7 +14,11 @@ from datetime import datetime, timedelta
 import attrs
 
 ACTIVE = ("pending", "waiting", "running", "retryScheduled")
+REOPENABLE = ("failed", "cancelled")
 MOST_INTERRUPTIONS = 3
+
+POSTPONEMENT = RATE_SPAN = timedelta(hours=2)
+RATE = 2
 
 
 class RefusedError(Exception):
@@ -26,6 +30,8 @@ class Node:
     """What a caller asks for: one task.
 
     Attributes:
+        type: free; single, of which one runs at a time while the gate is open; or rated, of which `RATE` start within
+            `RATE_SPAN`.
         depends_on: names of the same call, or ids of stored tasks.
         policy: what becomes of it when one of them does not complete: cancel, fail or run.
         most: how many attempts it has.
@@ -33,6 +39,7 @@ class Node:
     """
 
     name: str
+    type: str = "free"
     priority: int = 0
     depends_on: tuple[str, ...] = ()
     policy: str = "cancel"
@@ -49,20 +56,27 @@ class Item:
     """One stored task.
 
     Attributes:
-        place: created_at, then the order of enqueue (S3.1).
+        place: created_at, the sequence, the id (S3.1).
+        is_from_elsewhere: whether the second queue has enqueued it.
         due: the earliest start.
         expires: when it is cancelled unless it has started.
         asked_to_stop: whether a running one was cancelled.
         is_forced: whether its coroutine is being cancelled too; not stored.
-        planned_at: when its retry was given its time.
-        reference: that of its last hand-off, until the next start.
+        planned_at: when its retry was given its time; None for a postponement.
+        brought_forward: how often `retry` has made it due, which is a write even if it was due already.
+        references: for each that its handlers have taken, its text if S9.3 gives one.
+        reference: the index among them of its last hand-off, until the next start.
+        was_set_back: whether its count of attempts has ever gone back.
+        steps: the stored results by name.
+        steps_used: the names that this attempt has used.
         reason: the type of the last recorded failure.
         roots: the tasks at the root of the cascade that ended it; several when they ended together.
     """
 
     id: str
     node: Node
-    place: tuple[datetime, int]
+    place: tuple[datetime, int | None, str]
+    is_from_elsewhere: bool
     depends_on: tuple[str, ...]
     status: str
     due: datetime | None
@@ -72,7 +86,16 @@ class Item:
     asked_to_stop: bool = False
     is_forced: bool = attrs.field(default=False, eq=False)
     planned_at: datetime | None = None
-    reference: str | None = None
+    ended_at: datetime | None = None
+    brought_forward: int = 0
+    held: bool = False
+    has_started: bool = False
+    was_set_back: bool = False
+    references: tuple[str | None, ...] = ()
+    reference: int | None = None
+    result: str | None = None
+    steps: Mapping[str, int] = attrs.Factory(dict)
+    steps_used: tuple[str, ...] = ()
     reason: str | None = None
     roots: frozenset[str] = frozenset()
 
@@ -98,6 +121,7 @@ class Oracle:
 
     Attributes:
         events: what is announced, as names of events and ids, in an order that fits.
+        elapsed: the time that has passed, whatever the clock was set to (S12.4).
     """
 
     def __init__(self, now: datetime, *, slots: int, is_prompt: bool) -> None:
@@ -105,14 +129,16 @@ class Oracle:
         self.items: dict[str, Item] = {}
         self.events: list[tuple[str, str]] = []
         self.is_paused = False
+        self.is_gate_open = True
+        self.elapsed = timedelta(0)
+        self._rated_starts: list[timedelta] = []
         self._slots = slots
         self._is_prompt = is_prompt
-        self._count = 0
-        self._newest: datetime | None = None
+        self._newest: dict[bool, datetime] = {}
 
     def saved(self) -> dict[str, Item]:
         """Return the tasks as they are now, to compare with or to go back to."""
-        return copy.deepcopy(self.items)
+        return {task_id: copy.copy(item) for task_id, item in self.items.items()}
 
     @property
     def running(self) -> list[str]:
@@ -122,13 +148,14 @@ class Oracle:
     def next_moment(self) -> datetime | None:
         """Return when something may happen next by itself."""
         times = [time for item in self.items.values() if item.is_active for time in (item.due, item.expires)]
+        times += [self.now + (start + RATE_SPAN - self.elapsed) for start in self._rated_starts]
         return min((time for time in times if time is not None and time > self.now), default=None)
 
     # What callers do.
 
-    def enqueue(self, nodes: Sequence[Node], ids: Sequence[str]) -> dict[str, str]:
+    def enqueue(self, nodes: Sequence[Node], ids: Sequence[str], *, elsewhere: bool) -> dict[str, str]:
         """S2.3, S2.4, S2.6, S2.11: fold, refuse rings, then missing dependencies; store all."""
-        self._newest = created = self.now if self._newest is None else max(self.now, self._newest)  # S1.9
+        self._newest[elsewhere] = created = max(self.now, self._newest.get(elsewhere, self.now))  # S1.9
         stands_for: dict[str, str] = {}
         holders: dict[str, str] = {}
         new: dict[str, Node] = {}
@@ -151,18 +178,27 @@ class Oracle:
         ):
             raise RefusedError("TaskNotFoundError")
         for task_id, node in new.items():
-            self._count += 1
             self.events.append(("TaskEnqueued", task_id))
             self.items[task_id] = Item(
                 id=task_id,
                 node=node,
-                place=(created, self._count),
+                place=(created, None, task_id),
+                is_from_elsewhere=elsewhere,
                 depends_on=edges[task_id],
                 status="waiting" if edges[task_id] else "pending",
                 due=None if node.delay is None else self.now + node.delay,
                 expires=None if node.expires_in is None else self.now + node.expires_in,
             )
         return stands_for
+
+    def learn_sequences(self, sequences: Mapping[str, int]) -> None:
+        """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""
+        last = {False: -1, True: -1}
+        for item in self.items.values():
+            if item.place[1] is None:
+                item.place = (item.place[0], sequences[item.id], item.id)
+            assert item.place[1] > last[item.is_from_elsewhere]
+            last[item.is_from_elsewhere] = item.place[1]
 
     def cancel(self, task_id: str, *, force: bool) -> bool:
         """S6.1."""
@@ -176,27 +212,59 @@ class Oracle:
         self._cancel(members, force=False)
         return len(members)
 
-    def retry(self, task_id: str, *, dependents: bool) -> str:
-        """S6.3, S6.7."""
+    def hold(self, task_id: str | None, group: str | None) -> int:
+        """S14.7."""
+        items = [item for item in self._chosen(task_id, group) if item.is_active and not item.held]
+        for item in items:
+            item.held = True
+        return len(items)
+
+    def release(self, task_id: str | None, group: str | None) -> int:
+        """S14.7."""
+        items = [item for item in self._chosen(task_id, group) if item.held and item.status != "completed"]
+        for item in items:
+            item.held = False
+        return sum(item.is_active for item in items)
+
+    def retry(
+        self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
+    ) -> str:
+        """S6.3, S6.7, S6.8, S20.4."""
         item = self._known(task_id)
+        if fresh:
+            item.steps = {}
         if item.status == "retryScheduled":
             item.due = min(item.due, self.now)
+            item.brought_forward += 1
             return task_id
-        if item.status not in ("failed", "cancelled") or self._verdict(item, at_retry=True) == "blocked":
+        if item.status not in REOPENABLE:
             raise RefusedError("TaskStateError")
-        self._reopen(item)
-        reopened = [task_id]
-        while dependents and reopened:
-            reopened = [
+        needed = self._with_causes(item) if causes else {task_id}
+        left = set(needed)
+        while (dependents or causes) and (
+            fallen := {
                 other.id
-                for other in list(self.items.values())
-                if not set(reopened).isdisjoint(other.depends_on)
-                and not other.is_active
-                and other.reason == "DependencyFailedError"
-                and self._verdict(other, at_retry=True) != "blocked"
-                and self._reopen(other)
-            ]
+                for one in left
+                for other in self._dependents(one)
+                if other.status in REOPENABLE and other.reason == "DependencyFailedError"
+            }
+            - left
+        ):
+            left |= fallen
+        while left:
+            first = next(
+                one for one in self.items.values() if one.id in left and left.isdisjoint(one.depends_on)
+            )
+            left.remove(first.id)
+            if self._verdict(first, at_retry=True) != "blocked":
+                self._reopen(first)
+            elif first.id in needed:
+                raise RefusedError("TaskStateError")
         return task_id
+
+    def _with_causes(self, item: Item) -> set[str]:
+        blockers = [self.items[one] for one in item.depends_on if self._state(one) in REOPENABLE]
+        return {item.id}.union(*map(self._with_causes, () if item.node.policy == "run" else blockers))
 
     def is_ending(self, group: str) -> bool:
         """Whether a member has been asked to end and still runs."""
@@ -252,7 +320,7 @@ class Oracle:
             del self.items[task_id]
         return len(gone)
 
-    def report(self, task_id: str, reference: str, *, succeeded: bool) -> bool:
+    def report(self, task_id: str, reference: int, *, succeeded: bool) -> bool:
         """S9.2, S9.3."""
         item = self._known(task_id)
         if item.reference != reference:
@@ -260,6 +328,7 @@ class Oracle:
         if item.status != "running":
             return False
         if succeeded:
+            item.result = "reported"
             self._end(item, "completed")
         else:
             self._fail(item, "HandOffError")
@@ -268,18 +337,57 @@ class Oracle:
     # What handlers and processes do.
 
     def finish(self, task_id: str, how: str) -> None:
-        """S5.1, S5.2, S6.1, S9.1: a handler returns, raises or hands off."""
+        """S5.1, S5.2, S6.1, S9.1, S20.6: a handler returns, raises, hands off or postpones."""
         item = self.items[task_id]
+        if how == "hand off":
+            item.reference = self.take_reference(task_id)
         if how == "return":
+            item.result = f"{item.id} in attempt {item.attempts}"
             self._end(item, "completed")
         elif how == "raise":
             self._fail(item, "ValueError")
         elif item.asked_to_stop:
-            item.reference = f"{item.id}:{item.attempts}"
             self._end(item, "cancelled", "TaskCancelledError")
+        elif how == "postpone":
+            item.status, item.due, item.was_set_back = "retryScheduled", self.now + POSTPONEMENT, True
+            item.attempts = item.interruptions = 0
+            item.expires = item.planned_at = None
+            self.events.append(("TaskPostponed", item.id))
         else:
-            item.reference = f"{item.id}:{item.attempts}"
             self.events.append(("TaskHandedOff", item.id))
+
+    def take_reference(self, task_id: str) -> int:
+        """S9.3: each is a new one."""
+        item = self.items[task_id]
+        item.references += (None if item.was_set_back else f"{item.id}:{item.attempts}",)
+        return len(item.references) - 1
+
+    def step(self, task_id: str, name: str, value: int | None) -> int | str:
+        """S20.1: return the answer to a step whose function returns a value, or raises without one."""
+        item = self.items[task_id]
+        if name in item.steps_used:
+            return "ValueError"
+        item.steps_used += (name,)
+        if name not in item.steps:
+            if value is None:
+                return "ConnectionError"
+            item.steps = {**item.steps, name: value}
+        return item.steps[name]
+
+    def dependency_results(self, task_id: str) -> dict[str, str | None] | str:
+        """S5.8."""
+        item = self.items[task_id]
+        return {one: self.items[one].result for one in item.depends_on if self._state(one) == "completed"}
+
+    def outdated(self, retention: timedelta) -> set[str]:
+        """S6.5: return what the queue may delete by itself."""
+        return {
+            item.id
+            for item in self.items.values()
+            if item.status == "completed"
+            and item.ended_at + retention <= self.now
+            and all(other.status == "completed" for other in self._dependents(item.id))
+        }
 
     def put_back(self) -> None:
         """S7.11: a stop whose grace is over takes the running attempts back."""
@@ -290,11 +398,13 @@ class Oracle:
             else:
                 item.status = "pending"
                 item.attempts -= 1
+                item.was_set_back = True
                 item.expires = None
 
     def crash(self) -> None:
         """S7.2: the process ends, and the next one starts."""
-        self._newest = None  # S1.9
+        self._newest.clear()  # S1.9
+        self._rated_starts.clear()  # S14.3
         for task_id in self.running:
             item = self.items[task_id]
             item.interruptions += 1
@@ -360,7 +470,7 @@ class Oracle:
     def _verdict(self, item: Item, *, at_retry: bool = False) -> str:
         """S4.2, S4.3, S6.7."""
         states = [self._state(other) for other in item.depends_on]
-        if at_retry and item.attempts > 0:
+        if at_retry and item.has_started:
             states = [state or "completed" for state in states]
         if item.node.policy != "run" and any(state in ("failed", "cancelled", None) for state in states):
             return "blocked"
@@ -371,7 +481,10 @@ class Oracle:
         ready = [
             item
             for item in self.items.values()
-            if item.status in ("pending", "retryScheduled") and (item.due is None or item.due <= self.now)
+            if item.status in ("pending", "retryScheduled")
+            and (item.due is None or item.due <= self.now)
+            and not item.held
+            and self._is_within_limits(item.node.type)
         ]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
@@ -381,9 +494,17 @@ class Oracle:
         first.status = "running"
         first.attempts += 1
         first.due = first.reference = None
-        first.is_forced = False
+        first.is_forced, first.has_started, first.steps_used = False, True, ()
+        if first.node.type == "rated":
+            self._rated_starts.append(self.elapsed)
         self.events.append(("TaskStarted", first.id))
         return True
+
+    def _is_within_limits(self, type_: str) -> bool:
+        """S14.1, S14.3, S14.5."""
+        if type_ == "single":
+            return self.is_gate_open and all(self.items[one].node.type != type_ for one in self.running)
+        return type_ == "free" or sum(self.elapsed - start < RATE_SPAN for start in self._rated_starts) < RATE
 
     def _cancel(self, items: Sequence[Item], *, force: bool) -> None:
         for item in items:
@@ -406,9 +527,12 @@ class Oracle:
             self._end(item, "failed", reason)
 
     def _end(self, item: Item, status: str, reason: str | None = None) -> None:
-        item.status = status
-        item.roots = frozenset([item.id])
-        item.reason = reason or item.reason
+        item.status, item.ended_at = status, self.now
+        if status == "completed":
+            # Its last failure stays as it is.
+            item.steps = {}
+        else:
+            item.reason, item.roots = reason, frozenset([item.id])
         self.events.append((f"Task{status.capitalize()}", item.id))
 
     def _reopen(self, item: Item) -> bool:
@@ -416,7 +540,7 @@ class Oracle:
             raise RefusedError("TaskStateError")
         item.status = "waiting" if self._verdict(item, at_retry=True) == "waits" else "pending"
         item.attempts = item.interruptions = 0
-        item.asked_to_stop = False
+        item.asked_to_stop, item.was_set_back = False, True
         item.due = item.expires = None
         return True
 
@@ -433,6 +557,11 @@ class Oracle:
         if task_id not in self.items:
             raise RefusedError("TaskNotFoundError")
         return self.items[task_id]
+
+    def _chosen(self, task_id: str | None, group: str | None) -> list[Item]:
+        if task_id is not None:
+            return [self._known(task_id)]
+        return [item for item in self.items.values() if item.node.group == group]
 
     def _state(self, task_id: str) -> str | None:
         return self.items[task_id].status if task_id in self.items else None

@@ -1,9 +1,9 @@
 """A whole queue on one kind of storage, with its own clock and handlers that end when they are told to."""
 
 import asyncio
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -14,7 +14,9 @@ from durable_queue import (
     DurableQueue,
     DurableQueueError,
     FakeQueueClock,
+    ManualGate,
     QueueStorage,
+    RateLimit,
     RetryPolicy,
     StorageError,
     StoredTask,
@@ -22,12 +24,44 @@ from durable_queue import (
     TaskGraph,
 )
 from durable_queue.testing import WRITES, CollectedEvents, FlakyStorage, collect_events, crash
-from tests.model.oracle import Item, Node, Oracle, RefusedError
+from tests.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, Node, Oracle, RefusedError
 from tests.queue.common import settle
-from tests.support import Work
+from tests.support import Anything, Other, Work
 
 OpenStorage = Callable[[], AbstractAsyncContextManager[QueueStorage]]
 View = dict[str, Any]
+Order = str | Callable[[TaskContext], Awaitable[None]]
+"""What a handler is told: how to end, or what to do before it waits again."""
+
+TYPES = {"free": Work, "single": Other, "rated": Anything}
+
+
+class Clock(FakeQueueClock):
+    """A fake clock that can also fire the polls for other processes while it stands still."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._polls: list[_Poll] = []
+
+    def call_later(self, delay, callback):
+        if not timedelta(0) < delay < timedelta(seconds=1):
+            return super().call_later(delay, callback)
+        self._polls.append(poll := _Poll(callback))
+        return poll
+
+    def poll(self) -> None:
+        """Fire the timers of less than a second."""
+        polls, self._polls = self._polls, []
+        for poll in polls:
+            poll.fire()
+
+
+@attrs.define
+class _Poll:
+    fire: Callable[[], object]
+
+    def cancel(self) -> None:
+        self.fire = lambda: None
 
 
 @attrs.frozen
@@ -43,27 +77,41 @@ class Fault:
     after_commit: bool
 
 
+ELSEWHERE = "elsewhere"
+Way = Fault | str | None
+"""How a call goes: plainly, into a fault, or `ELSEWHERE`, through a second queue."""
+
+
 class Side:
-    """One queue, driven from outside, beside its oracle.
+    """A consumer and a second queue on its storage, driven from outside, beside their oracle.
 
     Attributes:
         records: what was stored after the last step.
+        references: for each task, those that its handlers have got from `hand_off`.
     """
 
-    def __init__(self, open_storage: OpenStorage, *, slots: int, is_prompt: bool) -> None:
-        self.clock = FakeQueueClock()
+    def __init__(
+        self, open_storage: OpenStorage, *, slots: int, is_prompt: bool, retention: timedelta | None
+    ) -> None:
+        self.clock = Clock()
+        self.gate = ManualGate()
+        self.references: defaultdict[str, list[str]] = defaultdict(list)
         self.oracle = Oracle(self.clock.now(), slots=slots, is_prompt=is_prompt)
         self.records: list[StoredTask] = []
         self._slots = slots
+        self._retention = retention
+        self._must_purge = False
         self._is_set_back = False
         self._open_storage = open_storage
         self._ids: deque[str] = deque()
-        self._at_work: dict[str, asyncio.Future[str]] = {}
+        self._at_work: dict[str, asyncio.Queue[Order]] = {}
 
     async def open(self) -> None:
         """Open the storage and start a queue over it."""
-        self._opened = self._open_storage()
-        self.storage = FlakyStorage(await self._opened.__aenter__())
+        self._opened = AsyncExitStack()
+        self._inner = await self._opened.enter_async_context(self._open_storage())
+        self.storage = FlakyStorage(self._inner)
+        self._second: DurableQueue | None = None
         self.queue = DurableQueue(
             self.storage,
             clock=self.clock,
@@ -71,10 +119,14 @@ class Side:
             # Tried again at once, so that a fault leaves the time as it was.
             storage_retry_delay=timedelta(0),
             id_generator=self._ids.popleft,
+            retention=self._retention,
         )
         self.queue.register(Work, self._work)
-        self._collecting = collect_events(self.queue)
-        self.events: CollectedEvents = self._collecting.__enter__()
+        self.queue.add_gate("gate", self.gate)
+        self.queue.register(Other, self._work, max_concurrent=1, requires=["gate"])
+        self.queue.register(Anything, self._work, rate_limit=RateLimit(RATE, per=RATE_SPAN))
+        self.events: CollectedEvents = self._opened.enter_context(collect_events(self.queue))
+        self._announced_elsewhere: list[tuple[str, str]] = []
         self._seen = 0
         self._is_orderly = True
 
@@ -82,8 +134,7 @@ class Side:
         """Leave the queue as the end of its process would, and close the storage."""
         await crash(self.queue)
         self._at_work.clear()
-        self._collecting.__exit__(None, None, None)
-        await self._opened.__aexit__(None, None, None)
+        await self._opened.aclose()
 
     async def start(self, fault: Fault | None) -> None:
         """Start; a fault of the storage in the recovery goes to the caller, who tries again (S7.1)."""
@@ -102,7 +153,7 @@ class Side:
         expect: Callable[[Oracle], Any],
         *,
         ids: Sequence[str] = (),
-        fault: Fault | None = None,
+        way: Way = None,
     ) -> None:
         """Make a public call and hold its answer against the oracle's.
 
@@ -110,8 +161,9 @@ class Side:
             ask: makes the call.
             expect: has the oracle do the same.
             ids: what the id generator gives meanwhile.
-            fault: what the storage does to the call's write; one that fails goes to the caller (S10.3).
+            way: a fault of its write goes to the caller (S10.3). Without a mailbox a second queue can only enqueue.
         """
+        fault = way if isinstance(way, Fault) else None
         self._ids.extend(ids)
         self.fail_next(fault and attrs.evolve(fault, times=1))
         before = self.oracle.saved()
@@ -129,24 +181,83 @@ class Side:
                 self._go_back(before, announced)
         answer: Any
         try:
-            answer = await ask(self.queue)
+            is_possible = ids or self.storage.consumer_mailbox is not None
+            answer = await (self._ask_second(ask) if way == ELSEWHERE and is_possible else ask(self.queue))
         except DurableQueueError as error:
             answer = type(error).__name__
-        assert answer == expected
+        agree(answer, expected)
         self._ids.clear()
+
+    async def _ask_second(self, ask: Callable[[DurableQueue], Awaitable[Any]]) -> Any:
+        if self._second is None:
+            storage = await self._opened.enter_async_context(self._open_storage())
+            self._second = DurableQueue(
+                self.storage if storage is self._inner else storage,
+                clock=self.clock,
+                id_generator=self._ids.popleft,
+            )
+            self._opened.push_async_callback(self._second.close)
+            for kind in TYPES.values():
+                self._second.register(kind)
+        with collect_events(self._second) as events:
+            asking = asyncio.ensure_future(ask(self._second))
+            while not asking.done():
+                await asyncio.wait([asking], timeout=0.002)
+                self.clock.poll()
+        # Only the arrival of a task is announced in both (S19.9).
+        self._announced_elsewhere += [event for event in _told(events) if event[0] != "TaskEnqueued"]
+        return asking.result()
+
+    async def step(self, task_id: str, name: str, value: int | None) -> None:
+        """Let a handler have a step whose function returns a value, or raises without one."""
+
+        async def function() -> int:
+            if value is None:
+                raise ConnectionError
+            return value
+
+        if task_id in self._at_work and self.storage.atomic:
+            answer = await self._in_handler(task_id, lambda context: context.step(name, function))
+            agree(answer, self.oracle.step(task_id, name, value))
+
+    async def begin_hand_offs(self) -> None:
+        """Let every handler take a reference without returning."""
+        for task_id in self.oracle.running:
+            self.oracle.take_reference(task_id)
+            await self._in_handler(task_id, self._hand_off)
+
+    async def _hand_off(self, context: TaskContext) -> None:
+        self.references[context.task_id].append(context.hand_off())
+
+    async def _in_handler(self, task_id: str, action: Callable[[TaskContext], Awaitable[Any]]) -> Any:
+        """Return what an action returns in a running handler, or the name of its error."""
+        answer = asyncio.get_running_loop().create_future()
+
+        async def order(context: TaskContext) -> None:
+            try:
+                answer.set_result(await action(context))
+            except (DurableQueueError, ValueError, ConnectionError) as error:
+                answer.set_result(type(error).__name__)
+
+        self._at_work[task_id].put_nowait(order)
+        return await answer
 
     def finish(self, ids: Sequence[str], how: str, fault: Fault | None) -> None:
         """Let the handlers of these tasks end, as far as they are at work here."""
         self.fail_next(fault)
         for task_id in ids:
             if task_id in self._at_work:
-                self._at_work.pop(task_id).set_result(how)
+                self._at_work.pop(task_id).put_nowait(how)
                 self.oracle.finish(task_id, how)
 
-    def move(self, now: datetime, *, passing: bool) -> None:
+    def move(self, now: datetime, *, passing: bool, fault: Fault | None) -> None:
         """Go to another time, by letting it pass or by setting the clock."""
+        self.fail_next(fault)
         if passing:
+            self.oracle.elapsed += now - self.clock.now()
+            self._must_purge = fault is None and not self.oracle.running
             self.clock.advance(now - self.clock.now())
+            self.clock.poll()
         else:
             self.clock.set(now)
         self._is_set_back = self.oracle.now - now > timedelta(hours=1)
@@ -156,7 +267,7 @@ class Side:
         """S12.5: a retry that was planned by a clock that was ahead gets its wait from now on."""
         now = self.oracle.now
         for item in self.oracle.items.values():
-            if item.status == "retryScheduled" and min(item.due, item.planned_at) > now:
+            if item.status == "retryScheduled" and item.planned_at and min(item.due, item.planned_at) > now:
                 item.due, item.planned_at = now + max(timedelta(0), item.due - item.planned_at), now
 
     async def rest(self) -> None:
@@ -168,43 +279,73 @@ class Side:
             await self.queue.get_tasks(limit=1)
         while True:
             await settle()
-            if self.queue._ledger.is_idle:
+            purging = self.queue._retention._purging
+            if self.queue._ledger.is_idle and (purging is None or purging.done()):
                 break
             # Comes behind the step that is under way.
             await self.queue.get_tasks(limit=1)
         self.storage.clear()
         self.records = await self.queue.get_tasks()
+        self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
         expired = "TaskExpiredError"
         self.oracle.rest(
             {task.id for task in self.records if _reason(task) == expired and task.status.is_terminal}
         )
-        expected = {item.id: _view_of_item(item) for item in self.oracle.items.values()}
-        assert {task.id: _view_of_record(task, expected) for task in self.records} == expected
-        assert [task.id for task in self.records] == sorted(
-            expected, key=lambda task_id: expected[task_id]["place"]
+        self._check_retention()
+        expected = {
+            item.id: _view_of_item(item, self.references[item.id]) for item in self.oracle.items.values()
+        }
+        agree({task.id: _view_of_record(task, expected) for task in self.records}, expected)
+        agree(
+            [task.id for task in self.records],
+            sorted(expected, key=lambda task_id: expected[task_id]["place"]),
         )
-        announced = [
-            (type(event).__name__, event.task_id) for event in self.events[self._seen :] if _is_of_task(event)
-        ]
-        assert sorted(announced) == sorted(self.oracle.events)
+        announced = _told(self.events[self._seen :]) + self._announced_elsewhere
+        agree(sorted(announced), sorted(self.oracle.events))
         if self._is_orderly:
-            assert _starts(announced) == _starts(self.oracle.events)
-        assert sorted(self._at_work) == sorted(self.oracle.running)
+            agree(_starts(announced), _starts(self.oracle.events))
+        agree(sorted(self._at_work), sorted(self.oracle.running))
+        await self._check_handlers()
+        self._announced_elsewhere.clear()
         self._seen = len(self.events)
         self._is_orderly = True
         self.oracle.events.clear()
 
-    async def _work(self, task: Work, context: TaskContext) -> str:
-        told = self._at_work[context.task_id] = asyncio.get_running_loop().create_future()
+    def _check_retention(self) -> None:
+        """S6.5: what is outdated may go at any time, and has gone after an idle hour."""
+        outdated = set() if self._retention is None else self.oracle.outdated(self._retention)
+        if not self._must_purge:
+            outdated -= {task.id for task in self.records}
+        for task_id in outdated:
+            del self.oracle.items[task_id]
+        self._must_purge = False
+
+    async def _check_handlers(self) -> None:
+        """S5.8, S9.3, S20.4: what handlers get from their contexts."""
+        for task in self.records:
+            item, references = self.oracle.items[task.id], self.references[task.id]
+            agree(len(set(references)), len(references))
+            agree(references, [text or got for text, got in zip(item.references, references, strict=True)])
+            if item.holds_slot and item.depends_on:
+                results = await self._in_handler(task.id, lambda context: context.dependency_results())
+                agree(results, self.oracle.dependency_results(task.id))
+            if item.has_started and (item.steps or self.storage.has_steps):
+                agree(await self.storage.get_step_names(task), list(item.steps))
+
+    async def _work(self, task: object, context: TaskContext) -> str:
+        orders = self._at_work[context.task_id] = asyncio.Queue()
         try:
-            how = await told
+            while callable(order := await orders.get()):
+                await order(context)
         finally:
             self._at_work.pop(context.task_id, None)
-        if how == "raise":
+        if order == "raise":
             raise ValueError("told to fail")
-        if how == "hand off":
-            context.hand_off()
-        return context.task_id
+        if order == "hand off":
+            await self._hand_off(context)
+        if order == "postpone":
+            context.postpone(delay=POSTPONEMENT)
+        return f"{context.task_id} in attempt {context.attempt}"
 
     def fail_next(self, fault: Fault | None) -> None:
         if fault is not None:
@@ -217,12 +358,21 @@ class Side:
         del self.oracle.events[announced:]
 
 
+def agree(found: object, expected: object, path: str = "") -> None:
+    """Fail with the first difference; outside pytest a bare `assert` shows none."""
+    if found != expected:
+        if isinstance(found, dict) and isinstance(expected, dict):
+            for key in found | expected:
+                agree(found.get(key, "nothing"), expected.get(key, "nothing"), f"{path}{key}: ")
+        raise AssertionError(f"{path}{found!r}, expected {expected!r}")
+
+
 def graph_of(nodes: Sequence[Node]) -> TaskGraph:
     """Return what to enqueue for the nodes."""
     graph = TaskGraph()
     for node in nodes:
         graph.add(
-            Work(),
+            TYPES[node.type](),
             name=node.name,
             priority=node.priority,
             depends_on=node.depends_on,
@@ -236,7 +386,7 @@ def graph_of(nodes: Sequence[Node]) -> TaskGraph:
     return graph
 
 
-def _view_of_item(item: Item) -> View:
+def _view_of_item(item: Item, references: Sequence[str]) -> View:
     return {
         "place": item.place,
         "status": item.status,
@@ -246,7 +396,9 @@ def _view_of_item(item: Item) -> View:
         "expires": item.expires,
         "depends on": item.depends_on,
         "asked to stop": item.asked_to_stop,
-        "reference": item.reference,
+        "reference": None if item.reference is None else references[item.reference],
+        "held": item.held,
+        "result": item.result,
         "reason": item.reason,
         "roots": item.roots if item.reason == "DependencyFailedError" else None,
     }
@@ -256,8 +408,7 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
     known = expected.get(task.id, {})
     cause = task.last_failure and task.last_failure.cause_task_id
     return {
-        # Its number is the storage's own; that it grows is seen in the order of the list.
-        "place": (task.created_at, known.get("place", (None, None))[1]),
+        "place": (task.created_at, task.sequence, task.id),
         "status": task.status.value,
         "attempts": task.attempts,
         "interruptions": task.interruptions,
@@ -266,6 +417,8 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         "depends on": task.depends_on,
         "asked to stop": task.cancel_requested,
         "reference": task.hand_off_reference,
+        "held": task.held,
+        "result": task.result,
         "reason": _reason(task),
         # One of several that ended together is named.
         "roots": known.get("roots") if cause in (known.get("roots") or ()) else cause and {cause},
@@ -276,8 +429,8 @@ def _reason(task: StoredTask) -> str | None:
     return task.last_failure and task.last_failure.error_type
 
 
-def _is_of_task(event: object) -> bool:
-    return hasattr(event, "task_id")
+def _told(events: Sequence[Any]) -> list[tuple[str, str]]:
+    return [(type(event).__name__, event.task_id) for event in events if hasattr(event, "task_id")]
 
 
 def _starts(events: Sequence[tuple[str, str]]) -> list[str]:

@@ -1,8 +1,20 @@
 """Random lives of whole queues, compared with each other and with the clauses after every step."""
 
+import pytest
+
+from tests.model.oracle import Oracle
 from tests.model.walk import go
+
+pytestmark = pytest.mark.slow
 
 
 def test_three_queues_and_the_clauses_agree_after_every_step():
-    """S3, S4, S6, S7.2, S10.1: whatever happens in whatever order, each kind of storage ends as the clauses say."""
+    """S3, S4, S6, S7.2, S10.1, S14, S19.3, S20: whatever happens in whatever order, on each kind of storage."""
     go(walks=50, steps=30)
+
+
+def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
+    monkeypatch.setattr(Oracle, "rest", lambda self, noticed: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        go(walks=1, steps=1)
+    assert capsys.readouterr().out.count("This walk went wrong:\nstate.open(") == 1

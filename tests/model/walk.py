@@ -3,29 +3,33 @@
 from __future__ import annotations
 
 import asyncio
+import sys
+import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import datetime, timedelta
+from functools import partial, wraps
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
+from unittest.mock import patch
 
-from hypothesis import HealthCheck, seed, settings
+from hypothesis import HealthCheck, Phase, seed, settings, stateful
 from hypothesis import strategies as st
+from hypothesis.errors import HypothesisException
 from hypothesis.stateful import (
     RuleBasedStateMachine,
     initialize,
     invariant,
     precondition,
-    rule,
     run_state_machine_as_test,
 )
 
-from durable_queue import DurableQueue, MemoryQueueStorage, QueueStorage, TaskStatus
+from durable_queue import DurableQueue, MemoryQueueStorage, QueueStorage, StoredTask, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.model.oracle import Node, Oracle
-from tests.model.sides import Fault, Side, graph_of
+from tests.model.oracle import REOPENABLE, Item, Node, Oracle
+from tests.model.sides import ELSEWHERE, Fault, Side, Way, agree, graph_of
 from tests.support import ThirteenMethodStorage
 
 T = TypeVar("T")
@@ -38,15 +42,34 @@ LONGEST = 20
 """Seconds after which a step that would never end fails."""
 
 chances = st.integers(0, 9)
-"""Which task: one of the newest, counted back; past the first comes one that nobody knows."""
+"""Which task: one of the newest, counted back; the last chance is one that nobody knows."""
 
 faults = st.none() | st.none() | st.builds(Fault, times=st.integers(1, 4), after_commit=st.booleans())
+
+ways = faults | st.just(ELSEWHERE)
+
+
+def noted(method: Callable[..., None]) -> Callable[..., None]:
+    """Keep the calls of a rule, so that a walk can be printed as soon as it goes wrong."""
+
+    @wraps(method)
+    def note(self: QueueWalk, **arguments: Any) -> None:
+        self.trail.append((method.__name__, arguments))
+        method(self, **arguments)
+
+    return note
+
+
+def rule(**strategies: st.SearchStrategy[Any]) -> Callable[[Callable[..., None]], Any]:
+    """Make a rule whose calls are noted."""
+    return lambda method: stateful.rule(**strategies)(noted(method))
 
 
 @st.composite
 def options(draw: st.DrawFn) -> dict[str, Any]:
     """Options of one task, mostly left out."""
     return {
+        "type": draw(st.sampled_from(("free", "free", "free", "single", "rated"))),
         "priority": draw(st.sampled_from((0, 0, 1, 2))),
         "policy": draw(st.sampled_from(("cancel", "fail", "run"))),
         "key": draw(st.sampled_from((None, None, None, "k1", "k2"))),
@@ -61,47 +84,66 @@ def options(draw: st.DrawFn) -> dict[str, Any]:
 class QueueWalk(RuleBasedStateMachine):
     """Does the same to a queue on each kind of storage, and asks an oracle for each what must have come of it."""
 
+    has_gone_wrong = False
+
     def __init__(self) -> None:
         super().__init__()
+        self.trail: list[tuple[str, dict[str, Any]]] = []
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._folder = TemporaryDirectory()
         self._numbers = count()
         self.sides: dict[str, Side] = {}
 
-    @initialize(slots=st.integers(1, 3))
-    def open(self, slots: int) -> None:
+    @initialize(slots=st.integers(1, 3), retention=st.sampled_from((None, HOUR, 2 * HOUR)))
+    @noted
+    def open(self, slots: int, retention: timedelta | None) -> None:
         """Begin with an empty storage of each kind."""
         file = Path(self._folder.name) / "queue.db"
+        make = partial(Side, slots=slots, retention=retention)
         self.sides = {
-            "memory": Side(_kept(MemoryQueueStorage()), slots=slots, is_prompt=True),
-            "sqlite": Side(
-                lambda: SqliteQueueStorage(file, synchronous="NORMAL"), slots=slots, is_prompt=True
-            ),
-            "thirteen": Side(_kept(ThirteenMethodStorage()), slots=slots, is_prompt=False),
+            "memory": make(_kept(MemoryQueueStorage()), is_prompt=True),
+            "sqlite": make(lambda: SqliteQueueStorage(file, synchronous="NORMAL"), is_prompt=True),
+            "thirteen": make(_kept(ThirteenMethodStorage()), is_prompt=False),
         }
         self._each(lambda side: side.open())
         self._each(lambda side: side.start(None))
 
     def teardown(self) -> None:
         """Close everything; Hypothesis calls it at the end of each walk."""
+        error = sys.exception()
+        if (
+            isinstance(error, Exception)
+            and not isinstance(error, HypothesisException)
+            and not self.has_gone_wrong
+        ):
+            # Shrinking takes minutes, and may end at another fault.
+            QueueWalk.has_gone_wrong = True
+            calls = [f"state.{name}(**{arguments})" for name, arguments in self.trail]
+            print(
+                "This walk went wrong:",
+                *calls,
+                "".join(traceback.format_exception(error, limit=-2)),
+                sep="\n",
+                flush=True,
+            )
         try:
             self._each(lambda side: side.close())
         finally:
             self._runner.close()
             self._folder.cleanup()
 
-    @rule(wanted=options(), behind=st.lists(chances, max_size=3), fault=faults)
-    def enqueue(self, wanted: dict[str, Any], behind: list[int], fault: Fault | None) -> None:
+    @rule(wanted=options(), behind=st.lists(chances, max_size=3), way=ways)
+    def enqueue(self, wanted: dict[str, Any], behind: list[int], way: Way) -> None:
         """S2: one task, behind any others."""
         node = Node(name="n0", depends_on=tuple(map(self._pick, behind)), **wanted)
-        self._enqueue([node], fault)
+        self._enqueue([node], way)
 
     @rule(
         wanted=st.lists(options(), min_size=2, max_size=4),
         edges=st.sets(st.tuples(st.integers(0, 3), st.integers(0, 3)), max_size=5),
         behind=st.none() | chances,
         turned=st.sampled_from((False, False, False, True)),
-        fault=faults,
+        way=ways,
     )
     def enqueue_graph(
         self,
@@ -109,7 +151,7 @@ class QueueWalk(RuleBasedStateMachine):
         edges: set[tuple[int, int]],
         behind: int | None,
         turned: bool,
-        fault: Fault | None,
+        way: Way,
     ) -> None:
         """S2.6: several tasks, of which the first may depend on a stored one; with a ring now and then."""
         nodes = []
@@ -121,10 +163,48 @@ class QueueWalk(RuleBasedStateMachine):
             ]
             stored = [] if behind is None or number else [self._pick(behind)]
             nodes.append(Node(name=NAMES[number], depends_on=(*others, *stored), **fields))
-        self._enqueue(nodes, fault)
+        self._enqueue(nodes, way)
+
+    @rule(
+        wanted=options(),
+        ends=st.lists(st.sampled_from(("return", "raise")), min_size=2, max_size=4),
+        is_deep=st.booleans(),
+    )
+    def run_join(self, wanted: dict[str, Any], ends: list[str], is_deep: bool) -> None:
+        """S4: a join and some outcomes, which the other rules seldom put together."""
+        nodes = [
+            Node(name="n0"),
+            Node(name="n1"),
+            Node(name="n2", depends_on=("n1",)),
+            Node(name="n3", depends_on=("n0", "n2" if is_deep else "n1"), **wanted),
+        ]
+        self._enqueue(nodes, None)
+        for how in ends:
+            self.everything_is_as_it_must_be()
+            first = self._running()[:1]
+            for side in self.sides.values():
+                side.finish(first, how, None)
 
     @precondition(lambda self: self._running())
-    @rule(which=chances, how=st.sampled_from(("return", "return", "raise", "hand off")), fault=faults)
+    @rule(
+        which=chances,
+        name=st.sampled_from(("a", "b")),
+        raises=st.sampled_from((False, False, True)),
+        fault=faults,
+    )
+    def have_step(self, which: int, name: str, raises: bool, fault: Fault | None) -> None:
+        """S20.1, S20.2: each call of a function would return another value."""
+        running, value = self._running(), None if raises else len(self.trail)
+        for side in self.sides.values():
+            side.fail_next(fault)
+        self._each(lambda side: side.step(running[which % len(running)], name, value))
+
+    @precondition(lambda self: self._running())
+    @rule(
+        which=chances,
+        how=st.sampled_from(("return", "return", "raise", "hand off", "postpone")),
+        fault=faults,
+    )
     def finish(self, which: int, how: str, fault: Fault | None) -> None:
         """S5: a handler ends."""
         running = self._running()
@@ -135,71 +215,113 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(how=st.sampled_from(("return", "return", "raise")), fault=faults)
     def finish_all(self, how: str, fault: Fault | None) -> None:
         """S4.4: handlers end in the same turn of the loop."""
+        running = self._running()
         for side in self.sides.values():
-            side.finish(self._running(), how, fault)
+            side.finish(running, how, fault)
 
-    @rule(which=chances, force=st.booleans(), fault=faults)
-    def cancel(self, which: int, force: bool, fault: Fault | None) -> None:
+    @rule(which=chances, force=st.booleans(), way=ways)
+    def cancel(self, which: int, force: bool, way: Way) -> None:
         """S6.1."""
         task_id = self._pick(which)
         self._call(
             lambda queue: queue.cancel(task_id, force=force),
             lambda oracle: oracle.cancel(task_id, force=force),
-            fault=fault,
+            way=way,
         )
 
-    @rule(group=st.sampled_from(("g1", "g2")), fault=faults)
-    def cancel_group(self, group: str, fault: Fault | None) -> None:
+    @rule(group=st.sampled_from(("g1", "g2")), way=ways)
+    def cancel_group(self, group: str, way: Way) -> None:
         """S6.2."""
         self._call(
-            lambda queue: queue.cancel_group(group), lambda oracle: oracle.cancel_group(group), fault=fault
+            lambda queue: queue.cancel_group(group), lambda oracle: oracle.cancel_group(group), way=way
         )
 
-    @rule(which=chances, dependents=st.booleans(), fault=faults)
-    def retry(self, which: int, dependents: bool, fault: Fault | None) -> None:
-        """S6.3."""
-        task_id = self._pick(which)
+    @rule(which=chances | st.sampled_from(("g1", "g2")), way=ways)
+    def hold(self, which: int | str, way: Way) -> None:
+        """S14.7: a task or a group."""
+        task_id, group = (None, which) if isinstance(which, str) else (self._pick(which), None)
         self._call(
-            lambda queue: queue.retry(task_id, dependents=dependents),
-            lambda oracle: oracle.retry(task_id, dependents=dependents),
-            fault=fault,
+            lambda queue: queue.hold(task_id, group=group),
+            lambda oracle: oracle.hold(task_id, group),
+            way=way,
         )
 
-    @rule(group=st.sampled_from(("g1", "g2")), fault=faults)
-    def retry_group(self, group: str, fault: Fault | None) -> None:
+    @rule(which=chances | st.sampled_from(("g1", "g2")), way=ways)
+    def release(self, which: int | str, way: Way) -> None:
+        """S14.7."""
+        task_id, group = (
+            (None, which) if isinstance(which, str) else (self._pick(which, lambda item: item.held), None)
+        )
+        self._call(
+            lambda queue: queue.release(task_id, group=group),
+            lambda oracle: oracle.release(task_id, group),
+            way=way,
+        )
+
+    @rule(which=chances, dependents=st.booleans(), causes=st.booleans(), fresh=st.booleans(), way=ways)
+    def retry(self, which: int, dependents: bool, causes: bool, fresh: bool, way: Way) -> None:
+        """S6.3, S6.8, S20.4."""
+        task_id = self._pick(which, lambda item: item.status in (*REOPENABLE, "retryScheduled"))
+        self._call(
+            lambda queue: queue.retry(task_id, dependents=dependents, causes=causes, fresh=fresh),
+            lambda oracle: oracle.retry(task_id, dependents=dependents, causes=causes, fresh=fresh),
+            way=way,
+        )
+
+    @rule(group=st.sampled_from(("g1", "g2")), way=ways)
+    def retry_group(self, group: str, way: Way) -> None:
         """S6.6; while a member is ending the call would wait for it."""
         if not any(side.oracle.is_ending(group) for side in self.sides.values()):
             self._call(
-                lambda queue: queue.retry_group(group), lambda oracle: oracle.retry_group(group), fault=fault
+                lambda queue: queue.retry_group(group), lambda oracle: oracle.retry_group(group), way=way
             )
 
-    @rule(which=chances, fault=faults)
-    def delete(self, which: int, fault: Fault | None) -> None:
+    @rule(which=chances, way=ways)
+    def delete(self, which: int, way: Way) -> None:
         """S6.4."""
         task_id = self._pick(which)
-        self._call(lambda queue: queue.delete(task_id), lambda oracle: oracle.delete(task_id), fault=fault)
+        self._call(lambda queue: queue.delete(task_id), lambda oracle: oracle.delete(task_id), way=way)
 
-    @rule(status=st.sampled_from(("completed", "failed", "cancelled")), fault=faults)
-    def purge(self, status: str, fault: Fault | None) -> None:
+    @rule(status=st.sampled_from(("completed", "failed", "cancelled")), way=ways)
+    def purge(self, status: str, way: Way) -> None:
         """S6.4."""
+        ends = [item.ended_at for item in self.sides["sqlite"].oracle.items.values() if not item.is_active]
+        if way == ELSEWHERE and any(end > self._now() for end in ends):
+            # A request deletes only what has ended by its own time (S19.5).
+            way = None
         self._call(
             lambda queue: queue.purge(statuses={TaskStatus(status)}),
             lambda oracle: oracle.purge(status),
-            fault=fault,
+            way=way,
         )
 
-    @rule(which=chances, attempt=st.integers(1, 2), succeeded=st.booleans(), fault=faults)
-    def report(self, which: int, attempt: int, succeeded: bool, fault: Fault | None) -> None:
+    @rule(which=chances, back=st.integers(1, 2), succeeded=st.booleans(), way=ways)
+    def report(self, which: int, back: int, succeeded: bool, way: Way) -> None:
         """S9.2, S9.3: outside work answers, in time, twice, late or about something else."""
-        task_id = self._pick(which)
-        reference = f"{task_id}:{attempt}"
+        task_id = self._pick(which, lambda item: bool(item.references))
 
-        def ask(queue: DurableQueue) -> Awaitable[bool]:
-            if succeeded:
-                return queue.complete_hand_off(task_id, reference=reference)
-            return queue.fail_hand_off(task_id, "told to fail", reference=reference)
+        async def report(side: Side) -> None:
+            index = len(side.references[task_id]) - back
+            reference = side.references[task_id][index] if index >= 0 else "unknown"
 
-        self._call(ask, lambda oracle: oracle.report(task_id, reference, succeeded=succeeded), fault=fault)
+            def ask(queue: DurableQueue) -> Awaitable[bool]:
+                if succeeded:
+                    return queue.complete_hand_off(task_id, reference=reference, result="reported")
+                return queue.fail_hand_off(task_id, "told to fail", reference=reference)
+
+            await side.call(ask, lambda oracle: oracle.report(task_id, index, succeeded=succeeded), way=way)
+
+        self._each(report)
+
+    @rule()
+    def open_or_close_the_gate(self) -> None:
+        """S14.5."""
+
+        async def turn(side: Side) -> None:
+            side.oracle.is_gate_open = not side.oracle.is_gate_open
+            (side.gate.open if side.oracle.is_gate_open else side.gate.close)()
+
+        self._each(turn)
 
     @rule()
     def pause_or_resume(self) -> None:
@@ -222,11 +344,13 @@ class QueueWalk(RuleBasedStateMachine):
         """S1.9, S12.3: in either direction."""
         self._move(self._now() + sign * delta, passing=False, fault=None)
 
-    @rule(fault=faults)
-    def stop_and_start(self, fault: Fault | None) -> None:
+    @rule(handing_off=st.booleans(), fault=faults)
+    def stop_and_start(self, handing_off: bool, fault: Fault | None) -> None:
         """S7.5: a stop with no grace puts back what runs."""
 
         async def again(side: Side) -> None:
+            if handing_off:
+                await side.begin_hand_offs()
             await side.queue.stop(grace=timedelta(0))
             side.oracle.put_back()
             side.oracle.is_paused = False
@@ -253,18 +377,20 @@ class QueueWalk(RuleBasedStateMachine):
         self._each(lambda side: side.rest())
         if self.sides:
             memory, sqlite, thirteen = self.sides.values()
-            assert sqlite.records == memory.records
+            # A fault may have put off the purge of only one of them.
+            if sqlite.oracle.items == memory.oracle.items:
+                agree(_comparable(sqlite.records), _comparable(memory.records))
             if thirteen.oracle.items == memory.oracle.items:
                 # Otherwise something has expired that it will notice later (S8.2).
                 assert [task.id for task in thirteen.records] == [task.id for task in memory.records]
 
-    def _enqueue(self, nodes: Sequence[Node], fault: Fault | None) -> None:
+    def _enqueue(self, nodes: Sequence[Node], way: Way) -> None:
         ids = [f"t{next(self._numbers)}" for _ in nodes]
         self._call(
             lambda queue: queue.enqueue_graph(graph_of(nodes)),
-            lambda oracle: oracle.enqueue(nodes, ids),
+            lambda oracle: oracle.enqueue(nodes, ids, elsewhere=way == ELSEWHERE),
             ids=ids,
-            fault=fault,
+            way=way,
         )
 
     def _call(
@@ -273,24 +399,26 @@ class QueueWalk(RuleBasedStateMachine):
         expect: Callable[[Oracle], Any],
         *,
         ids: Sequence[str] = (),
-        fault: Fault | None,
+        way: Way,
     ) -> None:
-        self._each(lambda side: side.call(ask, expect, ids=ids, fault=fault))
+        self._each(lambda side: side.call(ask, expect, ids=ids, way=way))
 
     def _move(self, now: datetime, *, passing: bool, fault: Fault | None) -> None:
         async def move(side: Side) -> None:
             # In the event loop, where the timers were armed.
-            if fault is not None:
-                side.fail_next(fault)
-            side.move(now, passing=passing)
+            side.move(now, passing=passing, fault=fault)
 
         self._each(move)
 
     def _each(self, do: Callable[[Side], Coroutine[Any, Any, None]]) -> None:
         async def all_of_them() -> None:
-            for side in self.sides.values():
-                async with asyncio.timeout(LONGEST):
-                    await do(side)
+            for name, side in self.sides.items():
+                try:
+                    async with asyncio.timeout(LONGEST):
+                        await do(side)
+                except Exception as error:
+                    error.add_note(f"on the storage {name!r}")
+                    raise
 
         self._runner.run(all_of_them())
 
@@ -300,31 +428,44 @@ class QueueWalk(RuleBasedStateMachine):
     def _running(self) -> list[str]:
         return sorted({task_id for side in self.sides.values() for task_id in side.oracle.running})
 
-    def _pick(self, which: int) -> str:
-        known = sorted(self.sides["memory"].oracle.items, key=lambda task_id: -int(task_id[1:]))
-        return known[which] if which < len(known) else "nobody"
+    def _pick(self, which: int, suits: Callable[[Item], bool] = lambda _: True) -> str:
+        """Return an id, mostly of a task that suits the rule."""
+        known = list(reversed(self.sides["memory"].oracle.items.values()))
+        if which < 7:
+            known = list(filter(suits, known)) or known
+        return known[which % len(known)].id if known and which < 9 else "nobody"
 
 
-def go(*, walks: int, steps: int, number: int | None = None) -> None:
+# So that the few tasks of a walk take several batches.
+@patch("durable_queue._core.retention.PURGE_BATCH", 2)
+def go(*, walks: int, steps: int, number: int | None = None, shrink: bool = True) -> None:
     """Go for some walks, and raise with the shortest that goes wrong.
 
     Args:
         walks: how many.
         steps: how long each is at most.
         number: where the dice begin; the same walks each time when there is none.
+        shrink: whether to look for a shorter one after the first that goes wrong, which is printed at once.
     """
+    QueueWalk.has_gone_wrong = False
     run_state_machine_as_test(
         QueueWalk if number is None else seed(number)(QueueWalk),
         settings=settings(
             max_examples=walks,
             stateful_step_count=steps,
             derandomize=number is None,
+            phases=[Phase.generate, Phase.shrink] if shrink else [Phase.generate],
             deadline=None,
             database=None,
             report_multiple_bugs=False,
             suppress_health_check=list(HealthCheck),
         ),
     )
+
+
+def _comparable(records: Sequence[StoredTask]) -> dict[str, Any]:
+    """Leave out the references, which may be random; each side checks its own."""
+    return {task.id: task.to_json() | {"handOffReference": None} for task in records}
 
 
 def _kept(storage: QueueStorage) -> Callable[[], AbstractAsyncContextManager[QueueStorage]]:
