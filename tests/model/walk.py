@@ -55,7 +55,12 @@ def noted(method: Callable[..., None]) -> Callable[..., None]:
     @wraps(method)
     def note(self: QueueWalk, **arguments: Any) -> None:
         self.trail.append((method.__name__, arguments))
-        method(self, **arguments)
+        length = len(self.trail)
+        try:
+            method(self, **arguments)
+        finally:
+            # The rules that it has called are a part of it.
+            del self.trail[length:]
 
     return note
 
@@ -91,7 +96,7 @@ class QueueWalk(RuleBasedStateMachine):
         self.trail: list[tuple[str, dict[str, Any]]] = []
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._folder = TemporaryDirectory()
-        self._numbers = count()
+        self._numbers, self._values = count(), count()
         self.sides: dict[str, Side] = {}
 
     @initialize(slots=st.integers(1, 3), retention=st.sampled_from((None, HOUR, 2 * HOUR)))
@@ -169,9 +174,13 @@ class QueueWalk(RuleBasedStateMachine):
         wanted=options(),
         ends=st.lists(st.sampled_from(("return", "raise")), min_size=2, max_size=4),
         is_deep=st.booleans(),
+        idles=st.booleans(),
+        remedy=st.sampled_from((None, "retry", "purge and retry", "delete")),
     )
-    def run_join(self, wanted: dict[str, Any], ends: list[str], is_deep: bool) -> None:
-        """S4: a join and some outcomes, which the other rules seldom put together."""
+    def run_join(
+        self, wanted: dict[str, Any], ends: list[str], is_deep: bool, idles: bool, remedy: str | None
+    ) -> None:
+        """S4, S6: a join, some outcomes and what an operator does later, which the other rules seldom put together."""
         nodes = [
             Node(name="n0"),
             Node(name="n1"),
@@ -184,6 +193,35 @@ class QueueWalk(RuleBasedStateMachine):
             first = self._running()[:1]
             for side in self.sides.values():
                 side.finish(first, how, None)
+        wait = [partial(self.let_time_pass, delta=2 * HOUR, fault=None)] if idles else []
+        retry = partial(self.retry, which=0, dependents=False, causes=True, fresh=False, way=None)
+        remedies = {
+            None: [],
+            "retry": [retry],
+            "purge and retry": [partial(self.purge, status="completed", way=None), retry],
+            "delete": [partial(self.delete, which=0, way=None)],
+        }
+        self._in_turn(*wait, *remedies[remedy], *wait)
+
+    @precondition(lambda self: self._running())
+    @rule(
+        which=chances,
+        how=st.sampled_from(("raise", "hand off", "postpone")),
+        cancels=st.booleans(),
+        fresh=st.booleans(),
+        way=ways,
+    )
+    def run_again(self, which: int, how: str, cancels: bool, fresh: bool, way: Way) -> None:
+        """S9.3, S20.4: an attempt with a step, a retry, and the same once more."""
+        for _ in range(2):
+            if running := self._running():
+                task_id = running[which % len(running)]
+                self._in_turn(
+                    partial(self.have_step, which=which, name="a", raises=False, fault=None),
+                    partial(self.finish, which=which, how=how, fault=None),
+                    *([partial(self.cancel, which=task_id, force=False, way=None)] if cancels else []),
+                    partial(self.retry, which=task_id, dependents=True, causes=False, fresh=fresh, way=way),
+                )
 
     @precondition(lambda self: self._running())
     @rule(
@@ -194,7 +232,7 @@ class QueueWalk(RuleBasedStateMachine):
     )
     def have_step(self, which: int, name: str, raises: bool, fault: Fault | None) -> None:
         """S20.1, S20.2: each call of a function would return another value."""
-        running, value = self._running(), None if raises else len(self.trail)
+        running, value = self._running(), None if raises else next(self._values)
         for side in self.sides.values():
             side.fail_next(fault)
         self._each(lambda side: side.step(running[which % len(running)], name, value))
@@ -220,7 +258,7 @@ class QueueWalk(RuleBasedStateMachine):
             side.finish(running, how, fault)
 
     @rule(which=chances, force=st.booleans(), way=ways)
-    def cancel(self, which: int, force: bool, way: Way) -> None:
+    def cancel(self, which: int | str, force: bool, way: Way) -> None:
         """S6.1."""
         task_id = self._pick(which)
         self._call(
@@ -259,7 +297,7 @@ class QueueWalk(RuleBasedStateMachine):
         )
 
     @rule(which=chances, dependents=st.booleans(), causes=st.booleans(), fresh=st.booleans(), way=ways)
-    def retry(self, which: int, dependents: bool, causes: bool, fresh: bool, way: Way) -> None:
+    def retry(self, which: int | str, dependents: bool, causes: bool, fresh: bool, way: Way) -> None:
         """S6.3, S6.8, S20.4."""
         task_id = self._pick(which, lambda item: item.status in (*REOPENABLE, "retryScheduled"))
         self._call(
@@ -384,6 +422,12 @@ class QueueWalk(RuleBasedStateMachine):
                 # Otherwise something has expired that it will notice later (S8.2).
                 assert [task.id for task in thirteen.records] == [task.id for task in memory.records]
 
+    def _in_turn(self, *rules: Callable[[], None]) -> None:
+        self.everything_is_as_it_must_be()
+        for one in rules:
+            one()
+            self.everything_is_as_it_must_be()
+
     def _enqueue(self, nodes: Sequence[Node], way: Way) -> None:
         ids = [f"t{next(self._numbers)}" for _ in nodes]
         self._call(
@@ -428,8 +472,10 @@ class QueueWalk(RuleBasedStateMachine):
     def _running(self) -> list[str]:
         return sorted({task_id for side in self.sides.values() for task_id in side.oracle.running})
 
-    def _pick(self, which: int, suits: Callable[[Item], bool] = lambda _: True) -> str:
-        """Return an id, mostly of a task that suits the rule."""
+    def _pick(self, which: int | str, suits: Callable[[Item], bool] = lambda _: True) -> str:
+        """Return an id, mostly of a task that suits the rule; an id stands for itself."""
+        if isinstance(which, str):
+            return which
         known = list(reversed(self.sides["memory"].oracle.items.values()))
         if which < 7:
             known = list(filter(suits, known)) or known
