@@ -17,7 +17,7 @@ class _Queue:
     def __init__(self) -> None:
         self.losses = 0
 
-    def lose_claim(self) -> None:
+    def lose_claim(self, **_: object) -> None:
         """Take note."""
         self.losses += 1
 

@@ -588,15 +588,26 @@ class QueueStorage(ABC):
         """Release the consumer claim; a no-op without one."""
         self._consumer_claimed = False
 
-    def end_claim(self) -> None:
+    def end_claim(self, *, stays_open: bool = False) -> Callable[[], bool] | None:
         """Notify the consuming queue, if any, that it has lost its claim.
 
-        An adapter calls this from a `close` that releases the claim.
+        An adapter calls this from a `close` that releases the claim, and when another queue has had the claim.
+
+        Args:
+            stays_open: whether the storage can still be used; the queue then stands by until the claim is free.
+
+        Returns:
+            If there is such a queue, a function for any thread that says whether one of its handlers still runs. A
+            `close` that can should keep the claim so long.
         """
         consumer = None if self.consumed_by is None else self.consumed_by()
         self.consumed_by = None
-        if consumer is not None:
-            consumer.lose_claim()
+        if consumer is None:
+            return None
+        is_working: Callable[[], bool] = (
+            consumer.lose_claim(stays_open=True) if stays_open else consumer.lose_claim()
+        )
+        return is_working
 
     async def close(self) -> None:  # noqa: B027  # most adapters have something to close, not all
         """Close files and threads; closing twice is a no-op. Default: nothing to do."""

@@ -8,17 +8,20 @@ import platform
 import stat
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
+from threading import Lock, Thread
 from typing import TYPE_CHECKING, Final
 
 import attrs
 
 from durable_queue.errors import QueueInUseError, StorageError
 from durable_queue.health import Consumer, Outage
+from durable_queue_sqlite._folder_lock import FolderLock
 from durable_queue_sqlite._opening import MEMORY, Identity, identity
+from durable_queue_sqlite._owner import create_file
 
 if sys.platform != "win32":
     import fcntl
@@ -29,12 +32,17 @@ if TYPE_CHECKING:
 _NOTE_AT: Final = int(sys.platform == "win32")
 """Where the holder's JSON begins: on Windows the first byte is locked against reading too."""
 
+_KEEP_POLL_SECONDS: Final = 0.1
+
+_kept: dict[tuple[int, str], Callable[[], bool]] = {}
+"""For each claim that has outlived its storage, by process id and path: what releases it if it is no longer needed."""
+
 
 class ConsumerClaim:
     """The exclusive right to consume (S7.9): a lock on a file beside the database, or a flag for ``:memory:``.
 
     The operating system drops the lock with the process. A forked child does not keep it: filelock closes the
-    inherited descriptor there.
+    inherited descriptor there. Every release looks at the lock file; the `FolderLock` holds even if that is deleted.
 
     Args:
         path: the resolved path of the database.
@@ -44,6 +52,7 @@ class ConsumerClaim:
         self._path = path
         self._lock_path = MEMORY if path == MEMORY else f"{path}.lock"
         self._lock: FileLock | None = None
+        self._folder_lock = FolderLock(path)
         self._locked: Identity = None
         self._is_held = self._is_borrowed = False
         self._note = Consumer()
@@ -59,8 +68,15 @@ class ConsumerClaim:
             raise QueueInUseError(f"{name}: a live queue consumes it through this object already")
         self._is_borrowed = is_borrowed
         self._note = Consumer()
-        self._take()
+        if self._path != MEMORY:
+            self._take(self.holder)
+            self._folder_lock.acquire()
         self._is_held = True
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this object holds it."""
+        return self._is_held
 
     @property
     def is_consuming(self) -> bool:
@@ -68,9 +84,21 @@ class ConsumerClaim:
         return self._is_held and not self._is_borrowed
 
     def holder(self) -> Consumer | None:
-        """Return who holds the claim, or None."""
-        if not self._is_locked():
-            return None
+        """Return who holds the claim, or None if it is known to be free."""
+        if release_if_unused := _kept.get((os.getpid(), self._path)):
+            release_if_unused()
+        found = self._file_holder()
+        if (found is None or not found.is_confirmed) and self._folder_lock.is_locked():
+            return self._read_note()
+        return found
+
+    def _file_holder(self) -> Consumer | None:
+        try:
+            return self._read_note() if self._is_locked() else None
+        except PermissionError:
+            return Consumer(is_confirmed=False)
+
+    def _read_note(self) -> Consumer:
         try:
             with Path(self._lock_path).open("rb") as file:
                 file.seek(_NOTE_AT)
@@ -94,7 +122,7 @@ class ConsumerClaim:
     def _is_locked(self) -> bool:
         try:
             file = Path(self._lock_path).open("rb", buffering=0)  # noqa: SIM115 - its errors mean something else
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError:
             return False
         with file:
             try:
@@ -135,9 +163,7 @@ class ConsumerClaim:
         return self._is_held and identity(self._lock_path) != self._locked
 
     def renew(self) -> None:
-        """Acquire the claim again if its lock file was deleted.
-
-        A lock on a deleted file has no effect: the next queue creates a new file and locks that.
+        """Make the lock file again if it was deleted; until then, a queue that sees no `FolderLock` can start.
 
         Raises:
             QueueInUseError: another queue has had the claim meanwhile, and with it the tasks; this claim has ended.
@@ -150,7 +176,7 @@ class ConsumerClaim:
                 raise QueueInUseError(
                     f"{self._path}: another queue has consumed this file since its lock was deleted"
                 )
-            self._take()
+            self._take(self._file_holder)
         except QueueInUseError:
             self.release()
             raise
@@ -177,6 +203,7 @@ class ConsumerClaim:
     def release(self) -> None:
         """Release the claim, if it is held."""
         self._is_held = False
+        self._folder_lock.release()
         if self._lock is not None:
             with suppress(OSError):
                 if identity(self._lock_path) == self._locked:
@@ -184,9 +211,31 @@ class ConsumerClaim:
             self._lock.release()
             self._lock = None
 
-    def _take(self) -> None:
-        if self._path == MEMORY:
+    def release_after(self, is_needed: Callable[[], bool]) -> None:
+        """Release the claim once a function, which any thread may call, returns False; do not wait for that."""
+        if self._lock is None or not is_needed():
+            self.release()
             return
+        key, releasing = (os.getpid(), self._path), Lock()
+
+        def release_if_unused() -> bool:
+            with releasing:
+                if self._is_held and not is_needed():
+                    _kept.pop(key, None)
+                    self.release()
+                return not self._is_held
+
+        def poll() -> None:
+            while not release_if_unused():
+                time.sleep(_KEEP_POLL_SECONDS)
+
+        self.publish(is_stopped=True, outage=None)
+        _kept[key] = release_if_unused
+        # No thread starts while the interpreter exits, and then the claim ends with the process.
+        with suppress(RuntimeError):
+            Thread(target=poll, name="durable_queue lock", daemon=True).start()
+
+    def _take(self, find_holder: Callable[[], Consumer | None]) -> None:
         from filelock import FileLock, Timeout  # noqa: PLC0415 - slow to load, and only for a consumer
 
         # Every user who may write to the database may consume it.
@@ -196,14 +245,18 @@ class ConsumerClaim:
         holder, give_up_at = None, time.monotonic() + 1
         try:
             # A refusal without a holder comes from another process's look at the lock.
-            while not lock.is_locked and (holder := self.holder()) is None and time.monotonic() < give_up_at:
+            while not lock.is_locked and time.monotonic() < give_up_at:
+                if (holder := find_holder()) is not None and holder.is_confirmed:
+                    break
+                if sys.platform != "win32":
+                    create_file(Path(self._lock_path), mode, like=Path(self._path))
                 with suppress(Timeout):
                     lock.acquire(timeout=0.002, poll_interval=0.001)
         except PermissionError as error:
             raise StorageError(
                 f"{self._path}: {self._lock_path}, by which one queue consumes at a time, belongs to another user who "
-                f"keeps this one out: {error.strerror}; delete it while no queue runs, or keep the queue in a folder "
-                "that is not open to all",
+                f"keeps this one out: {error.strerror}; give it the owner, group and permissions of the database, "
+                "and keep the queue in a folder that is not open to all",
                 kind="denied",
             ) from error
         if not lock.is_locked:

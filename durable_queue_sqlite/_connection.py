@@ -92,12 +92,12 @@ class Connection:
     Attributes:
         path: that of the session.
         is_inherited: whether this process is a fork of the one that opened it.
-        on_closing: called when it is about to be closed.
+        on_closing: called when it is about to be closed; returns what `QueueStorage.end_claim` does.
     """
 
     def __init__(self, session: Session) -> None:
         self.path = session.path
-        self.on_closing: Callable[[], object] = lambda: None
+        self.on_closing: Callable[[], Callable[[], bool] | None] = lambda: None
         self._session = session
         self.is_inherited = False
         _made.add(self)
@@ -226,7 +226,8 @@ class Connection:
         return call.outcome()
 
     def _start_closing(self) -> asyncio.Task[None]:
-        self.on_closing()
+        if (is_working := self.on_closing()) is not None:
+            self._session.is_claim_needed = is_working
         self._closing = asyncio.Task(self._shut())
         return self._closing
 

@@ -1,7 +1,7 @@
 """Open file description (OFD) locks, for which Python has no function.
 
-Unlike other locks on a range of bytes, one stays when its process closes another descriptor of the file. Linux and macOS
-have them.
+Unlike other locks on a range of bytes, one stays when its process closes another descriptor of the file. Linux and
+macOS have them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ if sys.platform != "win32":
 
 
 class Abi(NamedTuple):
-    """A system's ``F_OFD_GETLK``, ``F_OFD_SETLK`` and ``struct flock``. A Python built with old headers lacks the names."""
+    """A system's ``F_OFD_GETLK``, ``F_OFD_SETLK`` and ``struct flock``; not every build of Python has the names."""
 
     get: int
     set: int

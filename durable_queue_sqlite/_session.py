@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from threading import Event, Thread, current_thread
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
 from durable_queue.mailbox import MOST_ARRIVALS, News
@@ -35,6 +35,8 @@ from durable_queue_sqlite._row_cache import RowCache
 _Result = TypeVar("_Result")
 Until: TypeAlias = Callable[[_rows.Row], bool] | None
 
+_USUAL_CHECKPOINTS: Final = "PRAGMA wal_autocheckpoint = 1000"
+
 
 class Session:
     """One open database, for one thread; every method runs there, unless it says otherwise.
@@ -52,6 +54,7 @@ class Session:
         has_markers: whether any effect is marked as done, as of the last own write.
         has_steps: whether any step may be stored, likewise.
         claim: the right to consume, held or not.
+        is_claim_needed: says whether the claim has to outlive `close`, because a handler still runs.
         has_other_writers: whether others have written since it was opened.
         is_cancelled: says whether the caller of the operation under way was cancelled.
         is_repeating: whether the write under way may be stored already.
@@ -71,6 +74,7 @@ class Session:
         self.cache = RowCache()
         self.has_markers = self.has_steps = False
         self.claim = ConsumerClaim(path)
+        self.is_claim_needed: Callable[[], bool] = lambda: False
         self.has_other_writers = False
         self.is_repeating = False
         self.is_cancelled: Callable[[], bool] | None = None
@@ -112,11 +116,12 @@ class Session:
 
     def close(self) -> None:
         """Close the database and give the claim back; closing twice is a no-op."""
-        self._is_open = False
+        was_open, self._is_open = self._is_open, False
         try:
             self._disconnect()
         finally:
-            self.claim.release()
+            if was_open:
+                self.claim.release_after(self.is_claim_needed)
 
     @property
     def has_log(self) -> bool:
@@ -192,12 +197,22 @@ class Session:
 
     def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:
         """Commit statements about requests, waiting at most `timeout` for a lock."""
+
+        def commit() -> None:
+            # The consumer commits the answer, and checkpoints then; see `_may_checkpoint`.
+            self.database.execute(sql.NO_CHECKPOINTS).fetchall()
+            try:
+                self.write(lambda: work(self.database))
+            finally:
+                if self._database is not None:
+                    self._database.execute(_USUAL_CHECKPOINTS).fetchall()
+
         if timeout is None:
-            self.write(lambda: work(self.database))
+            commit()
             return
         try:
             with self.busy_timeout(timeout):
-                self.write(lambda: work(self.database))
+                commit()
         except sqlite3.OperationalError as error:
             # Wrapped here, or `perform` would take it for a full wait and shorten those of the next calls.
             raise error_for(self.path, "request", error) from error
@@ -228,8 +243,20 @@ class Session:
         is_replaced = log_lock is not None and log_lock.is_replaced()
         if log_lock is not None:
             log_lock.release(may_delete=not is_replaced)
-        if database is not None:
-            (abandon_database if is_replaced else close_database)(database)
+        if database is None:
+            return
+        if is_replaced:
+            abandon_database(database)
+        elif log_lock is None or self._may_checkpoint():
+            close_database(database)
+        else:
+            database.close()
+
+    def _may_checkpoint(self) -> bool:
+        """Whether no other queue consumes: SQLite's WAL-reset bug needs a checkpoint beside another's write."""
+        with suppress(OSError):
+            return self.claim.is_held or self.claim.holder() is None
+        return False
 
     def _write(self, work: Callable[[], _Result], needs_claim: bool) -> _Result:
         database = self.database

@@ -50,6 +50,17 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
         self._open_connection()
         return self._session.is_live
 
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the file has an older format, which a `SqliteQueueStorage` would migrate."""
+        self._open_connection()
+        return self._session.is_outdated
+
+    @property
+    def is_asking_safe(self) -> bool:
+        """Whether a question to the consumer, which is a write, is out of reach of SQLite's WAL-reset bug."""
+        return _opening.warning() is None or _opening.identity(f"{self.path}-wal") is None
+
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[None]:
         """Make all reads of a block see one state. The log grows meanwhile; without a log, writers wait."""
@@ -84,7 +95,7 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
 
 
 class _ReadOnlySession(Session):
-    is_live = False
+    is_live = is_outdated = False
 
     def _connect(self) -> sqlite3.Connection:
         path = self.path
@@ -93,7 +104,9 @@ class _ReadOnlySession(Session):
         if not os.access(path, os.R_OK):
             raise StorageError(f"{path}: the file cannot be read; run this as its owner", kind="denied")
         self.is_live = _opening.is_writable(path)
-        if not self.is_live and (_opening.is_in_use(path) or self.claim.holder()):
+        if not self.is_live and (
+            _opening.is_in_use(path) or ((holder := self.claim.holder()) and holder.is_confirmed)
+        ):
             raise StorageError(
                 f"{path}: a program has the file open, or was killed with it open; to read it then, SQLite needs write "
                 "permission for the file and its folder; run this as its owner",
@@ -114,7 +127,7 @@ class _ReadOnlySession(Session):
                 # SQLite keeps a database without a name in a private file, which is gone however the process ends.
                 database = self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
                 source.backup(database)
-            self.is_live = False
+            self.is_live, self.is_outdated = False, True
         if is_shared(database):
             database = self._database = with_prefix(database)
         if version < len(MIGRATIONS):

@@ -138,7 +138,8 @@ class SqliteQueueStorage(QueueStorage):
     async def close(self) -> None:
         """Checkpoint, release the consumer claim, close the file and end the thread; closing twice is a no-op.
 
-        In a process that was forked from the one that opened it, nothing happens.
+        While a handler of its queue still runs, the claim is kept (S7.12). In a process that was forked from the one
+        that opened it, nothing happens.
         """
         connection = self._connection
         if connection is not None:
@@ -363,7 +364,13 @@ class SqliteQueueStorage(QueueStorage):
     async def survey(self, now: datetime) -> Survey:
         """Return how many unfinished records there are of each kind, and how large the file and its log are."""
         instant = to_micros(check_instant(now, "now"))
-        return await self._run("survey", _reading.survey, instant)
+
+        def survey(session: Session) -> Survey:
+            # For the warning: only a consumer polls for the writes of others.
+            session.data_version()
+            return _reading.survey(session, instant)
+
+        return await self._run("survey", survey)
 
     @property
     def has_markers(self) -> bool:
@@ -453,7 +460,7 @@ class SqliteQueueStorage(QueueStorage):
         try:
             return await self._run(name, operation, *arguments)
         except QueueInUseError:
-            self.end_claim()
+            self.end_claim(stays_open=True)
             raise
 
     def _run(

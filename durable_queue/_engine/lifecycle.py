@@ -7,6 +7,7 @@ import contextvars
 import logging
 import weakref
 from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -41,7 +42,7 @@ class Lifecycle:
 
     Attributes:
         dispatcher: carries out requests.
-        standby: None unless the queue may stand by.
+        standby: waits for the claim.
         loop: the event loop that the queue belongs to; None before its first use and after a stop.
         process: the process of that loop.
     """
@@ -64,7 +65,8 @@ class Lifecycle:
         self._status = status
         self._waits = waits
         self.dispatcher = dispatcher
-        self.standby = Standby(clock, faults) if standby else None
+        self.standby = Standby(clock, faults)
+        self._starts_as_standby = standby
         self.is_closed = False
         self.loop: asyncio.AbstractEventLoop | None = None
         self.process = Process.current
@@ -122,7 +124,7 @@ class Lifecycle:
         try:
             await self._consume(paused=paused)
         except Exception as error:
-            if self.standby is None or not isinstance(error, QueueInUseError):
+            if not self._starts_as_standby or not isinstance(error, QueueInUseError):
                 # With the attributes of the lines about tasks, so that one filter serves for both.
                 logger.warning(
                     "the queue was not started: %s",
@@ -130,9 +132,11 @@ class Lifecycle:
                     extra={"task_id": None, "task_type": None},
                 )
                 raise
-            self._stand_by(self.standby, paused=paused)
+            self._stand_by(paused=paused)
 
-    def _stand_by(self, standby: Standby, *, paused: bool) -> None:
+    def _stand_by(self, *, paused: bool) -> None:
+        standby = self.standby
+
         async def take_over() -> None:
             if any(attempt.is_running for attempt in self._survivors):
                 raise QueueInUseError("handlers from before the claim was lost are still running")
@@ -145,7 +149,7 @@ class Lifecycle:
         standby.start(take_over)
 
     def _gives_up_waiting(self, seconds: float) -> bool:
-        return self._is_stop_asked or (self.standby is not None and seconds >= 1)
+        return self._is_stop_asked or (self._starts_as_standby and seconds >= 1)
 
     async def _consume(self, *, paused: bool) -> None:
         """Take the consumer claim, recover, then start the worker (S7.1)."""
@@ -212,7 +216,7 @@ class Lifecycle:
 
     def resume(self) -> None:
         """Claim again; for a standby that was started paused, once it takes over."""
-        if self._status.state is RunState.STANDBY and self.standby is not None and self.standby.is_paused:
+        if self._status.state is RunState.STANDBY and self.standby.is_paused:
             self.standby.is_paused = False
             return
         self._require(RunState.RUNNING, RunState.PAUSED, verb="resumed")
@@ -245,7 +249,7 @@ class Lifecycle:
         return interrupted
 
     def _end_standby(self) -> None:
-        if self.standby is not None and self._status.state is RunState.STANDBY:
+        if self._status.state is RunState.STANDBY:
             self.standby.stop()
             self._enter(RunState.IDLE)
 
@@ -382,8 +386,19 @@ class Lifecycle:
         if self._status.state is RunState.IDLE and not self._is_starting and not self._survivors:
             await self._release_claim()
 
-    def lose_claim(self) -> None:
-        """Stop consuming at once: the storage was closed, or another queue has taken the claim (S7.9)."""
+    def lose_claim(self, *, stays_open: bool = False) -> Callable[[], bool]:
+        """Stop consuming at once; see `QueueStorage.end_claim` (S7.9)."""
+        self._stop_consuming(stands_by=stays_open or self._starts_as_standby)
+        threads, loop, survivors = self._worker.threads, self._worker.loop, self._survivors
+
+        def is_working() -> bool:
+            # A coroutine ends with its event loop, and a thread does not.
+            has_loop = loop is not None and not loop.is_closed()
+            return threads.is_busy or (has_loop and any(attempt.is_running for attempt in survivors))
+
+        return is_working
+
+    def _stop_consuming(self, *, stands_by: bool) -> None:
         self._ledger.has_consumer = False
         if (
             self._status.state in (RunState.IDLE, RunState.STANDBY)
@@ -395,15 +410,15 @@ class Lifecycle:
         self._survivors = [attempt for attempt in self._worker.running if attempt.has_threads]
         # For the answer of a stop that is under way.
         self._worker.put_back += self._abort()
-        if self.standby is None or self._stopping is not None:
+        if not stands_by or self._stopping is not None:
             self._enter(RunState.IDLE if self._stopping is None else RunState.STOPPING)
         else:
-            self._stand_by(self.standby, paused=self._status.state is RunState.PAUSED)
-        is_final = self.standby is None or self.standby.timer is None
+            self._stand_by(paused=self._status.state is RunState.PAUSED)
+        is_final = self.standby.timer is None
         self._faults.report_end(
             QueueStateError(
                 "the queue has lost its claim on the storage, which was closed or is consumed by another queue; "
-                + ("start the queue again to go on" if is_final else "it stands by again")
+                + ("start the queue again to go on" if is_final else "it stands by until the claim is free")
             ),
             is_final=is_final,
         )

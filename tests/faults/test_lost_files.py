@@ -117,8 +117,10 @@ async def test_a_deleted_lock_file_is_made_anew(file, storage, open_queue, clock
 
 
 @pytest.fixture
-async def unlocked(open_queue, file):
+async def unlocked(open_queue, file, monkeypatch):
     """A queue whose lock file was deleted while it runs a task; with the handler and the id of that task."""
+    # Other queues stand for an earlier release, which looks only at the lock file.
+    monkeypatch.setattr("durable_queue_sqlite._folder_lock.FolderLock.is_locked", lambda _: False)
     handler = Handler()
     queue = await open_queue(handler)
     task_id = await queue.enqueue(Work(1), retry_policy=RetryPolicy.fixed(max_attempts=2, delay=timedelta(0)))
@@ -128,8 +130,8 @@ async def unlocked(open_queue, file):
     return queue, handler, task_id
 
 
-async def test_a_queue_whose_place_was_taken_becomes_idle(open_queue, unlocked, clock):
-    """S7.9: with the lock file deleted another queue can take over; the first leaves the tasks to it, for good."""
+async def test_a_queue_whose_place_was_taken_stands_by(open_queue, unlocked, clock):
+    """S7.9: with the lock file deleted another queue can take over; the first leaves the tasks to it."""
     first, handler, task_id = unlocked
     second = await open_queue(succeed)
     async with second:
@@ -139,11 +141,9 @@ async def test_a_queue_whose_place_was_taken_becomes_idle(open_queue, unlocked, 
             clock.advance(SECOND)
             while (await anext(failures)).operation != "consume":
                 pass
-        assert first.run_state is RunState.IDLE
+        assert first.run_state is RunState.STANDBY
         await handler.cancelled.wait()
         await first.enqueue(Work(2), delay=timedelta(hours=1))
-        with pytest.raises(QueueInUseError):
-            await first.start()
     assert await first.stop() == []
     assert await second.get_task(task_id) == ended
     assert handler.starts == 1
@@ -160,10 +160,10 @@ async def test_an_outcome_that_comes_after_the_place_was_taken_is_not_written(op
     await next_handler.began.wait()
     with first.subscribe(QueueStorageFailure) as failures:
         handler.released.set()
-        while not getattr(await anext(failures), "is_final", False):
+        while (await anext(failures)).operation != "consume":
             pass
     task = await second.get_task(task_id)
     assert (task.status, task.attempts) == (TaskStatus.RUNNING, 2)
-    assert first.run_state is RunState.IDLE
+    assert first.run_state is RunState.STANDBY
     next_handler.released.set()
     assert (await second.wait(task_id)).attempts == 2

@@ -84,7 +84,7 @@ async def test_a_value_that_comes_after_the_storage_was_closed(clock, file, capl
 
 @pytest.mark.parametrize("same_queue", [False, True])
 async def test_a_handler_that_ends_late_leaves_the_new_claim_alone(clock, file, same_queue):
-    """S7.9: the claim ended with the storage; whoever has taken it since keeps it when the old handler ends."""
+    """S7.12: the claim outlives the storage until the old handler ends; whoever takes it then keeps it."""
     handler, storage = Handler(swallows=9), SqliteQueueStorage(file)
     async with storage:
         first = DurableQueue(storage, clock=clock)
@@ -92,11 +92,8 @@ async def test_a_handler_that_ends_late_leaves_the_new_claim_alone(clock, file, 
     async with storage:
         second = DurableQueue(storage, clock=clock)
         second.register(Work, succeed)
-        if not same_queue:
-            await second.start()
         handler.released.set()
-        if same_queue:
-            await start_when_possible(first)
+        await (start_when_possible(first) if same_queue else second.start())
         for _ in range(5):
             await second.counts()
             await settle()

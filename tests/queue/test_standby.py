@@ -98,9 +98,11 @@ async def test_a_take_over_that_fails_is_reported_and_repeated(queue, make_queue
     assert_task(await standby.wait(await standby.enqueue(Work())), "completed")
 
 
-async def test_a_lost_claim_leads_back_to_standby(programs, clock):
-    """S19.2."""
-    first, second = await programs.open(standby=True), await programs.open()
+@pytest.mark.parametrize("was_standby", [True, False])
+async def test_a_lost_claim_leads_back_to_standby(programs, clock, monkeypatch, was_standby):
+    """S19.2: the second queue stands for an earlier release, which looks only at the lock file."""
+    monkeypatch.setattr("durable_queue_sqlite._folder_lock.FolderLock.is_locked", lambda _: False)
+    first, second = await programs.open(standby=was_standby), await programs.open()
     first.register(Work, succeed)
     await first.start()
     await first.drain()

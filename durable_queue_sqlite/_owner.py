@@ -1,0 +1,33 @@
+"""Files beside a database belong to its owner, as SQLite's own do: a command under sudo must not lock a service out."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+
+def create_file(path: Path, mode: int, *, like: Path) -> None:
+    """Create an empty file with the owner and group of another, as far as permitted; leave an existing one alone."""
+    with suppress(FileExistsError):
+        _hand_over(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode), like)
+
+
+def create_folder(path: Path, *, like: Path) -> None:
+    """Create a private folder as `create_file` does a file."""
+    if not path.is_dir():
+        path.mkdir(mode=0o700, exist_ok=True)
+        if sys.platform != "win32":
+            _hand_over(os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW), like)
+
+
+def _hand_over(descriptor: int, like: Path) -> None:
+    # By descriptor: the owner of the folder could put a link under the name.
+    try:
+        if sys.platform != "win32":
+            with suppress(OSError):
+                model = like.stat()
+                os.fchown(descriptor, model.st_uid if os.geteuid() == 0 else -1, model.st_gid)
+    finally:
+        os.close(descriptor)
