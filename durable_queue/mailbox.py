@@ -100,7 +100,10 @@ class Mailbox(ABC):
     Attributes:
         news: appended to by the storage in `changes_elsewhere` and `apply`, from the first `changes_elsewhere` of a
             claim on; the queue empties it.
+        allows_questions: whether `explain`, `health` and `progress` may post one; else they return what is stored.
     """
+
+    allows_questions = True
 
     def __init__(self) -> None:
         # Bounded: behind a wrapper that hides the mailbox it is never emptied.

@@ -17,6 +17,10 @@ import cattrs
 
 from durable_queue import TaskStatus
 from durable_queue._command.logs import open_private
+from durable_queue_sqlite._owner import create_file
+
+if sys.platform == "darwin":
+    import fcntl
 
 
 @attrs.define
@@ -64,6 +68,7 @@ class Journal:
 
     def __init__(self, database: Path) -> None:
         self.path = Path(f"{os.path.realpath(database)}-runs")
+        self._database = database
 
     def read(self) -> dict[str, Record]:
         """Return the records by group.
@@ -92,11 +97,24 @@ class Journal:
         if records.get(group) == record:
             return
         records = {key: other for key, other in records.items() if other.place != record.place}
+        self._replace(json.dumps(cattrs.unstructure(records | {group: record}, dict[str, Record])).encode())
+
+    def copy_to(self, other: Journal) -> None:
+        """Replace the file of another journal by a copy of this one, whole or not at all."""
+        other._replace(self.path.read_bytes())
+
+    def _replace(self, content: bytes) -> None:
         draft = Path(f"{self.path}.new")
-        with open(draft, "w", encoding="ascii", opener=open_private) as file:
-            file.write(json.dumps(cattrs.unstructure(records | {group: record}, dict[str, Record])))
+        draft.unlink(missing_ok=True)
+        create_file(draft, 0o600, like=self._database)
+        with open(draft, "wb", opener=open_private) as file:
+            file.write(content)
             file.flush()
             os.fsync(file.fileno())
+            if sys.platform == "darwin":
+                # A plain fsync leaves the data in the drive's cache. Not every file system has the other.
+                with contextlib.suppress(OSError):
+                    fcntl.fcntl(file, fcntl.F_FULLFSYNC)
         draft.replace(self.path)
         if sys.platform != "win32":
             # Some file systems cannot sync a folder.

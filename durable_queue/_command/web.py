@@ -17,7 +17,7 @@ from durable_queue._display import visible
 _HOST = "127.0.0.1"
 
 
-def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool) -> int:
+def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool, ask: bool = False) -> int:
     """Serve the dashboard of a database or a jobs file until a signal ends it; return the exit status."""
     try:
         import uvicorn  # noqa: PLC0415 - an extra
@@ -32,7 +32,7 @@ def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool) -> int
         queue_file.require()
     except CommandError as error:
         return _fail(*error.args)
-    source = FileSource(queue_file.database)
+    source = FileSource(queue_file.database, ask=ask)
     app = Dashboard(source, allow_changes=not read_only, show_payloads=show_payloads)
     try:
         listener = socket.create_server((_HOST, port))

@@ -17,11 +17,17 @@ from durable_queue_sqlite import ReadOnlySqliteStorage
 
 
 class FileSource(Source):
-    """Opens a file for each request, so that it can be replaced between two, and for writing only for a change."""
+    """Opens a file for each request, so that it can be replaced between two, and for writing only for a change.
+
+    Args:
+        path: the database.
+        ask: whether to ask the consumer even where that write is exposed to SQLite's WAL-reset bug.
+    """
 
     payload_option = "--payload"
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, ask: bool = False) -> None:
+        self._ask = ask
         self.title = path.name
         self._path = path
         self._reading = asyncio.Lock()
@@ -39,6 +45,9 @@ class FileSource(Source):
                     return await work(self._copy[0])
                 await self.close()
                 storage = await stack.enter_async_context(ReadOnlySqliteStorage(self._path))
+                self.asks_consumer = self._ask or storage.is_asking_safe
+                if storage.consumer_mailbox is not None:
+                    storage.consumer_mailbox.allows_questions = self.asks_consumer
                 queue = DurableQueue(storage)
                 stack.push_async_callback(queue.close)
                 if not storage.is_live:
@@ -51,8 +60,8 @@ class FileSource(Source):
     async def change(self, work: Work[T]) -> T:
         file = QueueFile(self._path)
         try:
-            async with self._changing, file.storage, file.writing() as (queue, _):
-                return await work(queue)
+            async with self._changing, file.storage:
+                return await file.change(work)
         finally:
             self._keep_until = 0.0
 

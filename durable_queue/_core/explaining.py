@@ -140,11 +140,11 @@ async def explain_group(step: Step, group: str, situation: Situation) -> GroupEx
     )
 
 
-def unanswered(found: _Explained, consumer: Consumer) -> _Explained:
+def unanswered(found: _Explained, consumer: Consumer, silence: str = "did not answer") -> _Explained:
     """Return an explanation from the storage alone, marked as lacking the answer of the consumer (S19.7)."""
-    sentence = sentences.unanswered(found.sentence, consumer)
+    sentence = sentences.unanswered(found.sentence, consumer, silence)
     if isinstance(found, GroupExplanation):
-        members = tuple(unanswered(member, consumer) for member in found.members)
+        members = tuple(unanswered(member, consumer, silence) for member in found.members)
         return attrs.evolve(found, sentence=sentence, members=members)
     return attrs.evolve(found, sentence=sentence, is_unanswered=True)
 

@@ -240,7 +240,7 @@ def _time(instant: datetime) -> str:
     return f"{instant:%Y-%m-%d %H:%M:%S} UTC"
 
 
-def unanswered(sentence: str, consumer: Consumer) -> str:
+def unanswered(sentence: str, consumer: Consumer, silence: str = "did not answer") -> str:
     """Return a sentence made from the storage alone, with the reason why there is no more (S19.7)."""
     stored = sentence.replace(f" {_QUEUE_SENTENCES[ReasonKind.QUEUE_IDLE]}", "")
-    return f"{stored} This is all that the file tells: the consumer, {consumer}, did not answer."
+    return f"{stored} This is all that the file tells: the consumer, {consumer}, {silence}."

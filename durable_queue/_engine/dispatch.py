@@ -109,9 +109,16 @@ class Dispatcher:
             consumer = await mailbox.consumer()
             if consumer is None or consumer.is_borrowed:
                 return None, None
+            if not mailbox.allows_questions:
+                return None, consumer
             return await self._send(question, meanwhile), consumer
         except (TimeoutError, QueueInUseError, StorageError):
             return None, consumer
+
+    @property
+    def silence(self) -> str:
+        """Why `ask` has no answer from a consumer, as the end of a sentence about that."""
+        return "did not answer" if self._mailbox.allows_questions else "was not asked"
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each running task, wherever it runs."""

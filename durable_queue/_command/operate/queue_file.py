@@ -6,10 +6,11 @@ import difflib
 import os
 import re
 import unicodedata
-from collections.abc import AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from pathlib import Path
+from typing import TypeVar
 
 from durable_queue import (
     CorruptRecordError,
@@ -19,13 +20,16 @@ from durable_queue import (
     StoredTask,
     TaskStatus,
 )
+from durable_queue._command.job_values import quoted
 from durable_queue._command.operate.output import name_of, state_of, warn
 from durable_queue._command.stored_run import current_group, database_of, job_name, stored_place
-from durable_queue._command.terminal import command_line
+from durable_queue._command.terminal import can_be_pasted, command_line
 from durable_queue._display import describe_time, short_id, visible
 from durable_queue._ordering import order_key
-from durable_queue.storage import TaskFilter
+from durable_queue.storage import Change, TaskFilter
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
+
+_T = TypeVar("_T")
 
 PAGE = 200
 
@@ -37,6 +41,23 @@ _ESCAPE = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u[02][0-9a-f]{3})")
 
 class CommandError(Exception):
     """The command cannot be done. The arguments are the message, and lines to print below it."""
+
+
+class _Rehearsal(ReadOnlySqliteStorage):
+    """Lets a queue decide on changes, and refuses the first that it would store."""
+
+    would_change = False
+
+    async def acquire_consumer(self) -> None:
+        """Take no claim."""
+
+    async def apply(self, changes: Sequence[Change]) -> None:
+        self.would_change = True
+        await super().apply(changes)
+
+    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
+        self.would_change = True
+        await super().forget_steps(task_ids, changes)
 
 
 class QueueFile:
@@ -89,6 +110,20 @@ class QueueFile:
             await self.storage.close()
             await self.open()
 
+    async def change(self, work: Callable[[DurableQueue], Awaitable[_T]]) -> _T:
+        """Return the result of work that may change tasks, and migrate the file only if it does; see `writing`."""
+        if self.storage.is_outdated:
+            async with _Rehearsal(self.storage.path) as rehearsal:
+                try:
+                    result = await work(DurableQueue(rehearsal))
+                    if not rehearsal.would_change:
+                        return result
+                except StorageError:
+                    if not rehearsal.would_change:
+                        raise
+        async with self.writing() as (queue, _):
+            return await work(queue)
+
     @asynccontextmanager
     async def writing(self) -> AsyncIterator[tuple[DurableQueue, SqliteQueueStorage]]:
         """Open the file for changes.
@@ -96,7 +131,7 @@ class QueueFile:
         Raises:
             QueueInUseError: that would migrate the file under a consumer of an older release.
         """
-        if not self.storage.is_live and await self.queue.consumer() is not None:
+        if self.storage.is_outdated and await self.queue.consumer() is not None:
             raise QueueInUseError(
                 f"{self.database}: a program with an older durable-queue works on the file and takes no requests, "
                 "so nothing was changed; stop or upgrade it first"
@@ -104,7 +139,7 @@ class QueueFile:
         if not self.database.exists():
             raise StorageError(f"{self.database} has been deleted", kind="missing")
         async with SqliteQueueStorage(self.storage.path, shared=None) as storage:
-            if not self.storage.is_live:
+            if self.storage.is_outdated:
                 warn(f"{self.database} now has the format of this release; upgrade the programs that open it")
             queue = DurableQueue(storage)
             try:
@@ -174,7 +209,7 @@ class QueueFile:
         close = difflib.get_close_matches(
             text, [job_name(one) or one.name or short_id(one.id) for one in newest], 1
         )
-        hint = f'; did you mean "{close[0]}"?' if close else "."
+        hint = f"; did you mean {quoted(close[0])}?" if close else "."
         raise CommandError(
             f'{self.path} has no {self.noun} "{text}"{hint} Give a name, or at least the last {MIN_SUFFIX} '
             "characters of an id, as printed by:",
@@ -218,8 +253,7 @@ class QueueFile:
         for task_id in ids:
             task = await self.queue.get_task(task_id)
             name = (job_name(task) or task.name or "") if task else ""
-            is_plain = name.isprintable() and name.strip()
-            is_unique = is_plain and [one.id for one in await self._matches(name)] == [task_id]
+            is_unique = can_be_pasted(name) and [one.id for one in await self._matches(name)] == [task_id]
             words.append(name if is_unique else task_id)
         if any(word.startswith("-") for word in words):
             return command_line(verb, *options, "--", _argument(self.path), *map(visible, words))

@@ -92,8 +92,7 @@ async def backup(file: QueueFile, options: Namespace, out: Output) -> int:
     out.record({"file": str(file.database), "copy": str(target), "bytes": size})
     out.say(f"copied {file.database} to {target} ({_megabytes(size)})")
     if runs.exists():
-        runs_copy.touch(0o600)
-        runs_copy.write_bytes(runs.read_bytes())
+        Journal(file.database).copy_to(Journal(target))
         out.say(f"copied the outcomes of jobs to {runs_copy.name}; keep both files together")
     else:
         runs_copy.unlink(missing_ok=True)
@@ -109,21 +108,23 @@ async def purge(file: QueueFile, options: Namespace, out: Output) -> int:
             f"purged jobs would run again, because {runs.name} is missing. This writes it:", run
         )
     counts, sizes = await file.queue.counts(), {}
+    # An instant, because the queue takes no duration above a year.
+    now = datetime.now(UTC)
+    before = now - min(options.older_than, now - datetime.min.replace(tzinfo=UTC))
     if options.dry_run:
-        deleted = await file.queue.preview().purge(statuses=statuses, older_than=options.older_than)
+        deleted = await file.queue.preview().purge(statuses=statuses, older_than=before)
+    elif not options.compact:
+        deleted = await file.change(lambda queue: queue.purge(statuses=statuses, older_than=before))
     else:
         async with file.writing() as (queue, storage):
-            deleted = await queue.purge(statuses=statuses, older_than=options.older_than)
-            if options.compact:
-                try:
-                    saved = await storage.compact()
-                except DurableQueueError as error:
-                    error.add_note(
-                        f"Only --compact failed; purge deleted {describe_count(deleted, file.noun)}."
-                    )
-                    raise
-                size = file.database.stat().st_size
-                sizes = {"bytesBefore": size + saved, "bytesAfter": size}
+            deleted = await queue.purge(statuses=statuses, older_than=before)
+            try:
+                saved = await storage.compact()
+            except DurableQueueError as error:
+                error.add_note(f"Only --compact failed; purge deleted {describe_count(deleted, file.noun)}.")
+                raise
+            size = file.database.stat().st_size
+            sizes = {"bytesBefore": size + saved, "bytesAfter": size}
     kept = {
         one.value: counts[one]
         for one in (TaskStatus.FAILED, TaskStatus.CANCELLED)
