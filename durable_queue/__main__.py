@@ -47,6 +47,7 @@ A jobs file:
 Exit status: 0 every job completed; 1 a job failed or was cancelled; 2 nothing was run, because of the usage, \
 the file or the database; 128 and the signal's number (130, 143) when stopped."""
 
+_ASK = "ask the running program for live figures, also with a SQLite that is unsafe for two writers"
 _TASK = "a task's name, its id, or the end of its id"
 
 
@@ -71,7 +72,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from durable_queue._command.web import serve
 
         return serve(
-            options.file, port=options.port, read_only=options.read_only, show_payloads=options.payload
+            options.file,
+            port=options.port,
+            read_only=options.read_only,
+            show_payloads=options.payload,
+            ask=options.ask,
         )
     if options.command == "completion":
         sys.stdout.write(commands.completion(options.shell))
@@ -192,6 +197,7 @@ class _Commands:
         add("--every", metavar="TIME", type=_duration, help="the time between updates (default: 1s)")
         add("--once", action="store_true", help="print one update and exit")
         add("--forever", action="store_true", help="go on when all tasks have ended")
+        add("--ask", action="store_true", help=_ASK)
 
         add = self._on_file("graph", "draw the dependencies", "Alike tasks are folded into one line.")
         add(
@@ -312,6 +318,7 @@ class _Commands:
         add = self._on_file("web", "serve a dashboard on this computer", payload=True)
         add("--port", metavar="N", type=_number(0, 65535), default=0, help="the port (default: a free one)")
         add("--read-only", action="store_true", help="allow no changes")
+        add("--ask", action="store_true", help=_ASK)
 
         epilog = 'In ~/.bashrc, or with zsh in ~/.zshrc after compinit:\n\n eval "$(durable-queue completion bash)"'
         completion = self._add("completion", "print a completion script for bash or zsh", epilog=epilog)

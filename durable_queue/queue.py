@@ -1183,7 +1183,7 @@ class DurableQueue:
         if told is None and consumer is not None:
             counts["outage"] = consumer.outage
             counts["warning"] = (
-                f"the consumer, {consumer}, did not answer, so this is all that the file tells"
+                f"the consumer, {consumer}, {self._dispatcher.silence}, so this is all that the file tells"
             )
         return attrs.evolve(told or self._queries.health(), consumer=consumer, **counts)
 
@@ -1230,8 +1230,7 @@ class DurableQueue:
     @property
     def background_timers(self) -> list[TimerHandle]:
         """The armed housekeeping timers, for tools that move a clock from one timer to the next."""
-        standby = self._lifecycle.standby
-        polls = (self._worker.wakeups.poll_timer, None if standby is None else standby.timer)
+        polls = (self._worker.wakeups.poll_timer, self._lifecycle.standby.timer)
         return [*self._retention.timers, *filter(None, polls)]
 
     @property
@@ -1303,7 +1302,7 @@ class DurableQueue:
             self._registry.types or self._worker.is_started
         )
         found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or is_onlooker)
-        return found if consumer is None else explaining.unanswered(found, consumer)
+        return found if consumer is None else explaining.unanswered(found, consumer, self._dispatcher.silence)
 
 
 def _schedule_of(run: StoredTask, rule: ScheduleRule) -> Schedule:

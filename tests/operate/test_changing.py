@@ -144,7 +144,7 @@ def test_a_file_is_not_migrated_under_an_older_consumer(cli):
             "retry q.db failed",
             "cancel q.db held",
             "hold q.db pending",
-            "purge q.db --older-than 0",
+            "purge q.db --older-than 0 --compact",
         ):
             refused = cli(line)
             assert (refused.status, "stop or upgrade" in refused.err) == (3, True)

@@ -91,8 +91,7 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
     before = await file.storage.get_many({*preview.changes, *ids})
     is_consumed = await file.queue.consumer() is not None
     if not options.dry_run and any(not task.status.is_terminal for task in before.values()):
-        async with file.writing() as (queue, _):
-            refused = (await call(queue))[1]
+        refused = (await file.change(call))[1]
     changed = await _report(file, options, out, preview, before=before, without=refused)
     count = describe_count(sum(task.status is TaskStatus.CANCELLED for task in changed), file.noun)
     text = f"{'would cancel' if options.dry_run else 'cancelled'} {count}"

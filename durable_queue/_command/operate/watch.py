@@ -105,7 +105,9 @@ async def watch(file: QueueFile, options: Namespace, out: Output) -> int:
         default = max(1, _PAUSE_FACTOR * (time.process_time() - began))
         until = time.monotonic() + (options.every.total_seconds() if options.every else default)
         can_ask = drawn and frame.counts[TaskStatus.RUNNING] and frame.consumer and frame.consumer.pid
-        progress = await file.queue.progress() if can_ask else {}
+        progress = (
+            await file.queue.progress() if can_ask and (options.ask or file.storage.is_asking_safe) else {}
+        )
         await asyncio.sleep(until - time.monotonic())
         began = time.process_time()
         await file.refresh()
