@@ -204,6 +204,9 @@ class Side:
             while not asking.done():
                 await asyncio.wait([asking], timeout=0.002)
                 self.clock.poll()
+        # A poll that is under way may have looked before the commit.
+        await self._until_idle()
+        self.clock.poll()
         # Only the arrival of a task is announced in both (S19.9).
         self._announced_elsewhere += [event for event in _told(events) if event[0] != "TaskEnqueued"]
         return asking.result()
@@ -277,13 +280,7 @@ class Side:
             self._is_set_back = False
             self._replan()
             await self.queue.get_tasks(limit=1)
-        while True:
-            await settle()
-            purging = self.queue._retention._purging
-            if self.queue._ledger.is_idle and (purging is None or purging.done()):
-                break
-            # Comes behind the step that is under way.
-            await self.queue.get_tasks(limit=1)
+        await self._until_idle()
         self.storage.clear()
         self.records = await self.queue.get_tasks()
         self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
@@ -310,6 +307,15 @@ class Side:
         self._seen = len(self.events)
         self._is_orderly = True
         self.oracle.events.clear()
+
+    async def _until_idle(self) -> None:
+        while True:
+            await settle()
+            purging = self.queue._retention._purging
+            if self.queue._ledger.is_idle and (purging is None or purging.done()):
+                break
+            # Comes behind the step that is under way.
+            await self.queue.get_tasks(limit=1)
 
     def _check_retention(self) -> None:
         """S6.5: what is outdated may go at any time, and has gone after an idle hour."""
