@@ -130,8 +130,8 @@ def _quote_for_windows(word: str) -> str:
     """Quote a word for cmd.exe, and for PowerShell too if it `can_be_pasted`."""
     if re.fullmatch(r"[\w.:/\\=+-]+", word):
         return word
-    # cmd.exe expands %NAME% also between quotes, where nothing can be escaped.
+    # cmd.exe expands %NAME% also between quotes, but knows no variable %"NAME"%.
     parts = word.split("%") if word.count("%") > 1 else [word]
     # A program halves the backslashes before a quote.
     doubled = (re.sub(r'(\\+)(?="|$)', r"\1\1", part).replace('"', '""') for part in parts)
-    return "^%".join(f'"{part}"' for part in doubled)
+    return "%".join(f'"{part}"' for part in doubled)

@@ -52,8 +52,19 @@ def ignore_sigterm():
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
 
+def parent():
+    if sys.platform != "win32":
+        return os.getppid()
+    # Wine 8 crashes in `os.getppid`. This is the last field of a PROCESS_BASIC_INFORMATION.
+    import ctypes
+
+    fields = (ctypes.c_size_t * 6)()
+    ctypes.windll.ntdll.NtQueryInformationProcess(ctypes.c_void_p(-1), 0, fields, ctypes.sizeof(fields), None)
+    return fields[5]
+
+
 def kill_command():
-    os.kill(os.getppid(), 9)
+    os.kill(parent(), 9)
 
 
 if __name__ == "__main__":

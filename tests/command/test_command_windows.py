@@ -1,0 +1,156 @@
+"""What is different on Windows: cmd.exe, consoles, code pages, job objects and the search for programs."""
+
+import ast
+import ctypes
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.command.conftest import LONGEST, SHELL, WAIT, job, script, step
+from tests.platforms import needs_windows
+
+pytestmark = needs_windows
+
+LINES = "echo one>> done\necho two>> done"
+
+
+@pytest.mark.parametrize(
+    "keys", [{"run": LINES}, {"run": LINES, "shell": ["CMD.exe", "/c"]}, {"run": ["tool.bat", LINES]}]
+)
+def test_several_lines_for_cmd_are_refused(bench, keys):
+    bench.write(job(**keys))
+
+    assert bench.run().refusal().startswith('jobs.toml:3: job "a": run has several lines, and cmd.exe')
+
+
+def test_blank_lines_around_a_command_and_lines_for_another_shell_run(bench):
+    bench.write(job("a", "\necho one>> done\n"), job("b", "pass\nnote('done', 'two')", shell=SHELL))
+
+    assert (bench.run().status, bench.read("done")) == (0, ["one", "two"])
+
+
+def test_a_job_is_not_on_the_console_that_gets_ctrl_break(bench):
+    tell = (
+        "import ctypes; ids = (ctypes.c_uint32 * 9)(); ctypes.windll.kernel32.GetConsoleProcessList(ids, 9);"
+        "note('told', (os.getpid() in ids, parent() in ids))"
+    )
+    bench.write(job(run=script(tell)))
+
+    assert bench.start(creationflags=subprocess.CREATE_NO_WINDOW).end().status == 0
+    assert ast.literal_eval(*bench.read("told")) == (True, False)
+
+
+def test_each_line_of_a_log_is_read_in_its_encoding(bench, monkeypatch):
+    monkeypatch.delenv("PYTHONIOENCODING", raising=False)
+    legacy = b"Gr\x94\xe1e"
+    bench.write(job(run=script(f"print('done ✓'); os.write(1, {legacy!r}); fail()")))
+    lines = ["done ✓", legacy.decode(f"cp{ctypes.windll.kernel32.GetOEMCP()}")]
+
+    assert bench.run().lines[-2:] == [f"  | {line}" for line in lines]
+    assert bench.call("log", "jobs.toml", "a").lines[1:-1] == lines
+
+
+@pytest.mark.parametrize(
+    ("program", "settings"),
+    [
+        (r".\tool.exe", "cwd = 'sub dir'"),
+        ("./tool", "cwd = 'sub dir'"),
+        ("tool", "cwd = 'sub dir'"),
+        ("tool", "cwd = 'other'\nenv.Path = '../sub dir'"),
+        ("tool.cmd", "cwd = 'sub dir'"),
+    ],
+)
+def test_a_program_is_found_by_the_folder_and_path_of_its_job(bench, program, settings):
+    for name in ("sub dir", "other"):
+        (bench.folder / name).mkdir()
+    shutil.copy(os.environ["COMSPEC"], bench.folder / "sub dir/tool.exe")
+    (bench.folder / "sub dir/tool.cmd").write_text("@exit 7\n")
+    bench.write(job(run=[program, "/c", "exit", "7"], more=settings))
+
+    assert bench.run().lines[2].startswith("T failed      a: exit status 7;")
+
+
+def test_a_script_without_its_suffix_is_explained(bench):
+    (bench.folder / "tool.cmd").touch()
+    bench.write(job(run=["./tool"]))
+
+    assert "it is a script for cmd.exe; write run as a string" in bench.run().lines[-1]
+
+
+@pytest.mark.parametrize(("status", "told"), [(0xC0000005, "0xc0000005"), (9009, "9009")])
+def test_the_status_of_a_crash_is_hexadecimal(bench, status, told):
+    bench.write(job(run=script(f"os._exit({ctypes.c_int32(status).value})")))
+
+    assert f"a: exit status {told};" in bench.run().lines[-1]
+
+
+def test_what_a_completed_job_has_started_outlives_the_command(bench):
+    go, done = bench.channel("go"), bench.channel("done")
+    bench.write(job(run=script("""spawn("wait(); note('done', 'alive')")""")))
+
+    assert bench.start().end().status == 0
+    go.give()
+    assert done.take() == "alive"
+
+
+KILLED_AT_A_START = """
+import os
+from durable_queue.__main__ import main
+from durable_queue._engine.process_group import JobObject
+
+JobObject.add = lambda _, process: (os.write(2, b"%d" % process.pid), os.kill(os.getpid(), 9))
+main(["run", "jobs.toml"])
+"""
+
+
+def test_a_kill_while_a_job_starts_leaves_no_process(bench):
+    bench.write(job(run=script(WAIT)))
+    command = [sys.executable, "-c", KILLED_AT_A_START]
+    ended = subprocess.run(command, cwd=bench.folder, env=bench.environment, capture_output=True, check=False)
+
+    assert bench.ends(ended.stderr)
+
+
+PRINTS_IN_A_PROCESS = """
+import sys
+from pathlib import Path
+from durable_queue import BlockingQueue, MemoryQueueStorage
+from tests.support import Work
+
+def handle(task, context):
+    print("out", flush=True)
+    print("error", file=sys.stderr, flush=True)
+
+if __name__ == "__main__":
+    queue = BlockingQueue(MemoryQueueStorage())
+    queue.register(Work, handle, run_in="process")
+    with queue:
+        task = queue.wait(queue.enqueue(Work()))
+    Path("told").write_text(f"{sys.stdout} {task.status.value}")
+"""
+
+
+def without_console(bench, *arguments):
+    command = [Path(sys.executable).with_name("pythonw.exe"), *arguments]
+    no_handles = subprocess.STARTUPINFO(dwFlags=subprocess.STARTF_USESTDHANDLES)
+    subprocess.run(
+        command, cwd=bench.folder, env=bench.environment, startupinfo=no_handles, timeout=LONGEST, check=True
+    )
+
+
+def test_a_handler_in_a_process_prints_under_pythonw(bench):
+    bench.write(PRINTS_IN_A_PROCESS, name="program.py")
+    without_console(bench, "program.py")
+
+    assert bench.read("told") == ["None completed"]
+
+
+def test_jobs_run_under_pythonw(bench):
+    bench.write(step("a", then="print('out')"))
+    without_console(bench, "-m", "durable_queue", "run", "jobs.toml")
+
+    assert bench.read("jobs.queue.db-logs/a.log")[1] == "out"
