@@ -130,7 +130,7 @@ def jobs_of_the_command(stage: Stage) -> bool:
 
 def lives_of_queues(stage: Stage) -> bool:
     """Go for long walks through the lives of whole queues."""
-    return stage.command(sys.executable, "-m", "tests.model", "--seed", str(stage.seed))
+    return stage.command(sys.executable, "-m", "tests.model", "--no-shrink", "--seed", str(stage.seed))
 
 
 def crowd_of_processes(stage: Stage) -> bool:
