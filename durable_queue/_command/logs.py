@@ -12,6 +12,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import IO
 
+from durable_queue_sqlite._owner import create_file
+
 _PLAIN = re.compile(r"[a-z0-9_-]+(?:\.[a-z0-9_-]+)*")
 _RESERVED = re.compile(r"(?:con|prn|aux|nul|com\d|lpt\d)(?:\..*)?")
 _LONGEST = 80
@@ -42,6 +44,7 @@ def open_log(path: Path) -> IO[bytes]:
         OSError: it cannot be opened.
     """
     with suppress(FileNotFoundError):
+        create_file(path, 0o600, like=path.parent)
         return open(path, "ab", buffering=0, opener=open_private)
     # The folder may have been deleted during the run, to free space.
     path.parent.mkdir(mode=0o700, exist_ok=True)

@@ -21,6 +21,7 @@ from durable_queue import (
     QueueEvent,
     QueueInUseError,
     QueueStorageFailure,
+    StorageError,
     TaskCancelled,
     TaskCompleted,
     TaskFailed,
@@ -45,6 +46,7 @@ from durable_queue.limits import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
 from durable_queue.tasks import ACTIVE_STATUSES
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
+from durable_queue_sqlite._owner import create_folder
 
 if sys.platform != "win32":
     from durable_queue._command.leftovers import run_below
@@ -210,8 +212,38 @@ class _Call:
                 for record in self._journal.read().values():
                     await self._end_leftovers(record)
             self._journal.path.unlink(missing_ok=True)
+        elif (status := await self._end_without_migration()) is not None:
+            return status
         async with self._open(SqliteQueueStorage(self._database, shared=None)) as queue:
             return await self._run(queue)
+
+    async def _end_without_migration(self) -> int | None:
+        """Refuse, or return the status of a finished run, while an older release can still open its database."""
+        storage = ReadOnlySqliteStorage(self._database)
+        # It may have no queue yet. Any other error comes again when it is opened for writing.
+        with suppress(StorageError):
+            async with self._open(storage) as queue:
+                if not storage.is_outdated:
+                    return None
+                run = await find_run(queue, self._file, self._database)
+                await self._refuse_others(queue, run)
+                plan = self._plan(run)
+                if await queue.consumer() is not None:
+                    if plan.to_run:
+                        raise await self._in_use(queue, run)
+                elif (
+                    plan.to_run
+                    or plan.reasons
+                    or not all(
+                        task.status.is_terminal and job_name(task) in self._file.jobs
+                        for task in run.tasks.values()
+                    )
+                ):
+                    return None
+                else:
+                    self._journal.write(run.group, run.record)
+                return self._print_finished(plan)
+        return None
 
     @asynccontextmanager
     async def _open(self, storage: SqliteQueueStorage) -> AsyncIterator[DurableQueue]:
@@ -245,7 +277,7 @@ class _Call:
         await self._refuse_others(queue, run)
         plan = self._plan(run)
         if plan.to_run:
-            log_folder(self._database).mkdir(mode=0o700, exist_ok=True)
+            create_folder(log_folder(self._database), like=self._database)
             self._print_begin(plan, before)
         await self._end_leftovers(run.record)
         run = await store.apply(plan)
@@ -269,13 +301,16 @@ class _Call:
         try:
             await queue.start(paused=True)
         except QueueInUseError:
-            done = sum(entry.status.is_terminal for entry in run.record.jobs.values())
-            running = [task for task in run.tasks.values() if task.status is TaskStatus.RUNNING]
-            state = f"{describe_progress(done, len(run.record.jobs), running)}; " if run.tasks else ""
-            raise RefusedError(
-                f"{self._database}: another process works on it: {await queue.consumer() or 'it has just ended'}; "
-                f"{state}follow it with: {command_line('watch', self._database)}"
-            ) from None
+            raise await self._in_use(queue, run) from None
+
+    async def _in_use(self, queue: DurableQueue, run: Run) -> RefusedError:
+        done = sum(entry.status.is_terminal for entry in run.record.jobs.values())
+        running = [task for task in run.tasks.values() if task.status is TaskStatus.RUNNING]
+        state = f"{describe_progress(done, len(run.record.jobs), running)}; " if run.tasks else ""
+        return RefusedError(
+            f"{self._database}: another process works on it: {await queue.consumer() or 'it has just ended'}; "
+            f"{state}follow it with: {command_line('watch', self._database)}"
+        )
 
     async def _refuse_others(self, queue: DurableQueue, run: Run) -> None:
         """Refuse a database with unfinished tasks that are not of this run: the queue would run or park them."""
@@ -338,7 +373,7 @@ class _Call:
         """Print the events and record the outcomes, until the stream ends."""
         async for event in events:
             self._printer.print(*self._report.lines(event))
-            if isinstance(event, QueueStorageFailure) and event.is_final:
+            if isinstance(event, QueueStorageFailure) and (event.is_final or event.operation == "consume"):
                 raise RefusedError(f"{self._database}: cannot be used: {event.error}")
             if isinstance(event, TaskCompleted | TaskFailed | TaskCancelled) and event.task_id in self._names:
                 status = run.record.jobs[self._names[event.task_id]].status = _OUTCOMES[type(event)]

@@ -233,7 +233,10 @@ def test_a_run_of_the_earlier_release(bench, release, text, expected, retried):
     shutil.copytree(bench.folder / "old", bench.folder / "moved")
 
     assert bench.run("--plan", file="old/jobs.toml").lines[0].startswith("keep   a")
+    before = (bench.folder / "old/jobs.queue.db").read_bytes()
     assert bench.ran(file="old/jobs.toml") == expected
+    # It is migrated only if a job has to run.
+    assert ((bench.folder / "old/jobs.queue.db").read_bytes() != before) is (text is KILLED)
     bench.write(step("a"), step("b", "a", then="pass"), name="old/jobs.toml")
     assert bench.ran(file="old/jobs.toml") == (0, "b")
 

@@ -97,9 +97,20 @@ def test_watch_redraws_with_progress_until_the_end(in_terminal, service):
     store(task("a", "completed"), task("b"))
     service.register(Mail, send)
     service.start()
-    text = in_terminal("watch q.db --every 20ms", on_output=lambda data: b"25%" in data and seen.set())
+    text = in_terminal("watch q.db --ask --every 20ms", on_output=lambda data: b"25%" in data and seen.set())
     assert "[##########----------]  1 of 2   1 running\n\x1b[36mrunning\x1b[0m  b  25%" in text
     assert text.endswith("\x1b[2A\x1b[J[####################]  2 of 2\n")
+
+
+@needs_pty
+def test_watch_asks_nothing_with_a_sqlite_that_is_unsafe_for_two_writers(in_terminal, service, monkeypatch):
+    seen = threading.Event()
+    monkeypatch.setattr("sqlite3.sqlite_version_info", (3, 40, 1))
+    store(task("a"))
+    service.register(Mail, lambda mail, context: seen.wait(60))
+    service.start()
+    in_terminal("watch q.db --every 20ms", on_output=lambda data: data.count(b"1 running") > 1 and seen.set())
+    assert service.health().warning is None
 
 
 def test_a_closed_pipe_and_an_ascii_locale_cause_no_traceback():

@@ -232,4 +232,6 @@ def describe_consumer(consumer: Consumer | None) -> str:
     """Return which process works on the file, in lower case."""
     if consumer is None:
         return "no process works on the file"
+    if not consumer.is_confirmed:
+        return "unknown whether in use: this user may not read the .lock file"
     return "in use by another process" if consumer.pid is None else f"in use by process {consumer.pid}"
