@@ -1,12 +1,22 @@
 """Marks for tests that some systems cannot run. Their modules can be imported everywhere all the same."""
 
 import ctypes
+import signal
 import sys
+import threading
 
 import pytest
 
 IS_WINDOWS = sys.platform == "win32"
 IS_WINE = IS_WINDOWS and hasattr(ctypes.windll.ntdll, "wine_get_version")
+
+
+def signal_main_thread(number):
+    """Deliver a signal as if it came from outside. Windows always receives that in another thread."""
+    if IS_WINDOWS:
+        signal.raise_signal(number)
+    else:
+        signal.pthread_kill(threading.main_thread().ident, number)
 
 
 def not_on_windows(reason):
@@ -20,7 +30,7 @@ def not_under_wine(reason):
 
 needs_windows = pytest.mark.skipif(not IS_WINDOWS, reason="is about Windows; `make test-windows` runs it")
 needs_posix = not_on_windows("needs the signals, shell or calls of POSIX")
-needs_signals = not_on_windows("Windows cannot send a signal to one process or thread")
+needs_signals = not_on_windows("Windows cannot send a signal to a single process")
 needs_sh = not_on_windows("is about the shells or scripts of POSIX")
 needs_pty = not_on_windows("Windows has no pseudo-terminals of this kind")
 needs_modes = not_on_windows("Windows has no file modes and owners of this kind")

@@ -13,7 +13,7 @@ import pytest
 from durable_queue import MemoryQueueStorage, QueueClosedError, QueueInUseError, RunState, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops, running_loop
-from tests.platforms import needs_posix
+from tests.platforms import signal_main_thread
 from tests.support import Work
 
 
@@ -32,10 +32,9 @@ class Interrupting(MemoryQueueStorage):
 
 def interrupt():
     """Interrupt the main thread, as Ctrl+C does."""
-    signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+    signal_main_thread(signal.SIGINT)
 
 
-@needs_posix
 def test_ctrl_c_leaves_nothing_half_done(make_queue):
     """S13.4: the caller is interrupted, the step that was under way is stored whole, and the queue goes on."""
     storage = Interrupting()
@@ -54,7 +53,6 @@ def test_ctrl_c_leaves_nothing_half_done(make_queue):
     assert queue.wait(queue.enqueue(Work(3))).result == 3
 
 
-@needs_posix
 def test_ctrl_c_cancels_what_was_waited_for(queue):
     """S13.4: nothing goes on behind the back of an interrupted caller."""
     was_cancelled = threading.Event()
@@ -73,13 +71,12 @@ def test_ctrl_c_cancels_what_was_waited_for(queue):
         assert queue.drain().waiting == 0
 
 
-@needs_posix
 def test_ctrl_c_that_does_not_end_a_wait_is_handled(queue):
     """S13.4: as when it comes just before the wait; here another thread gets the signal."""
 
     async def wait():
         # Given to this thread, the signal leaves the wait of the main thread as it is.
-        signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+        signal.raise_signal(signal.SIGINT)
         await asyncio.Event().wait()
 
     with pytest.raises(KeyboardInterrupt):
@@ -111,7 +108,6 @@ def test_ctrl_c_at_the_moment_of_a_call(queue):
     assert queue.call(calls()) == 1, "only the one that counts"
 
 
-@needs_posix
 def test_ctrl_c_while_the_queue_is_closed(make_queue):
     """S13.4: the stop goes on, and a second close waits for it, with less patience if it likes."""
     seen = []
@@ -254,7 +250,6 @@ def test_a_call_that_comes_while_a_failed_start_closes_the_storage(make_queue, f
         assert queue.get_task(late[0].result()) is not None
 
 
-@needs_posix
 def test_a_signal_handler_that_raises_while_the_storage_is_opened(make_queue, file):
     """S13.4: its exception ends the wait as Ctrl+C does, and the next call finds the storage open."""
     was_raised = threading.Event()

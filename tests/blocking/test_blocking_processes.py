@@ -6,7 +6,7 @@ import pytest
 
 from durable_queue import TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.platforms import needs_posix
+from tests.platforms import needs_signals
 from tests.sqlite.support import needs_fork, run_python, start_python
 
 PROGRAM = """
@@ -199,7 +199,7 @@ both = pytest.mark.parametrize("program", [BLOCKING, ASYNCIO], ids=["blocking", 
 
 
 @both
-@needs_posix
+@needs_signals
 def test_a_service_that_is_told_to_end(make_queue, file, program, start):
     """S13.9: SIGTERM, the grace, and the program leaves by its own way with nothing lost."""
     process = start(program.replace("GRACE", "timedelta(0)").replace("HANG", "pass"))
@@ -213,7 +213,7 @@ def test_a_service_that_is_told_to_end(make_queue, file, program, start):
 
 @both
 @pytest.mark.parametrize(("grace", "count"), [("timedelta(0)", 2), ("timedelta(hours=1)", 3), ("None", 3)])
-@needs_posix
+@needs_signals
 def test_a_program_that_hangs_is_ended(program, grace, count, start):
     """S13.9: the third signal ends the process at once, or the second one after the grace."""
     # While it hangs, its event loop stands still too: nothing but the signal handler can end it.

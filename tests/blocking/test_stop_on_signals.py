@@ -2,7 +2,6 @@
 
 import asyncio
 import signal
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
@@ -19,7 +18,7 @@ from durable_queue import (
     TaskStatus,
     stop_on_signals,
 )
-from tests.platforms import needs_posix
+from tests.platforms import signal_main_thread
 from tests.support import Work
 
 HANDLED = [signal.SIGINT, signal.SIGTERM]
@@ -113,13 +112,12 @@ async def test_two_signals_before_the_loop_looks(queue):
     assert (await queue.get_task(task_id)).attempts == 0
 
 
-@needs_posix
 def test_a_program_without_an_event_loop(make_queue):
     """S13.9: the same with `BlockingQueue`; the main thread waits, and handles the signals meanwhile."""
     storage = MemoryQueueStorage()
 
     async def work(task, context):
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+        signal_main_thread(signal.SIGTERM)
         await asyncio.Event().wait()
 
     queue = make_queue(storage, work=work)
@@ -132,12 +130,11 @@ def test_a_program_without_an_event_loop(make_queue):
     assert (task.status, task.attempts) == (TaskStatus.PENDING, 0)
 
 
-@needs_posix
 def test_a_signal_ends_every_wait_of_the_program(make_queue):
     """S13.9: no call goes on waiting for a task that has not ended, or for events, once the queue has stopped."""
 
     def work(task, context):
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+        signal_main_thread(signal.SIGTERM)
 
     queue = make_queue(work=work)
     events = queue.subscribe(TaskStarted)

@@ -77,13 +77,14 @@ class Running:
                 return
         raise AssertionError(f"no line began with {beginning!r}: {self._lines}")
 
-    def send(self, number):
-        """Send a signal to the command alone, not to its jobs."""
+    def send(self, *numbers):
+        """Send signals to the command alone, not to its jobs."""
         if IS_WINDOWS:
             with self._signals.open("ab") as file:
-                file.write(bytes([number]))
+                file.write(bytes(numbers))
         else:
-            self.process.send_signal(number)
+            for number in numbers:
+                self.process.send_signal(number)
 
     def end(self):
         """Wait for the end; what is not read yet is read now."""

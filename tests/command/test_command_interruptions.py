@@ -20,7 +20,7 @@ from tests.platforms import (
 ends_orphans = pytest.mark.skipif(
     sys.platform not in ("linux", "win32"), reason="the jobs of a killed run live on here"
 )
-THIRD_SIGNAL = signal.SIGBREAK if IS_WINDOWS else signal.SIGHUP
+THIRD_SIGNAL = signal.Signals["SIGBREAK" if IS_WINDOWS else "SIGHUP"]
 CLEANED = [] if IS_WINDOWS else ["T cleaned     second: ended what its interrupted attempt had left running"]
 
 # One job completed, one running until it is told to end, one that waits for it.
@@ -244,8 +244,7 @@ def test_a_second_signal_ends_the_jobs(bench):
 def test_a_third_signal_ends_at_once(bench):
     """S13.9: the third signal kills the jobs and ends the command where it stands; the run goes on next time."""
     running, pid = asked_to_stop(bench)
-    running.send(signal.SIGTERM)
-    running.send(THIRD_SIGNAL)
+    running.send(signal.SIGTERM, THIRD_SIGNAL)
     ended = running.end()
 
     assert ended.status in {128 + signal.SIGTERM, 128 + THIRD_SIGNAL}

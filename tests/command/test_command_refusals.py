@@ -145,7 +145,7 @@ TOKEN = "tok-EXAMPLE-7731"
 ENV = f'env = {{ API = "{TOKEN}" }}'
 JOBS = (
     job("works", script(f"assert os.environ['API'] == '{TOKEN}'"), ENV)
-    + job("fails", f"no-such-program {TOKEN}", ENV, retries=1, retry_delay=0)
+    + job("fails", f"exit 1 && echo {TOKEN}", ENV, retries=1, retry_delay=0)
     + job("hangs", script("wait()"), ENV, timeout="50ms")
     + job("nothing", ["./nothing", TOKEN])
 )

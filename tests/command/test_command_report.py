@@ -11,6 +11,7 @@ from durable_queue._command.jobfile import Job
 from durable_queue._command.logs import describe_begin, last_output, log_name, open_log, write_mark
 from durable_queue._command.report import Report, stamped
 from durable_queue._display import describe_duration
+from tests.platforms import IS_WINDOWS
 
 AT = datetime(2024, 2, 29, 7, 5, 9).astimezone()
 
@@ -51,7 +52,7 @@ def test_an_error_of_several_lines_is_said_on_one(report):
     failure = TaskFailure(error="no space\n  left", error_type="OSError", failed_at=AT, attempt=1)
     event = TaskFailed(task_id="t1", task_type="shell-job", at=AT, attempt=1, failure=failure)
 
-    assert report.line(event) == "07:05:09 failed      pack: no space left; log: logs/pack.log"
+    assert report.line(event) == f"07:05:09 failed      pack: no space left; log: {Path('logs/pack.log')}"
 
 
 def test_what_is_not_of_this_run_is_not_said(report):
@@ -140,7 +141,7 @@ def test_a_mark_stands_on_its_own_line(tmp_path):
         (b"", []),
         (b"1\n2\n3", ["2", "3"]),
         (b"--- a/file\r\n10%\r99%\n\n", ["--- a/file", "99%"]),
-        (b"\x1b[31mred\x1b[0m \xff\n", ["red \ufffd"]),
+        (b"\x1b[31mred\x1b[0m \x94\n", [b"red \x94".decode("oem") if IS_WINDOWS else "red \ufffd"]),
     ],
 )
 @pytest.mark.parametrize("length", [1, 100_000])

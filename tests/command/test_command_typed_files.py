@@ -12,7 +12,7 @@ import pytest
 from durable_queue._command.jobfile import JobFileError, read_job_file
 from durable_queue._command.toml_lines import KeyLines
 from tests.command.conftest import job
-from tests.platforms import needs_posix
+from tests.platforms import not_on_windows
 
 COMPOSED, DECOMPOSED = "r\u00e9duire", "re\u0301duire"
 
@@ -156,8 +156,9 @@ def test_cwd_is_expanded(read, tmp_path, monkeypatch, cwd):
     assert read(job(cwd=cwd, more='env.OWN = "photos"')).jobs["a"].cwd == tmp_path / "home" / "photos"
 
 
-@needs_posix
-@pytest.mark.parametrize("cwd", ["~", "$PATH", "a\tb"])
+@pytest.mark.parametrize(
+    "cwd", ["~", "$PATH", pytest.param("a\tb", marks=not_on_windows("Windows forbids this name"))]
+)
 def test_a_folder_that_exists_is_taken_literally(read, tmp_path, cwd):
     (tmp_path / cwd).mkdir()
 
@@ -186,7 +187,7 @@ def test_jobs_from_standard_input_run_in_the_current_folder(monkeypatch):
     assert read_job_file(Path("-")).jobs["a"].cwd == Path.cwd()
 
 
-@needs_posix
+@not_on_windows("Windows has no /dev")
 def test_jobs_from_a_file_descriptor_run_in_the_current_folder(tmp_path):
     (tmp_path / "jobs.toml").write_text(job())
 

@@ -73,6 +73,10 @@ def until_asked(task, context):
     return task.text or None
 
 
+def get_ctrl_break(task, context):
+    signal.raise_signal(signal.SIGBREAK)
+
+
 def die(task, context):
     os.kill(os.getpid(), signal.SIGKILL)
 

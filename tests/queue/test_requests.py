@@ -74,6 +74,8 @@ async def test_a_request_that_is_not_taken_up_is_withdrawn(programs, consumer, o
     await consumer.stop()
     await consumer.flaky.acquire_consumer()
     calling = await programs.post(other.cancel(later))
+    # The request is visible before its caller starts to count the time. A later call on its connection ends after that.
+    await other.counts()
     clock.advance(10 * SECOND)
     with pytest.raises(QueueInUseError, match=f"process {os.getpid()} .*nothing was changed"):
         await asyncio.wait_for(calling, 9)

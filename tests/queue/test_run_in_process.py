@@ -17,7 +17,7 @@ from durable_queue._core.failures import reason_of
 from durable_queue.serialization import make_converter
 from durable_queue.testing import crash
 from tests.architecture.sources import ROOT
-from tests.platforms import needs_posix
+from tests.platforms import needs_pty, needs_signals, needs_windows, not_under_wine
 from tests.queue.common import MINUTE, NOW, assert_task, begin_stop, memory_only, tries
 from tests.queue.handlers import succeed
 from tests.queue.process_handlers import Call, Complex, RefusedError, dispatch, square
@@ -154,7 +154,7 @@ async def test_the_start_of_a_process_does_not_count_for_the_timeout(queue, cloc
     assert_task(await queue.wait(task_id), "completed")
 
 
-@needs_posix
+@needs_signals
 async def test_a_handler_outlives_sigterm_and_the_death_of_another(queue):
     """S21.2."""
     task_id, process = await running(queue, "until_asked", "finished")
@@ -166,6 +166,12 @@ async def test_a_handler_outlives_sigterm_and_the_death_of_another(queue):
     assert "signal 9 (SIGKILL)" in dead.last_failure.error
     await queue.cancel(task_id)
     assert await queue.result(task_id) == "finished"
+
+
+@needs_windows
+async def test_a_handler_outlives_ctrl_break(queue):
+    """S21.2: Windows sends it to every process of the console, but the grace is the queue's to end."""
+    assert_task(await ended(queue, "get_ctrl_break"), "completed")
 
 
 async def test_returning_nothing_after_the_request_to_end_is_not_a_completion(queue):
@@ -316,6 +322,7 @@ async def test_an_attempt_waits_a_while_for_descriptors(queue, processes, monkey
     assert caplog.text.count("Too many open files; trying again") == 1
 
 
+@not_under_wine("Wine does not show that a process is suspended")
 async def test_a_process_that_does_not_begin_is_named(queue, processes, monkeypatch, caplog):
     process = psutil.Process((await ended(queue, "pid")).result)
     monkeypatch.setattr(processes, "START_SECONDS", 0)
@@ -352,7 +359,7 @@ async def test_a_result_that_was_sent_before_the_timeout_is_kept(
     assert await queue.result(task_id) == "finished"
 
 
-@needs_posix
+@needs_signals
 async def test_a_starting_process_outlives_the_signals_of_a_service_manager(queue, processes, monkeypatch):
     """S21.2."""
     spawn = processes.ProcessGroup.spawn
@@ -389,7 +396,7 @@ os.write(report, shown)
 """
 
 
-@needs_posix
+@needs_pty
 def test_the_terminal_does_not_suspend_a_handler(storage, tmp_path):
     command = [sys.executable, "-c", IN_TERMINAL, tmp_path / "queue.db"]
 

@@ -93,7 +93,7 @@ def descriptors():
     """Return what the descriptors of this process stand for, as far as the system tells."""
     folder = Path("/proc/self/fd")
     found = set()
-    for entry in folder.iterdir() if folder.is_dir() else []:
+    for entry in folder.iterdir() if sys.platform == "linux" and folder.is_dir() else []:
         # The listing's own descriptor is gone by now.
         with suppress(FileNotFoundError):
             found.add(str(entry.readlink()))

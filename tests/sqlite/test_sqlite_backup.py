@@ -3,11 +3,13 @@
 import asyncio
 import stat
 import sys
+import threading
 
 import pytest
 
 from durable_queue import DurableQueue, RetryPolicy, StorageError, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._maintenance import Backup
 from tests.queue.common import NOW
 from tests.queue.handlers import Handler, succeed
 from tests.sqlite.support import execute, ids, names, task
@@ -74,16 +76,23 @@ async def test_a_database_in_use_is_not_replaced(storage, tmp_path):
     assert ids(await storage.get_all()) == ["a"]
 
 
-async def test_nothing_is_left_of_a_copy_that_failed_or_was_cancelled(storage, tmp_path):
+async def test_nothing_is_left_of_a_copy_that_failed_or_was_cancelled(storage, tmp_path, monkeypatch):
     """S2.1, S2.7: a call that was cancelled has ended when it raises."""
-    await storage.save(task("large", payload={"x": "x" * 12_000_000}))
+    begun, write = threading.Event(), Backup._write
+
+    def write_when_cancelled(backup, *arguments):
+        begun.set()
+        backup._is_cancelled.wait(60)
+        write(backup, *arguments)
+
+    await storage.save(task("a"))
     before = names(tmp_path)
     with pytest.raises(StorageError, match="the copy failed") as refused:
         await storage.backup(tmp_path / "none" / "copy.db")
     assert refused.value.kind == "missing"
+    monkeypatch.setattr(Backup, "_write", write_when_cancelled)
     copying = asyncio.ensure_future(storage.backup(tmp_path / "copy.db"))
-    while names(tmp_path) == before and not copying.done():
-        await storage.get("large")
+    assert await asyncio.to_thread(begun.wait, 60)
     copying.cancel()
     with pytest.raises(asyncio.CancelledError):
         await copying

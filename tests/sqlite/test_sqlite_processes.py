@@ -6,7 +6,7 @@ import pytest
 
 from durable_queue import QueueInUseError
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.platforms import leaves_loop_after_fork
+from tests.platforms import IS_WINDOWS, leaves_loop_after_fork
 from tests.sqlite.support import execute, ids, needs_fork, run_python, start_python, task
 
 _HOLD = """
@@ -38,11 +38,15 @@ def holder(path):
 
 async def test_the_claim_is_one_per_file(path, tmp_path):
     """S7.9: neither this object, nor another, nor another path to the file can claim it a second time."""
-    (tmp_path / "folder").symlink_to(tmp_path)
-    (tmp_path / "link.db").symlink_to(path)
+    if IS_WINDOWS:
+        aliases = [tmp_path / "QUEUE.DB"]
+    else:
+        (tmp_path / "folder").symlink_to(tmp_path)
+        (tmp_path / "link.db").symlink_to(path)
+        aliases = [tmp_path / "folder" / "queue.db", tmp_path / "link.db"]
     async with SqliteQueueStorage(path) as storage:
         await storage.acquire_consumer()
-        for other in (path, tmp_path / "folder" / "queue.db", tmp_path / "link.db", f"{tmp_path}/./queue.db"):
+        for other in (path, *aliases, f"{tmp_path}/./queue.db"):
             async with SqliteQueueStorage(other) as second:
                 with pytest.raises(QueueInUseError, match="another live queue"):
                     await second.acquire_consumer()

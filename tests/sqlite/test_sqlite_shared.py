@@ -9,6 +9,7 @@ import pytest
 from durable_queue import DurableQueue, SchemaTooNewError, StorageError, TaskStatus
 from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage, _maintenance, _schema
 from durable_queue_sqlite._schema import with_prefix
+from tests.platforms import removes_open_files
 from tests.queue.handlers import succeed
 from tests.sqlite.support import execute, ids, listing, other_connection, start_python, task
 from tests.support import Work
@@ -213,6 +214,7 @@ async def test_the_next_process_goes_on_after_a_crash(app):
     assert ended == [(TaskStatus.FAILED, 1), (TaskStatus.COMPLETED, 0), (TaskStatus.COMPLETED, 0)]
 
 
+@removes_open_files
 async def test_a_log_that_the_application_turns_on_later_is_guarded(tmp_path):
     """S2.1: what is stored goes into a log that nobody deletes."""
     app = tmp_path / "app.db"
@@ -229,7 +231,7 @@ async def test_a_log_that_the_application_turns_on_later_is_guarded(tmp_path):
 async def test_the_command_finds_the_tables(app):
     """S17.6: a run can be kept there too."""
     jobs = app.with_name("jobs.toml")
-    jobs.write_text('[[job]]\nname = "a"\nrun = "true"\n')
+    jobs.write_text('[[job]]\nname = "a"\nrun = "exit 0"\n')
     async with SqliteQueueStorage(app, shared=True):
         pass
 
