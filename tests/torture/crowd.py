@@ -6,6 +6,7 @@ of the callers. The seed repeats the disturbances, but not the timing.
 
 import argparse
 import asyncio
+import os
 import random
 import shutil
 import signal
@@ -21,6 +22,7 @@ from pathlib import Path
 
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.torture import journal
+from tests.torture.crowd_contests import check_contests
 from tests.torture.crowd_member import CALLERS, CANCEL, HAVE_EFFECTS, SCRIPTS
 
 TAKE_OVER = 2.0
@@ -36,6 +38,9 @@ CREATE TABLE changes (label TEXT, verb TEXT);
 CREATE INDEX changes_of_label ON changes (label);
 CREATE TRIGGER audit_insert AFTER INSERT ON tasks BEGIN
     INSERT INTO changes VALUES (new.group_name, 'enqueue');
+END;
+CREATE TRIGGER audit_delete AFTER DELETE ON tasks BEGIN
+    INSERT INTO changes VALUES (old.group_name, 'delete');
 END;
 CREATE TRIGGER audit_update AFTER UPDATE ON tasks BEGIN
     INSERT INTO changes SELECT new.group_name, 'hold' WHERE new.held > old.held;
@@ -142,6 +147,7 @@ class Crowd:
     def _disturb(self, deadline):
         disturbances = [
             *[self._kill_consumer] * 2,
+            self._delete_lock,
             *[lambda: self._end(signal.SIGUSR2, self._consumer())] * 3,
             lambda: self._end(signal.SIGTERM, self._consumer()),
             lambda: self._end(signal.SIGTERM, self._chance.choice(self._processes)),
@@ -180,6 +186,18 @@ class Crowd:
         # Measured before the replacement starts, which would otherwise hide a standby that never takes over.
         self.take_overs.append(self._consumer().lines("state")[-1]["time"] - killed_at)
 
+    def _delete_lock(self):
+        consumer, lock = self._consumer(), self._folder / "queue.db.lock"
+        # Suspended, so that the others come first.
+        consumer.child.send_signal(signal.SIGSTOP)
+        os.waitpid(consumer.child.pid, os.WUNTRACED)
+        lock.unlink()
+        time.sleep(1)
+        if lock.exists():
+            raise StuckError("another process took the claim of a live consumer whose lock file was deleted")
+        consumer.child.send_signal(signal.SIGCONT)
+        self._until("a new lock file", lock.exists)
+
     def _stop_and_start(self, process):
         before = process.lines("restarted")
         process.child.send_signal(signal.SIGUSR1)
@@ -204,15 +222,19 @@ class Crowd:
     def _check(self):
         if (integrity := self._select("PRAGMA integrity_check")) != [("ok",)]:
             yield f"the file is damaged: {integrity}"
-        histories, changes = defaultdict(list), defaultdict(list)
+        histories, changes, contests = defaultdict(list), defaultdict(list), []
         for file in sorted(self._folder.glob("*.journal")):
             for line in journal.read(file):
-                if "label" in line:
+                if line["kind"] == "contest":
+                    contests.append(line)
+                    self.counts["contested calls"] += "seen" in line
+                elif "label" in line:
                     histories[line["label"]].append(line)
                     self.counts[line.get("error", f"{line['kind']}s")] += 1
                     self.counts["calls in a standby"] += line.get("state") == "standby"
         for label, verb in self._select("SELECT label, verb FROM changes ORDER BY rowid"):
             changes[label].append(verb)
+        yield from check_contests(contests, changes)
         effects = Counter(task_id for (task_id,) in self._select("SELECT task_id FROM effects"))
         tasks = {label: rest for label, *rest in self._select("SELECT group_name, id, status FROM tasks")}
         self.counts.update(tasks=len(tasks), effects=effects.total())

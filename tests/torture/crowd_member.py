@@ -1,6 +1,6 @@
 """One process of `crowd`: a standby queue, and callers that journal each call and its answer.
 
-A task has one caller, which follows a script, so every answer and every change of the task is known in advance.
+Outside `crowd_contests` a task has one caller, which follows a script, so every answer and change is known in advance.
 SIGTERM closes the queue, SIGUSR1 stops and starts it, and SIGUSR2 kills the process at its next commit of a change.
 """
 
@@ -21,6 +21,7 @@ import attrs
 
 from durable_queue import DurableQueue, DurableQueueError, TaskStateError
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
+from tests.torture.crowd_contests import keep_contesting
 from tests.torture.journal import Journal
 
 CALLERS = 8
@@ -153,8 +154,12 @@ class Member:
                 "answer", label=label, answer=ID if answer == task_id else answer, changes=changes
             )
 
+    @property
+    def is_calling(self):
+        return not self.is_closing and not (self.folder / "finish").exists()
+
     async def keep_calling(self):
-        while not self.is_closing and not (self.folder / "finish").exists():
+        while self.is_calling:
             await self.follow(self.chance.choice(list(SCRIPTS)))
         self.journal.note("finished")
 
@@ -176,7 +181,8 @@ class Member:
         # The callers are never cancelled: a call that `close` leaves waiting keeps the process from exiting.
         async with asyncio.TaskGroup() as group:
             group.create_task(self.report_states())
-            for _ in range(CALLERS):
+            group.create_task(keep_contesting(self, Job("plain", self.name)))
+            for _ in range(CALLERS - 1):
                 group.create_task(self.keep_calling())
             while await signals.get() == signal.SIGUSR1:
                 await self.queue.stop(grace=GRACE)

@@ -4,6 +4,7 @@ import pytest
 
 from tests.platforms import needs_posix
 from tests.torture.crowd import Crowd, check_calls
+from tests.torture.crowd_contests import check_contests
 from tests.torture.crowd_member import ID
 
 
@@ -17,6 +18,19 @@ def test_each_call_takes_effect_once_while_processes_are_killed_and_restarted(tm
     assert crowd.take_overs
     assert crowd.counts["calls in a standby"]
     assert crowd.counts["effects"]
+    assert crowd.counts["contested calls"]
+
+
+@pytest.mark.parametrize(
+    ("second", "allowed"), [("done", []), ("refused", [0, 1]), ("QueueClosedError", [0, 1, 2])]
+)
+def test_how_often_the_check_allows_two_holds_to_take_effect(second, allowed):
+    lines = [
+        {"key": "k", "task": "t", "verb": "hold", "outcome": one}
+        for one in ("begun", "begun", "done", second)
+    ]
+
+    assert [n for n in range(4) if not list(check_contests(lines, {"k": ["hold"] * n}))] == allowed
 
 
 def answer(value, *changes):
