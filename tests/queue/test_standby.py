@@ -8,6 +8,7 @@ import pytest
 
 from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure, RunState
 from durable_queue.testing import crash
+from tests.platforms import removes_open_files
 from tests.queue.common import HOUR, after_the_storage, assert_task, in_process, started
 from tests.queue.handlers import succeed
 from tests.queue.two_programs import POLL, until
@@ -98,6 +99,7 @@ async def test_a_take_over_that_fails_is_reported_and_repeated(queue, make_queue
     assert_task(await standby.wait(await standby.enqueue(Work())), "completed")
 
 
+@removes_open_files
 @pytest.mark.parametrize("was_standby", [True, False])
 async def test_a_lost_claim_leads_back_to_standby(programs, clock, monkeypatch, was_standby):
     """S19.2: the second queue stands for an earlier release, which looks only at the lock file."""

@@ -6,8 +6,10 @@ import shutil
 import sqlite3
 import tempfile
 import threading
+import time
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -168,7 +170,7 @@ async def test_a_writer_delays_the_change_of_the_journal_mode(path, monkeypatch)
             waits.append(seconds)
             writer.execute("COMMIT")
 
-        monkeypatch.setattr(_opening.time, "sleep", wait)
+        monkeypatch.setattr(_opening, "time", SimpleNamespace(**vars(time) | {"sleep": wait}))
         async with SqliteQueueStorage(path) as storage:
             await storage.save(task("a"))
 
