@@ -21,10 +21,12 @@ class Source(ABC):
     Attributes:
         title: what the page calls the queue.
         payload_option: the option that makes payloads visible.
+        asks_consumer: false if the last read put no question to a consumer in another process.
     """
 
     title = "durable-queue"
     payload_option = "show_payloads=True"
+    asks_consumer = True
 
     @abstractmethod
     async def read(self, work: Work[T]) -> T:
