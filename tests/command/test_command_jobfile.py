@@ -9,6 +9,7 @@ import pytest
 from durable_queue._command.jobfile import Job, JobFileError, read_job_file
 from durable_queue.tasks import DependencyFailurePolicy
 from tests.command.conftest import job
+from tests.platforms import IS_WINDOWS
 
 BRACKETS = 'jobs.toml:1: a job begins with [[job]], in two pairs of brackets, and then name = "..."'
 STRICT = '["bash", "-euo", "pipefail", "-c"]'
@@ -317,13 +318,16 @@ def test_a_byte_order_mark_is_passed_over(write, encoding):
 def test_a_file_that_cannot_be_read(tmp_path):
     """A file that is not there, or is a folder, is a fault like others."""
     assert problems(tmp_path / "none.toml") == ["none.toml: cannot be read: No such file or directory"]
-    assert problems(tmp_path) == [f"{tmp_path.name}: cannot be read: Is a directory"]
+    reason = "Permission denied" if IS_WINDOWS else "Is a directory"
+    assert problems(tmp_path) == [f"{tmp_path.name}: cannot be read: {reason}"]
 
 
 def test_a_run_is_known_by_path_and_content(write, tmp_path, monkeypatch):
     """S13.12: the identity follows the file's place, however it is spelled, and every byte of its content."""
     first = read_job_file(write(job()))
-    (tmp_path / "link.toml").symlink_to(first.path)
+    alias = "./jobs.toml" if IS_WINDOWS else "link.toml"
+    if not IS_WINDOWS:
+        (tmp_path / alias).symlink_to(first.path)
     (tmp_path / "copy.toml").write_bytes(job().encode())
     monkeypatch.chdir(tmp_path)
 
@@ -331,6 +335,6 @@ def test_a_run_is_known_by_path_and_content(write, tmp_path, monkeypatch):
         other = read_job_file(Path(path))
         return other.path_key == first.path_key, other.content_key == first.content_key
 
-    assert same_path_and_content("jobs.toml") == same_path_and_content("link.toml") == (True, True)
+    assert same_path_and_content("jobs.toml") == same_path_and_content(alias) == (True, True)
     assert same_path_and_content("copy.toml") == (False, True)
     assert same_path_and_content(write(job(more="# one more line"))) == (True, False)
