@@ -128,6 +128,11 @@ def is_instance(value: object, kind: Any) -> bool:
         return False
 
 
+def extends(value: object, kind: Any) -> bool:
+    """Whether a type is an attrs class or dataclass, and a value is of a subclass of it."""
+    return type(value) is not origin_of(kind) and has_fields(kind) and is_instance(value, kind)
+
+
 def attributes(kind: Any) -> list[attrs.Attribute[Any]]:
     """Return the fields of an attrs class or dataclass, with their types resolved.
 

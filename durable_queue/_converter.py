@@ -36,6 +36,7 @@ from durable_queue import _json
 from durable_queue._annotations import (
     aliased,
     attributes,
+    extends,
     field_types,
     has_fields,
     is_alias,
@@ -55,10 +56,16 @@ from durable_queue._collection_hooks import (
     Writer,
     chosen_writer,
     mismatch,
-    size_with,
     writer_by_class,
 )
-from durable_queue._union_hooks import literal_reader, read_enum, union_reader, union_writer, write_enum
+from durable_queue._union_hooks import (
+    ByTrial,
+    literal_reader,
+    read_enum,
+    union_reader,
+    union_writer,
+    write_enum,
+)
 from durable_queue.clock import check_instant
 from durable_queue.tasks import format_instant
 
@@ -107,7 +114,10 @@ class Converter(cattrs.Converter):
     def get_unstructure_hook(self, type: Any, cache_result: bool = True) -> Write:
         hook: Write | None = self._unless_under_way(super().get_unstructure_hook, type, cache_result)
         if hook is None:
-            return chosen_writer(lambda _: self.get_unstructure_hook(type))
+            # As in cattrs, the inner nodes of a tree are written by their own classes.
+            return chosen_writer(
+                lambda value: self.get_unstructure_hook(value.__class__ if extends(value, type) else type)
+            )
         # A hook registered for int would also take the enums and subclasses that the application has a hook for.
         if hook in (identity, write_enum) and inspect.isclass(type) and not issubclass(type, Enum | bool):
             return next((write for plain, write in _PLAIN.items() if issubclass(type, plain)), hook)
@@ -332,13 +342,21 @@ def _check_not_under_way(kind: Any, converter: cattrs.Converter) -> None:
         make_dict_unstructure_fn(origin_of(kind), converter, _cattrs_use_linecache=False, **nothing)
 
 
+def _reads_itself(field: attrs.Attribute[Any], converter: cattrs.Converter) -> bool:
+    """Whether a field's attrs converter gets the JSON value, as in cattrs: it chooses the member of a union."""
+    with suppress(Exception):  # cattrs decides about a type without a hook
+        return field.converter is not None and isinstance(converter.get_structure_hook(field.type), ByTrial)
+    return False
+
+
 def _fields(kind: Any, converter: cattrs.Converter) -> Read:
     _check_not_under_way(kind, converter)
     origin = origin_of(kind)
     # cattrs insists on a type for each variable, but `attributes` has filled them in.
     variables = {each.__name__: each for each in getattr(origin, "__parameters__", ())}
+    fields = [each.evolve(type=None) if _reads_itself(each, converter) else each for each in attributes(kind)]
     hook: Any = make_dict_structure_fn_from_attrs(
-        attributes(kind), origin, converter, variables, **_overrides(kind, converter)
+        fields, origin, converter, variables, **_overrides(kind, converter)
     )
 
     def read(value: Any, _: Any) -> Any:
@@ -368,16 +386,13 @@ def _fields_writer(kind: Any, converter: cattrs.Converter) -> Write:
     measures = [(name, each.measure) for name, each in always_written.items() if isinstance(each, Writer)]
     size_of_keys = len('"x":,') * len(always_written)
 
-    def hook_for_other(value: Any) -> Write:
-        # A subclass is written whole. That suits a result, and a payload is refused when it comes back as less.
-        return converter.get_unstructure_hook(type(value)) if isinstance(value, origin) else identity
-
     def write(value: Any) -> Any:
-        return hook(value) if type(value) is origin else hook_for_other(value)(value)
+        # A subclass would come back as this class, and `==` need not notice: it may compare only an id.
+        return hook(value) if type(value) is origin else value
 
     def measure(value: Any) -> int:
         if type(value) is not origin:
-            return size_with(hook_for_other(value), value)
+            return 0
         size = size_of_keys
         for name, measure_field in measures:
             size += measure_field(getattr(value, name))

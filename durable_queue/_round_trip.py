@@ -16,6 +16,7 @@ import attrs
 from durable_queue import _annotations, _json
 from durable_queue._annotations import (
     class_of,
+    extends,
     has_fields,
     is_anything,
     is_instance,
@@ -109,6 +110,8 @@ def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | N
     fitting = [member for member in members if is_instance(value, member)]
     if not fitting:
         return f"must be of type {type_name(declared)}, not {kind.__qualname__}", path
+    if path == target and extends(value, fitting[0]):
+        return f"must be of type {type_name(declared)}, not its subclass {kind.__qualname__}", path
     for key, item, hint in _parts(value, fitting[0]) if path != target else ():
         inner = path + _json.step(key)
         is_on_path = f"{target}.".startswith((f"{inner}.", f"{inner}["))

@@ -1,7 +1,6 @@
 """Strict cattrs hooks for types with a choice: enums, literals and unions.
 
-A union is stored as the form of its member, with nothing added, so reading has to recognize the member. The order of
-the members never decides: Python holds ``A | B`` and ``B | A`` to be the same type.
+A union is stored as the form of its member, with nothing added, so reading has to recognize the member.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from cattrs.disambiguators import create_default_dis_func
 from durable_queue import _json
 from durable_queue._annotations import (
     alternatives,
+    extends,
     field_types,
     has_fields,
     is_instance,
@@ -40,6 +40,10 @@ from durable_queue._collection_hooks import (
 )
 
 _Literals: TypeAlias = dict[tuple[type, Any], Any]
+
+
+class ByTrial(partial[Any]):
+    """A read hook that has to try the members of its union, and fails if several fit."""
 
 
 @cache
@@ -86,7 +90,7 @@ def union_reader(kind: Any, converter: cattrs.Converter, own_hooks: Mapping[Any,
     Raises:
         TypeError: it has classes that neither a tag nor a required field tells apart.
     """
-    members = sorted(get_args(kind), key=repr)
+    members = get_args(kind)
     if any(member in SCALARS or is_literal(member) for member in members):
         return _scalars_first(members, converter)
     if kind in own_hooks:
@@ -119,7 +123,7 @@ def _scalars_first(members: Sequence[Any], converter: cattrs.Converter) -> Read:
             raise mismatch(" or ".join([*names, *(["a literal value"] if allowed else [])]), value)
         return hook(value, rest)
 
-    return read
+    return ByTrial(read) if isinstance(hook, ByTrial) else read
 
 
 def _is_record(kind: Any) -> bool:
@@ -213,7 +217,7 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
             )
         return first
 
-    return read
+    return ByTrial(read)
 
 
 def union_writer(kind: Any, converter: cattrs.Converter) -> Write:
@@ -242,7 +246,11 @@ def union_writer(kind: Any, converter: cattrs.Converter) -> Write:
         if type(value) in known:
             return known[type(value)]
         own = converter.get_unstructure_hook(type(value))
-        if type(value) in members or isinstance(value, Enum | bytes):
+        if (
+            type(value) in members
+            or isinstance(value, Enum | bytes)
+            or any(extends(value, each) for each in members)
+        ):
             return own
         hooks = [converter.get_unstructure_hook(member) for member in members if fits(value, member)]
         if not hooks or not isinstance(own, Writer):

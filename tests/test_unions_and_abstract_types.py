@@ -155,6 +155,45 @@ def test_an_application_renames_a_field_of_a_recursive_class():
     assert codec_of(Node, converter).encode(Node(1, [Node(2, [Node(3)])], Node(4))).count('"v":') == 4
 
 
-def test_a_result_keeps_the_fields_of_a_subclass():
+@dataclass(eq=False)
+class User:
+    name: str
+    deputy: User | None = None
+
+    def __eq__(self, other):
+        return self.name == other.name
+
+    def __hash__(self):
+        return hash(self.name)
+
+
+@dataclass(eq=False)
+class Admin(User):
+    rights: str = "all"
+
+
+def test_a_subclass_is_refused_even_if_it_equals_what_would_come_back():
+    """S2.2: the handler would get a `User` without rights."""
+    assert refused(task_with(User)(Admin("a"))) == "$.field: must be of type User, not its subclass Admin"
+
+
+def test_a_result_keeps_the_fields_of_a_subclass_in_a_union_or_tree():
     """S5.1: it need not come back as an instance."""
-    assert encode_result(make_converter(), task_with(Point)(Point3(1))) == '{"field":{"x":1,"y":0.0,"z":0}}'
+    assert '"z":0' in encode_result(make_converter(), task_with(Point | str)(Point3(1)))
+    assert '"rights":"all"' in encode_result(make_converter(), User("a", Admin("b")))
+
+
+@pytest.mark.parametrize("kind", [list[str] | tuple[str, ...], str | list[str] | set[str]], ids=str)
+def test_the_converter_of_a_field_chooses_between_members_that_are_stored_alike(kind):
+    """S2.2: they are not ambiguous then."""
+    task = attrs.make_class("Task", {"field": attrs.field(type=kind, converter=list)})
+
+    assert round_trip(task(["a"])).field == ["a"]
+
+
+def test_a_payload_with_the_fields_of_two_classes_is_read_as_the_one_declared_first():
+    """S1.11: as in cattrs; the names of the classes do not decide."""
+    text = '{"field":{"radius":1,"side":2}}'
+
+    assert codec_of(task_with(Square | Circle)).decode(text).field == Square(2)
+    assert codec_of(task_with(Circle | Square)).decode(text).field == Circle(1)
