@@ -34,7 +34,7 @@ def browser(chromium, queue, mount, web):
 
 def test_by_keyboard_a_failed_branch_is_found_explained_and_retried(browser, queue, file, web):
     failed_branch(queue)
-    client = web(file)
+    client = web(file, "--ask")
     browser.get(client.address)
     assert (browser.current_url, browser.value("document.cookie")) == (client.base, "")
     assert browser.texts(".title")[:3] == ["notify", "publish", "upload"]
@@ -116,7 +116,7 @@ def test_progress_comes_from_another_process(browser, queue, file, web):
     queue.register(Anything, encode)
     queue.enqueue(Anything())
     queue.start()
-    browser.get(web(file).address)
+    browser.get(web(file, "--ask").address)
 
     browser.see(".tasks", "50 %")
     assert "secret" not in browser.page_source

@@ -238,14 +238,23 @@ async def test_a_task_that_has_just_got_a_dependent_is_kept(open_queue, client, 
     assert await client.get_task(done) is not None
 
 
-async def test_a_conflict_costs_the_rest_of_its_write_nothing(consumer, client):
-    """Neither the claim nor the other call that share the write is lost, repeated or reported as a failure."""
-    ready = await consumer.enqueue(Work())
-    calls = asyncio.gather(consumer.resume(), with_key(consumer), consumer.enqueue(Work()))
-    (_, first, other), second = await overtaken(consumer, calls, with_key(client, delay=HOUR))
-    assert first == second
-    assert [task.attempts for task in await consumer.wait_all([ready, other])] == [1, 1]
-    assert len(await consumer.get_tasks()) == 3
+async def test_a_conflict_costs_the_rest_of_its_write_nothing(open_queue, client):
+    """The outcome, the claim and the other call that share the write are neither lost nor repeated."""
+    calls = []
+
+    async def enqueue_and_end(task, context):
+        if not calls:
+            calls.append(asyncio.gather(with_key(consumer), consumer.enqueue(Work())))
+
+    consumer = await open_queue(enqueue_and_end, max_concurrent_tasks=1)
+    ids = await consumer.enqueue_all([Work(), Work()])
+    with collect_events(consumer) as events:
+        # The first write is the claim.
+        _, holder = await overtaken(consumer, consumer.start(), with_key(client, delay=HOUR), nth=2)
+        folded, other = await calls[0]
+        assert [task.attempts for task in await consumer.wait_all([*ids, other])] == [1, 1, 1]
+        assert not [event for event in events if isinstance(event, QueueStorageFailure)]
+    assert folded == holder
 
 
 @on_a_file
