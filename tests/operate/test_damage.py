@@ -11,7 +11,7 @@ import pytest
 from durable_queue_sqlite import _maintenance
 from durable_queue_sqlite._schema import with_prefix
 from tests.operate.support import FUTURE, nightly, store, store_earlier_release, task
-from tests.platforms import needs_posix
+from tests.platforms import not_on_windows
 
 TABLES = "tasks payloads results edges completion_markers consumer_requests remembered_steps".split()  # noqa: SIM905
 DAMAGE = {
@@ -98,7 +98,7 @@ def test_tables_of_an_application_are_no_damage(cli, sql):
     assert_sound(cli)
 
 
-@needs_posix
+@not_on_windows("Windows cannot sync a folder")
 def test_a_backup_asks_macos_for_a_full_fsync(cli, monkeypatch):
     """Of the copy before it is renamed, and of its folder afterwards."""
     synced, connect = [], sqlite3.connect
