@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import signal
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Collection, Coroutine, MutableSet
@@ -29,6 +30,21 @@ _WAKE_SECONDS = 0.1 if sys.platform == "win32" else 1.0
 _EAGER: dict[str, Any] = {"eager_start": True} if sys.version_info >= (3, 12) else {}
 
 
+def _new_loop() -> asyncio.AbstractEventLoop:
+    if sys.platform != "win32" or threading.current_thread() is not threading.main_thread():
+        return asyncio.new_event_loop()
+    # Here a new loop has signals wake itself instead of the program's loop, and only the main thread can undo that.
+    before = signal.set_wakeup_fd(-1)
+    try:
+        return asyncio.new_event_loop()
+    finally:
+        try:
+            signal.set_wakeup_fd(before)
+        except (OSError, ValueError):
+            # Its owner has closed it.
+            signal.set_wakeup_fd(-1)
+
+
 class LoopThread:
     """Runs an event loop in a daemon thread, and keeps a storage open in it until the loop ends.
 
@@ -41,7 +57,7 @@ class LoopThread:
         self.process = Process.current
         self.is_open = False
         self._storage = storage
-        self._loop = asyncio.new_event_loop()
+        self._loop = _new_loop()
         self._thread: threading.Thread | None = None
         self._run_once = threading.Lock()
         self._opening = _Reply()

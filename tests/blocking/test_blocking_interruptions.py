@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import socket
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -33,6 +34,18 @@ class Interrupting(MemoryQueueStorage):
 def interrupt():
     """Interrupt the main thread, as Ctrl+C does."""
     signal_main_thread(signal.SIGINT)
+
+
+def test_signals_still_wake_the_event_loop_of_the_program(make_queue):
+    """Such a loop, of asyncio or of a GUI, learns of Ctrl+C through the one descriptor that a process can name."""
+    with socket.socket() as own:
+        own.setblocking(False)
+        before = signal.set_wakeup_fd(own.fileno())
+        try:
+            make_queue().counts()
+        finally:
+            after = signal.set_wakeup_fd(before)
+        assert after == own.fileno()
 
 
 def test_ctrl_c_leaves_nothing_half_done(make_queue):
