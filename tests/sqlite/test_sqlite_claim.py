@@ -13,7 +13,7 @@ import pytest
 from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, QueueInUseError
 from durable_queue_sqlite import SqliteQueueStorage, _ofd
 from durable_queue_sqlite._claim import ConsumerClaim
-from tests.platforms import needs_posix, removes_open_files
+from tests.platforms import not_on_windows, removes_open_files
 from tests.queue.two_programs import until
 from tests.sqlite.support import run_python
 from tests.support import Work
@@ -52,7 +52,7 @@ async def test_the_claim_holds_without_its_file(path, shared):
         await second.acquire_consumer()
 
 
-@needs_posix
+@not_on_windows("this system does not fork")
 def test_a_forked_child_does_not_keep_the_claim_of_its_dead_parent(path):
     path.touch()
     program = """
@@ -70,7 +70,7 @@ def test_a_forked_child_does_not_keep_the_claim_of_its_dead_parent(path):
     assert run_python(program, path).strip() == "None"
 
 
-@needs_posix
+@not_on_windows("Windows has no lock on the folder to ask instead")
 async def test_an_unreadable_lock_file_is_not_free(path, monkeypatch):
     real_open = Path.open
 
