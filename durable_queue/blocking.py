@@ -18,7 +18,7 @@ from durable_queue._checks import check_name, check_optional_delay
 from durable_queue._engine.blocking_events import BlockingSubscription as BlockingSubscription
 from durable_queue._engine.context import TaskContext
 from durable_queue._engine.loop_thread import LoopThread
-from durable_queue._engine.registry import RegisterOptions
+from durable_queue._engine.registry import RegisterOptions, handler_decorator
 from durable_queue._engine.threads import Process
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueClosedError
@@ -108,8 +108,12 @@ class BlockingQueue:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the queue has ended, by `close` or because a handler raised SystemExit or KeyboardInterrupt."""
-        return self._is_closed or (self._thread is not None and self._thread.has_ended)
+        """Whether the queue has ended, by `close`, a signal, or a handler's SystemExit or KeyboardInterrupt."""
+        return (
+            self._is_closed
+            or self.asynchronous.is_closed
+            or (self._thread is not None and self._thread.has_ended)
+        )
 
     @property
     def concurrency_decisions(self) -> list[ConcurrencyDecision]:
@@ -236,12 +240,7 @@ class BlockingQueue:
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
     ) -> Callable[[Callable[[_Task, TaskContext], T]], Callable[[_Task, TaskContext], T]]:
         """Register the decorated function; the options are those of `register`."""
-
-        def decorate(function: Callable[[_Task, TaskContext], T]) -> Callable[[_Task, TaskContext], T]:
-            self.register(task_class, function, **options)
-            return function
-
-        return decorate
+        return handler_decorator(self.register, task_class, options)
 
     @overload
     def subscribe(self, *, buffer: int = 1024) -> BlockingSubscription[QueueEvent]: ...

@@ -20,8 +20,9 @@ from typing import Any
 
 from durable_queue._checks import check_delay
 from durable_queue._engine.cluster import Link, Watch
-from durable_queue._engine.cluster_call import pack
-from durable_queue._engine.context import TaskContext
+from durable_queue._engine.cluster_call import pack, sendable
+from durable_queue._engine.importing import is_being_defined
+from durable_queue._engine.local import LocalBackend
 from durable_queue._engine.registry import TaskType
 from durable_queue._engine.runner import Runner
 from durable_queue.health import RunState
@@ -59,8 +60,11 @@ class DaskRunner(Runner):
 
     def check(self, queue: DurableQueue, task_type: TaskType) -> None:
         """Accept a type; TypeError if its handler cannot be pickled, ValueError if this serves another queue."""
+        handler = task_type.handler
         try:
-            pack(task_type.handler)
+            # Under `@queue.handler` it would be copied with its globals, although workers will import it by name.
+            if not is_being_defined(handler) or handler.__module__ == "__main__":
+                pack(sendable(handler))
         except Exception as error:
             raise TypeError(
                 f"the handler of {task_type.name!r} cannot be pickled for the cluster; "
@@ -94,13 +98,13 @@ class DaskRunner(Runner):
         task_type: TaskType,
         record: StoredTask,
         task: object,  # noqa: ARG002 - decoded again when it is sent, which may be after a restart
-        context: TaskContext,
+        backend: LocalBackend,
         on_start: Callable[[], object],
     ) -> None:
         """Hand an attempt off; its call is sent once that is stored."""
         assert self._watch is not None  # noqa: S101 - for the type checker
         on_start()
-        context.hand_off(self._watch.expect(task_type, record))
+        backend.hand_off(self._watch.expect(task_type, record))
 
     def stop(self) -> None:
         """Disconnect; the calls on the cluster go on."""

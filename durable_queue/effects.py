@@ -30,6 +30,7 @@ class RunningStep:
     Attributes:
         task: its task.
         name: its name.
+        outer: the steps that it is called in.
         is_marked: whether its result may have been stored with an effect.
         has_seen_request: whether its function has seen that the task is asked to stop.
     """
@@ -38,6 +39,8 @@ class RunningStep:
 
     def __init__(self, task: StoredTask, name: str) -> None:
         self.task, self.name, self.is_marked = task, name, False
+        caller = running_step.get()
+        self.outer: tuple[RunningStep, ...] = () if caller is None else (caller, *caller.outer)
 
     def stored(self, result_text: JsonText | None) -> StoredStep:
         """Return the record for a result."""
@@ -59,10 +62,10 @@ running_step: ContextVar[RunningStep | None] = ContextVar("durable_queue_step", 
 
 def step_of(context: TaskContext) -> RunningStep | None:
     """Return the step of this task that the caller is in, or None; TaskStateError if that cannot be told."""
-    step, steps = running_step.get(), context._steps  # noqa: SLF001 - hidden from handlers
+    step = running_step.get()
     if step is not None and step.task.id == context.task_id:
         return step
-    if steps is not None and steps.calls:
+    if context._backend.running_steps:  # noqa: SLF001 - hidden from handlers
         # A marker for the whole task would skip its remaining steps.
         raise TaskStateError(
             f"a step of task {context.task_id!r} is running, but done was called outside its context; start threads "
@@ -135,7 +138,7 @@ def usual_converter() -> cattrs.Converter:
 
 def note_marker(context: TaskContext) -> None:
     """Record that an attempt has marked its effect."""
-    context._has_marked = True  # noqa: SLF001 - hidden from handlers
+    context._backend.has_marked = True  # noqa: SLF001 - hidden from handlers
 
 
 def second_marker(
@@ -150,7 +153,7 @@ def second_marker(
     """
     task_id = context.task_id
     # The id alone is not enough: the marker may be from an earlier attempt whose thread outlived `stop`.
-    if marked_by == task_id and context._has_marked:  # noqa: SLF001 - as above
+    if marked_by == task_id and context._backend.has_marked:  # noqa: SLF001 - as above
         # EffectDoneError would complete the task with part of its work rolled back.
         return TaskStateError(
             f"task {task_id!r} has marked its effect as done already; mark it once, in the last transaction"

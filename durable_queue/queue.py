@@ -30,7 +30,7 @@ from durable_queue._core.failures import failure_of
 from durable_queue._core.requests import purgeable
 from durable_queue._core.step import Step
 from durable_queue._engine import verbs
-from durable_queue._engine.context import TaskContext, calling_task
+from durable_queue._engine.context import TaskContext
 from durable_queue._engine.dispatch import Dispatcher
 from durable_queue._engine.drafts import (
     FIRST,
@@ -48,8 +48,17 @@ from durable_queue._engine.faults import Faults
 from durable_queue._engine.handoffs import HandOffs
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.lifecycle import Lifecycle
+from durable_queue._engine.local import calling_task
 from durable_queue._engine.queries import Queries, Retention, Status
-from durable_queue._engine.registry import ErrorGates, Migrate, RegisterOptions, Registry, RunIn, TaskType
+from durable_queue._engine.registry import (
+    ErrorGates,
+    Migrate,
+    RegisterOptions,
+    Registry,
+    RunIn,
+    TaskType,
+    handler_decorator,
+)
 from durable_queue._engine.subscriptions import Listeners, Subscription
 from durable_queue._engine.threads import call_in
 from durable_queue._engine.waits import Waits
@@ -316,12 +325,7 @@ class DurableQueue:
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
     ) -> Callable[[Callable[[_Task, TaskContext], _T]], Callable[[_Task, TaskContext], _T]]:
         """Register the decorated function; the options are those of `register`."""
-
-        def decorate(function: Callable[[_Task, TaskContext], _T]) -> Callable[[_Task, TaskContext], _T]:
-            self.register(task_class, function, **options)
-            return function
-
-        return decorate
+        return handler_decorator(self.register, task_class, options)
 
     def add_rate_limit(
         self,
@@ -686,7 +690,7 @@ class DurableQueue:
         check_name(task_id, "task_id")
         check_optional_delay(timeout, "timeout")
         self._begin_call()
-        return (await self._ledger.read(self._waits.wait_all([task_id], timeout)))[0]
+        return (await self._ledger.read(self._waits.wait_for_caller([task_id], timeout)))[0]
 
     async def wait_all(
         self,
@@ -721,7 +725,7 @@ class DurableQueue:
         if task_ids is None:
             task_ids = [task.id for task in await self.get_tasks(group=group)]
         ids = [check_name(task_id, "task_id") for task_id in task_ids]
-        return await self._ledger.read(self._waits.wait_all(ids, timeout))
+        return await self._ledger.read(self._waits.wait_for_caller(ids, timeout))
 
     async def result(self, task_id: str, *, timeout: timedelta | None = None) -> Any:
         """Wait until a task has completed, and return its result as a JSON value.

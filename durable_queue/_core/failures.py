@@ -23,10 +23,10 @@ from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
 _FRAMES_KEPT = 40
 
-# `Attempt._run` or `Steps._remember`, directly followed by `TaskType.decode` or `encode_result`.
+# `Attempt._run`, `Steps._remember` or `Watch._collect`, directly followed by `TaskType.decode` or `encode_result`.
 # Stored tracebacks depend on these names.
 _PAYLOAD_TRACE = re.compile(
-    r", in (?:_run|_remember)\n(?:    .*\n)*"
+    r", in (?:_run|_remember|_collect)\n(?:    .*\n)*"
     r"  File \".*(?:registry|serialization)\.py\", line \d+, in (?:decode|encode_result)\n"
 )
 
@@ -54,23 +54,6 @@ def failure_of(
         failed_at=at,
         attempt=attempt,
     )
-
-
-def place_of(error: BaseException | None) -> str | None:
-    """Return the file and line where an error was raised, or None; for a group, those of its first error.
-
-    Frames of asyncio and of steps are skipped: they do not show where the handler was waiting.
-    """
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    place, trace = None, None if error is None else error.__traceback__
-    while trace is not None:
-        module, name = str(trace.tb_frame.f_globals.get("__name__")), trace.tb_frame.f_code.co_qualname
-        is_of_step = module == "durable_queue._engine.remembered" or name == "TaskContext.step"
-        if module.partition(".")[0] != "asyncio" and not is_of_step:
-            place = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_lineno}"
-        trace = trace.tb_next
-    return place
 
 
 def leaves_of(error: BaseException) -> list[BaseException]:

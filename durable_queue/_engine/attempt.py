@@ -1,7 +1,5 @@
 """One attempt: call the handler and turn its result or error into an outcome (S5)."""
 
-# ruff: noqa: SLF001 - the private members of a TaskContext are for its attempt
-
 from __future__ import annotations
 
 import asyncio
@@ -13,13 +11,20 @@ from enum import Enum
 from functools import partial
 from typing import Any, TypeAlias
 
-from durable_queue._core.failures import failure_of, is_all, leaves_of, no_handler, place_of
+import attrs
+
+from durable_queue._checks import STACK_TRACE_LIMIT, storable
+from durable_queue._core.failures import failure_of, is_all, leaves_of, no_handler
 from durable_queue._core.outcomes import Completed, Deferred, Failed, HandedOff, Outcome, Postponed, PutBack
 from durable_queue._core.step import Step
 from durable_queue._core.transitions import changed
-from durable_queue._engine.context import Services, TaskContext, current_context
+from durable_queue._engine.backend import current_backend
+from durable_queue._engine.context import TaskContext
+from durable_queue._engine.flow import Flow
+from durable_queue._engine.local import LocalBackend, Services
+from durable_queue._engine.places import place_of
 from durable_queue._engine.registry import TaskType
-from durable_queue._engine.runner import RemoteTraceback
+from durable_queue._engine.runner import RaisedElsewhere
 from durable_queue._engine.threads import Process, ThreadedExit
 from durable_queue._json import JsonText
 from durable_queue.clock import TimerHandle
@@ -29,6 +34,7 @@ from durable_queue.errors import (
     PayloadError,
     QueueStateError,
     TaskCancelledError,
+    TaskStateError,
     TaskTimeoutError,
     UnknownTaskTypeError,
 )
@@ -62,7 +68,6 @@ class Attempt:
 
     Attributes:
         task: the record as it is stored; kept current by the ledger, so that an outcome needs no read-back.
-        context: what the handler sees.
         outcome: how it ended; None while it runs, and if the program exits meanwhile.
         is_being_written: whether the outcome is part of a write under way, so that it cannot change any more.
         early_report: a hand-off report that came before the handler returned, and the future of its answer.
@@ -92,7 +97,7 @@ class Attempt:
     ) -> None:
         self._on_end = on_end
         self.task = task
-        self.context = TaskContext(task, services)
+        self._backend = LocalBackend(task, services)
         self._type = task_type
         self._services = services
         self._clock = services.clock
@@ -104,17 +109,17 @@ class Attempt:
     @property
     def is_running(self) -> bool:
         """Whether the handler has not ended yet."""
-        return not (self.context._returned or self._runner.done())
+        return not (self._backend.has_ended or self._runner.done())
 
     @property
     def has_threads(self) -> bool:
         """Whether the handler or one of its steps runs in a thread."""
-        return self.is_in_thread or (self.context._steps is not None and self.context._steps.threads > 0)
+        return self.is_in_thread or (self._backend.steps is not None and self._backend.steps.threads > 0)
 
     @property
     def hand_off(self) -> tuple[str, datetime | None] | None:
         """The reference and deadline that the handler has set, or None."""
-        return self.context._hand_off
+        return self._backend.handed_off
 
     @property
     def hands_off(self) -> bool:
@@ -123,14 +128,14 @@ class Attempt:
 
     async def _main(self) -> None:
         """Run the attempt and end it in the same turn; `_on_runner_done` ends one that is cancelled or exits."""
-        current_context.set(self.context)
-        process = Process.current
+        backend, process = self._backend, Process.current
+        current_backend.set(backend)
         try:
             outcome = None
             try:
                 outcome = await self._run()
             finally:
-                if self.context._steps is not None and not process.is_parent:
+                if (backend.steps is not None or backend.new_steps) and not process.is_parent:
                     await self._finish_steps(has_returned=outcome is not None)
             self.outcome = outcome
         except BaseException as error:
@@ -144,9 +149,9 @@ class Attempt:
 
     async def _run(self) -> Outcome:
         """Call the handler; `failures.is_payload_failure` knows this frame by its name in stored tracebacks."""
-        context, task_type = self.context, self._type
-        if self._services.storage.has_markers and (done := await self._find_marker()):
-            return done
+        backend, task_type = self._backend, self._type
+        if self._services.storage.has_markers:
+            await self._services.raise_if_marked(self.task)
         if task_type is None or task_type.handler is None:
             raise UnknownTaskTypeError(no_handler(self.task.type))
         instance = task_type.decode(self.task)
@@ -155,46 +160,56 @@ class Attempt:
         self._in_handler = True
         if task_type.runner is not None:
             value = await task_type.runner.run(
-                task_type, self.task, instance, context, self._on_handler_start
+                task_type, self.task, instance, backend, self._on_handler_start
             )
         elif task_type.is_plain:
             self.is_in_thread = True
-            call = partial(task_type.handler, instance, context)
+            call = partial(task_type.handler, instance, TaskContext(backend))
             value = await self._services.threads.run(call, self._on_handler_start)
             self.is_in_thread = False
         else:
             self._on_handler_start()
-            value = await task_type.handler(instance, context)
+            value = await task_type.handler(instance, TaskContext(backend))
         while value is not None and inspect.isawaitable(value):
             # The handler is a plain wrapper around a coroutine function.
             value = await self._await_unless_stopped(value)
-        if context._hand_off is not None:
-            return HandedOff(reference=context._hand_off[0], deadline=context._hand_off[1])
-        if context._postponed_until is not None:
-            return Postponed(until=context._postponed_until, duration=self._elapsed())
+        if backend.handed_off is not None:
+            return HandedOff(reference=backend.handed_off[0], deadline=backend.handed_off[1])
+        if backend.postponed_until is not None:
+            return Postponed(until=backend.postponed_until, duration=self._elapsed())
         if value is None and task_type.is_plain:
-            context._check_finished()
+            backend.check_finished()
         self._in_handler = False
         return Completed(result_text=encode_result(task_type.converter, value), duration=self._elapsed())
 
     async def _finish_steps(self, *, has_returned: bool) -> None:
         """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
-        steps, stopped = self.context._steps, self._stopped
-        assert steps is not None
+        backend, stopped = self._backend, self._stopped
+        self.is_in_thread = False
+        steps = backend.make_steps()
         # A plain handler that has returned after a stop has dealt with the steps that it cut short.
-        self.is_in_thread = steps.is_cut_short = False
+        steps.is_cut_short = False
         if stopped is not None:
             steps.stop()
-        await steps.finish()
+        late_error = await steps.finish(may_begin=bool(backend.new_steps))
+        unawaited = backend.drop_new_steps()
         if steps.unstorable is not None:
             self._in_handler, self._stopped = False, None
             raise steps.unstorable
         if not has_returned:
             # The handler's own error counts, not a time-out during this wait.
             self._stopped = stopped
-        elif steps.is_cut_short:
-            self._in_handler = True
+            return
+        self._in_handler = True
+        if steps.is_cut_short:
             raise asyncio.CancelledError
+        if unawaited:
+            raise TaskStateError(
+                f"the step {unawaited[0]!r} was never awaited, so it has not run; "
+                "write await context.step(...), or in a plain function context.call(context.step(...))"
+            )
+        if late_error is not None:
+            raise late_error
 
     def _on_runner_done(self, runner: asyncio.Task[None]) -> None:
         if runner.cancelled():
@@ -207,7 +222,7 @@ class Attempt:
 
     def _end(self, error: BaseException | None) -> None:
         self._runner.remove_done_callback(self._on_runner_done)
-        self.context._returned = True
+        self._backend.has_ended = True
         if self._start is not None:
             self._start.end()
         for timer in self._timers:
@@ -218,16 +233,6 @@ class Attempt:
         finally:
             # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
             self._on_end(self)
-
-    async def _find_marker(self) -> Completed | None:
-        """Return the outcome of a task whose effect is marked as done, waiting out a failing storage (S17.2)."""
-        while True:
-            try:
-                done = await self._services.storage.get_markers([self.task])
-                return _skipped(done[self.task.id]) if self.task.id in done else None
-            except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-                self._services.faults.report("get_markers", error)
-                await self._services.faults.wait()
 
     async def _await_unless_stopped(self, value: Awaitable[Any]) -> Any:
         if self._stopped is not None:
@@ -253,52 +258,33 @@ class Attempt:
         return timedelta(0, max(0.0, self._clock.monotonic() - self._began))
 
     def _outcome_of(self, error: BaseException) -> Outcome:
-        self.raised_at = place_of(error) if self._in_handler else None
-        if isinstance(error.__cause__, RemoteTraceback):
-            self.raised_at = error.__cause__.place
-        elif self._type is not None and self._type.runner is not None:
-            self.raised_at = None
-        leaf = leaves_of(error)[0]
-        if isinstance(leaf, EffectDoneError) and is_all(error, EffectDoneError) and self._in_handler:
-            return _skipped(leaf.result_text)
+        task_type = self._type
+        if isinstance(error, RaisedElsewhere):
+            self.raised_at = error.place
+        elif self._in_handler and task_type is not None and task_type.runner is None:
+            self.raised_at = place_of(error, task_type.handler)
+        if skipped := _skipped(error):
+            return skipped
         if self._stopped is Stopped.GRACE:
             return PutBack()
         if self._stopped is Stopped.TIMEOUT and self._in_handler:
-            limit = self._type.timeout if self._type is not None else None
+            limit = task_type.timeout if task_type is not None else None
             timeout = TaskTimeoutError(f"the attempt took longer than {limit}").with_traceback(
                 error.__traceback__
             )
             if not isinstance(error, asyncio.CancelledError):
-                timeout.__cause__ = error
+                timeout.__cause__ = _original(error)
             error = timeout
-        if isinstance(error, (PayloadError, UnknownTaskTypeError)) and not self._in_handler:
-            # A bad payload, an unencodable result or a missing handler: a retry would fail the same way.
-            return self.failed(error, may_retry=False)
-        gates = self._type.gates_for(error) if self._type is not None and self._in_handler else ()
-        if gates:
-            for gate in gates:
-                # Close it now, so that no task that requires it starts before this outcome is written.
-                self._services.flow.close_gate(gate)
-            return Deferred(
-                failure=failure_of(error, at=self._clock.now(), attempt=self.task.attempts),
-                duration=self._elapsed(),
-            )
-        return self.failed(error)
-
-    def failed(self, error: BaseException, *, may_retry: bool = True) -> Failed:
-        """Return `failed_outcome` for this attempt."""
-        return failed_outcome(
-            self.task,
-            self._type,
-            error,
-            at=self._clock.now(),
-            may_retry=may_retry,
-            duration=self._elapsed(),
-        )
+        at, duration = self._clock.now(), self._elapsed()
+        if self._in_handler and task_type is not None:
+            return handler_outcome(self.task, task_type, error, self._services.flow, at=at, duration=duration)
+        # A bad payload, an unencodable result or a missing handler: a retry would fail the same way.
+        may_retry = not isinstance(error, (PayloadError, UnknownTaskTypeError))
+        return failed_outcome(self.task, task_type, error, at=at, may_retry=may_retry, duration=duration)
 
     def request_cancellation(self, *, force: bool = False) -> None:
         """Ask the handler to stop; with `force` also cancel its coroutine."""
-        self.context._request_cancellation()
+        self._backend.ask_to_end()
         if force:
             self.stop(Stopped.FORCE)
 
@@ -307,7 +293,7 @@ class Attempt:
 
         While the handler cleans up after an earlier cancellation, a further one waits for `LAST_SECOND`.
         """
-        self.context._request_cancellation()
+        self._backend.ask_to_end()
         if why in self._stop_reasons:
             return
         self._stop_reasons += (why,)
@@ -321,7 +307,7 @@ class Attempt:
 
     def _cancel(self) -> None:
         if self.is_in_thread:
-            self.context._stop_steps()
+            self._backend.stop_steps()
         else:
             message = _CancelMessage()
             self._cancellation = weakref.ref(message)
@@ -333,8 +319,8 @@ class Attempt:
 
     def abort(self) -> None:
         """Cancel the handler unconditionally, as the exit of the program would."""
-        if self.context._steps is not None:
-            self.context._steps.abort()
+        if self._backend.steps is not None:
+            self._backend.steps.abort()
         self._runner.cancel()
 
     def conclusion(
@@ -357,6 +343,13 @@ class Attempt:
             outcome = self.early_report[0](step)
         return task, outcome, self._ended_at, self._jitter
 
+    def on_written(self) -> None:
+        """Do what has waited for the write of the outcome."""
+        if self.early_report is not None:
+            self.answer_early_report(written=True)
+        if self._backend.steps is not None:
+            self._backend.steps.save_refused()
+
     def answer_early_report(self, *, written: bool) -> None:
         """Resolve the future of an early report; `written` is false if the outcome was abandoned."""
         if self.early_report is None or self.early_report[1].done():
@@ -374,6 +367,33 @@ class Attempt:
             )
         else:
             answer.set_result(not self.task.cancel_requested)
+
+
+def handler_outcome(
+    task: StoredTask,
+    task_type: TaskType,
+    error: BaseException,
+    flow: Flow,
+    *,
+    at: datetime,
+    duration: timedelta | None,
+) -> Outcome:
+    """Return the outcome of a handler's error, wherever it ran, and close the gates that `defer_on` names for it."""
+    if skipped := _skipped(error):
+        return skipped
+    original = _original(error)
+    outcome: Deferred | Failed
+    if gates := task_type.gates_for(original):
+        for gate in gates:
+            # Close it now, so that no task that requires it starts before this outcome is written.
+            flow.close_gate(gate)
+        outcome = Deferred(failure=failure_of(original, at=at, attempt=task.attempts), duration=duration)
+    else:
+        outcome = failed_outcome(task, task_type, original, at=at, duration=duration)
+    if isinstance(error, RaisedElsewhere):
+        failure = attrs.evolve(outcome.failure, stack_trace=storable(error.trace, STACK_TRACE_LIMIT))
+        return attrs.evolve(outcome, failure=failure)
+    return outcome
 
 
 def failed_outcome(
@@ -420,8 +440,19 @@ def failed_outcome(
     )
 
 
-def _skipped(result_text: str | None) -> Completed:
-    return Completed(result_text=None if result_text is None else JsonText(result_text), skipped=True)
+def _original(error: BaseException) -> BaseException:
+    return error.error if isinstance(error, RaisedElsewhere) else error
+
+
+def _skipped(error: BaseException) -> Completed | None:
+    """Return the outcome of an error that says that the effect is done (S17.4); None for any other."""
+    error = _original(error)
+    leaf = leaves_of(error)[0]
+    if not (isinstance(leaf, EffectDoneError) and is_all(error, EffectDoneError)):
+        return None
+    return Completed(
+        result_text=None if leaf.result_text is None else JsonText(leaf.result_text), skipped=True
+    )
 
 
 def _cancellation_of(handler: asyncio.Task[Any]) -> BaseException:

@@ -12,54 +12,38 @@ import pickle
 import signal
 import sys
 import threading
+from collections.abc import Mapping
 from contextlib import suppress
 from multiprocessing import spawn
 from typing import Any
 
-from durable_queue import _json
 from durable_queue._engine import process_group
 from durable_queue._engine.process_group import Channel, task_lock
-from durable_queue._engine.remote import RemoteContext, RemoteError
-from durable_queue._engine.runner import Importing
+from durable_queue._engine.remote import POLL_SECONDS, RemoteBackend, RemoteError, dump_result
+from durable_queue._engine.runner import RemoteProcess
 from durable_queue._engine.threads import Process
 from durable_queue._error_json import text_of
-from durable_queue.effects import usual_converter
-from durable_queue.serialization import encode_result
 from durable_queue.tasks import StoredTask
 
 CANCEL = b""
 MAIN_NAMES = ("__main__", "__mp_main__")
 
-POLL_SECONDS = 0.05
-"""How often progress and a request to cancel are passed on during a call."""
 
-
-class UnpicklableResult:
-    """Replaces a result that cannot reach the queue, where it fails like any value that is not JSON."""
-
-
-class _Context(RemoteContext):
+class _Backend(RemoteBackend):
     def __init__(
-        self, channel: Channel, task: StoredTask, dependencies: list[StoredTask] | RemoteError
+        self, channel: Channel, task: StoredTask, dependencies: Mapping[str, StoredTask] | RemoteError
     ) -> None:
-        super().__init__(task)
-        self._channel, self._read = channel, dependencies
-        self._process = Process.current
+        super().__init__(task, dependencies)
+        self._channel = channel
         self._lock = threading.RLock()
         self._unsent: tuple[float, str | None] | None = None
         self._has_just_sent = False
 
-    async def dependencies(self) -> list[StoredTask]:
-        if isinstance(self._read, RemoteError):
-            raise self._read.rebuild()
-        return list(self._read)
-
-    def _send_progress(self, fraction: float, message: str | None) -> None:
-        self._process.check()
+    def report_progress(self, fraction: float, message: str | None) -> None:
         with self._lock:
             self._unsent = (fraction, message)
             # At once if possible: the handler's next call may hold the GIL for long.
-            if not self._has_just_sent and not self._returned:
+            if not self._has_just_sent and not self.has_ended:
                 self._flush()
 
     def _flush(self) -> None:
@@ -74,7 +58,7 @@ class _Context(RemoteContext):
             while not ended.wait(POLL_SECONDS):
                 self._flush()
                 if self._channel.poll() and self._channel.recv_bytes() == CANCEL:
-                    self._cancellation_requested = True
+                    self.is_asked_to_end = True
             self._flush()
 
 
@@ -125,24 +109,24 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     with suppress(OSError):
         # The queue's process or an earlier handler may have changed its directory.
         os.chdir(directory)
-    context, ended = _Context(channel, record, dependencies), threading.Event()
-    relay = threading.Thread(target=context.relay, args=(ended,), name="durable_queue relay", daemon=True)
+    backend, ended = _Backend(channel, record, dependencies), threading.Event()
+    relay = threading.Thread(target=backend.relay, args=(ended,), name="durable_queue relay", daemon=True)
     with task_lock(lock_name):
         channel.send(("started", None))
         relay.start()
-        value = context.run_handler(handler, task)
+        value = backend.run_handler(handler, task)
     if process.is_parent:
-        process.exit_child(value.rebuild() if isinstance(value, RemoteError) else None)
+        process.exit_child(value.rebuild().error if isinstance(value, RemoteError) else None)
     ended.set()
     relay.join()
     for stream in sys.stdout, sys.stderr:
         with suppress(Exception):
             stream.flush()
-    channel.send_bytes(_pickle_outcome(value))
+    channel.send_bytes(dump_result(value, lambda result: pickle.dumps(("ended", result))))
 
 
 def _load(call: bytes, main_module: dict[str, Any]) -> Any:
-    Importing.is_under_way = True
+    RemoteProcess.is_importing = True
     try:
         return _Loader(call, main_module).load()
     except BaseException as error:
@@ -151,14 +135,4 @@ def _load(call: bytes, main_module: dict[str, Any]) -> Any:
             + ("; define both at the top level of a module" if isinstance(error, AttributeError) else "")
         ) from error
     finally:
-        Importing.is_under_way = False
-
-
-def _pickle_outcome(value: object) -> bytes:
-    with suppress(Exception):
-        return pickle.dumps(("ended", value))
-    with suppress(Exception):
-        # Some values can be stored but not pickled, such as a defaultdict with a lambda.
-        if text := encode_result(usual_converter(), value):
-            return pickle.dumps(("ended", _json.decode(text)))
-    return pickle.dumps(("ended", UnpicklableResult()))
+        RemoteProcess.is_importing = False

@@ -25,20 +25,22 @@ from distributed.versions import get_versions
 
 from durable_queue import events
 from durable_queue._core.outcomes import Completed, Outcome
+from durable_queue._engine.attempt import failed_outcome, handler_outcome
 from durable_queue._engine.cluster_call import (
-    ClusterContext,
+    ClusterCall,
     Reference,
     digest,
     owner_of,
     pack,
     run_call,
+    sendable,
     timeout_error,
-    unpack_result,
+    unpack_outcome,
 )
 from durable_queue._engine.registry import TaskType
 from durable_queue._engine.remote import RemoteError
-from durable_queue._engine.runner import Runner
-from durable_queue.errors import HandOffError, PayloadError
+from durable_queue._engine.runner import RaisedElsewhere, Runner
+from durable_queue.errors import HandOffError, PayloadError, TaskTimeoutError
 from durable_queue.limits import ManualGate
 from durable_queue.serialization import encode_result
 from durable_queue.storage import pages
@@ -243,10 +245,18 @@ class Watch:
                 self._worker.claim_again()
                 self._wake.set()
 
-    def _end(self, call: Call, outcome: Outcome) -> None:
+    def _end(
+        self, call: Call, outcome: Outcome, *, raised_at: str | None = None, is_cut_off: bool = False
+    ) -> None:
+        """Store an outcome; `is_cut_off` if the function has given none, and so may have marked its effect (S17.2)."""
+
         async def store() -> None:
+            record = call.record
+            read = partial(self._storage.get_markers, [record])
+            markers = await self._insist("get_markers", read) if is_cut_off else {}
+            final = Completed(result_text=markers[record.id], skipped=True) if markers else outcome
             await self._insist(
-                "apply", partial(self._queue._hand_offs.end, call.record.id, str(call.reference), outcome)
+                "apply", partial(self._queue._hand_offs.end, record.id, str(call.reference), final, raised_at)
             )
             self._drop(call)
 
@@ -255,12 +265,19 @@ class Watch:
             self._spawn(store())
 
     def _fail(self, call: Call, error: BaseException, *, may_retry: bool = True) -> None:
-        if not call.is_ending:
-            at = self._queue._clock.now()
+        if call.is_ending:
+            return
+        at = self._queue._clock.now()
+        if not may_retry:
+            self._end(call, failed_outcome(call.record, call.type, error, at=at, may_retry=False))
+            return
+        outcome = handler_outcome(call.record, call.type, error, self._worker.flow, at=at, duration=None)
+        if isinstance(error, RaisedElsewhere):
             self._end(
-                call,
-                self._queue._hand_offs.outcome_of(call.record, call.type, error, at, may_retry=may_retry),
+                call, outcome, raised_at=error.place, is_cut_off=isinstance(error.error, TaskTimeoutError)
             )
+        else:
+            self._end(call, outcome, is_cut_off=True)
 
     def _unwatched(self) -> list[Call]:
         return [
@@ -418,10 +435,13 @@ class Watch:
         stored = await self._read({task_id for call in calls for task_id in call.record.depends_on})
         packed = {}
         for call in calls:
-            dependencies = [stored[task_id] for task_id in call.record.depends_on if task_id in stored]
-            context = ClusterContext(call.record, dependencies, call.type.timeout, call.reference.topic)
+            record, kind = call.record, call.type
+            dependencies = {task_id: stored[task_id] for task_id in record.depends_on if task_id in stored}
             try:
-                packed[call] = pack((call.type.handler, call.type.decode(call.record), context))
+                handler, task = sendable(kind.handler), kind.decode(record)
+                packed[call] = pack(
+                    ClusterCall(handler, task, record, dependencies, kind.timeout, call.reference.topic)
+                )
             except Exception as error:  # noqa: BLE001 - the application's objects may raise anything
                 self._fail(call, error, may_retry=False)
             await asyncio.sleep(0)
@@ -452,8 +472,11 @@ class Watch:
                 self._is_broken = True
                 self._wake.set()
             return
+        value, progress = unpack_outcome(data)
+        if progress is not None:
+            await self._show_progress(call, *progress)
         try:
-            if isinstance(value := unpack_result(data), RemoteError):
+            if isinstance(value, RemoteError):
                 self._fail(call, value.rebuild())
             else:
                 self._end(call, Completed(result_text=encode_result(call.type.converter, value)))

@@ -10,7 +10,7 @@ import pkgutil
 import re
 import socket
 import uuid
-from collections.abc import Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import timedelta
 from hashlib import blake2b
@@ -21,11 +21,14 @@ import cloudpickle
 from distributed import Reschedule, get_worker
 
 from durable_queue._checks import NAME_LIMIT
-from durable_queue._engine.remote import RemoteContext, RemoteError
+from durable_queue._engine.importing import importable
+from durable_queue._engine.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
 from durable_queue.clock import SystemQueueClock
-from durable_queue.errors import PayloadError, TaskTimeoutError
+from durable_queue.errors import TaskTimeoutError
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
+
+Progress = tuple[float, str | None]
 
 REPORT_EVERY = 0.2
 """Seconds between two reports of a running call, and between its checks for cancellation."""
@@ -88,6 +91,11 @@ def pack(value: object) -> bytes:
     return bytes(cloudpickle.dumps(value))
 
 
+def sendable(handler: object) -> object:
+    """Return what to pack for a handler: that of a script is copied, and workers import any other."""
+    return handler if getattr(handler, "__module__", None) == "__main__" else importable(handler)
+
+
 class _OutcomePickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Sends the classes of the queue's script back by name.
 
@@ -113,40 +121,45 @@ def _pack_outcome(value: object) -> bytes:
     return data.getvalue()
 
 
-def unpack_result(data: bytes | str) -> Any:
-    """Return the value or `RemoteError` in what `run_call` has returned; PayloadError if there is none."""
-    if isinstance(data, str):
-        raise PayloadError(f"the result, a {data}, cannot be pickled or stored as JSON")
-    try:
-        return cloudpickle.loads(data)
-    except Exception as error:
-        raise PayloadError(f"the result cannot be unpickled here: {type(error).__name__}") from error
+def unpack_outcome(outcome: tuple[bytes, Progress | None] | bytes) -> tuple[Any, Progress | None]:
+    """Return the value or `RemoteError` in what `run_call` has returned, and the last progress."""
+    # A cluster may hold the outcome of an earlier release, which had no progress.
+    data, progress = outcome if isinstance(outcome, (tuple, list)) else (outcome, None)
+    with suppress(Exception):
+        return cloudpickle.loads(data), progress
+    return UnpicklableResult(), progress
 
 
-def run_call(data: bytes) -> bytes | str:
-    """Run a packed handler, task and context; return the packed outcome, or the type of an unpicklable one."""
+class ClusterCall(NamedTuple):
+    """What a worker gets for one attempt; `topic` is that of the events that it reports by."""
+
+    handler: Any
+    task: object
+    record: StoredTask
+    dependencies: Mapping[str, StoredTask]
+    timeout: timedelta | None
+    topic: str
+
+
+def run_call(data: bytes) -> tuple[bytes, Progress | None]:
+    """Run a packed `ClusterCall`; return its packed outcome and its last progress."""
     try:
-        handler, task, context = cloudpickle.loads(data)
+        call = cloudpickle.loads(data)
     except Exception as error:  # noqa: BLE001 - usually a module that the worker lacks
-        return pack(RemoteError(error))
-    value = context.run_on_worker(handler, task)
-    try:
-        return _pack_outcome(value)
-    except Exception:  # noqa: BLE001 - the application's objects may raise anything
-        return type(value).__name__
+        return pack(RemoteError(error)), None
+    backend = _Backend(call)
+    return dump_result(backend.run_on_worker(call.handler, call.task), _pack_outcome), backend.latest
 
 
-class ClusterContext(RemoteContext):
-    """A context that reports through the events of a Dask worker."""
+class _Backend(RemoteBackend):
+    """Reports through the events of a Dask worker."""
 
-    _latest: tuple[float, str | None] | None = None
+    latest: Progress | None = None
 
-    def __init__(
-        self, task: StoredTask, dependencies: Sequence[StoredTask], timeout: timedelta | None, topic: str
-    ) -> None:
-        super().__init__(task, dependencies)
-        self._timeout = timeout
-        self._topic = topic
+    def __init__(self, call: ClusterCall) -> None:
+        super().__init__(call.record, call.dependencies)
+        self._timeout = call.timeout
+        self._topic = call.topic
 
     def run_on_worker(self, handler: Any, task: object) -> Any:
         """Return what `run_handler` does, or the error of the time-out, which also holds while no queue runs."""
@@ -160,25 +173,25 @@ class ClusterContext(RemoteContext):
             sent = None
             for turn in itertools.count():
                 await asyncio.sleep(REPORT_EVERY)
-                if self._returned:
+                if self.has_ended:
                     return
                 state = worker.state.tasks.get(key)
-                is_dropped, news = state is None or state.state == "cancelled", (is_late(), self._latest)
-                self._cancellation_requested = is_dropped or news[0]
+                is_dropped, news = state is None or state.state == "cancelled", (is_late(), self.latest)
+                self.is_asked_to_end = is_dropped or news[0]
                 # Repeated now and then, for a queue that has started since.
                 if any(news) and not is_dropped and (news != sent or turn % 10 == 0):
-                    worker.log_event(self._topic, (self._task.hand_off_reference, *news))
+                    worker.log_event(self._topic, (self.task.hand_off_reference, *news))
                     sent = news
 
         worker.loop.add_callback(report)
         value = self.run_handler(handler, task, _pack_outcome)
         if is_late():
             return RemoteError(timeout_error(self._timeout))
-        if self._has_seen_request:
+        if self.has_seen_request:
             # Dask gives the outcome of a dropped call to a new one with its key, as after a crash before the
             # publication. That task was not cancelled.
             raise Reschedule
         return value
 
-    def _send_progress(self, fraction: float, message: str | None) -> None:
-        self._latest = (fraction, message)
+    def report_progress(self, fraction: float, message: str | None) -> None:
+        self.latest = (fraction, message)

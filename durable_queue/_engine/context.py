@@ -3,71 +3,38 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
+import inspect
+import sys
 from collections.abc import Callable, Coroutine
-from concurrent.futures import CancelledError
-from datetime import UTC, datetime, timedelta
-from functools import cached_property, partial
+from datetime import datetime, timedelta
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
-import attrs
-import cattrs
-
-from durable_queue._checks import check_delay, check_name, is_generator_function
-from durable_queue._engine.faults import Faults
-from durable_queue._engine.progress import ProgressBoard, Subject
-from durable_queue._engine.references import default_reference
-from durable_queue._engine.threads import HandlerThreads, Process, Returned, is_in
-from durable_queue.clock import QueueClock, check_instant, later
-from durable_queue.effects import running_step
-from durable_queue.errors import HandOffError, QueueStateError, TaskCancelledError, TaskStateError
-from durable_queue.storage import QueueStorage
-from durable_queue.tasks import StoredTask, TaskStatus, effect_key
-
-if TYPE_CHECKING:
-    from durable_queue._engine.flow import Flow
-    from durable_queue._engine.remembered import Steps, StepStore
+from durable_queue._checks import check_name
+from durable_queue._engine.backend import Backend
+from durable_queue._engine.progress import check_fraction, check_message
+from durable_queue.errors import TaskCancelledError, TaskNotFoundError
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, effect_key
 
 T = TypeVar("T")
 P = ParamSpec("P")
-
-SHORTEST_POSTPONEMENT = timedelta(seconds=1)
-"""A postponement uses up no attempt, so only this keeps it from being a busy loop."""
+_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
-current_context: contextvars.ContextVar[TaskContext | None] = contextvars.ContextVar(
-    "durable_queue_current", default=None
-)
-"""The context of the handler that runs here, or that has started this task or thread (S7.7)."""
-
-
-@attrs.define
-class Services:
-    """What all attempts of one worker share."""
-
-    storage: QueueStorage
-    clock: QueueClock
-    faults: Faults
-    flow: Flow
-    progress: ProgressBoard
-    converter: cattrs.Converter
-    is_started: Callable[[], bool]
-    threads: HandlerThreads = attrs.Factory(HandlerThreads)
-    _step_store: StepStore | None = None
-
-    def steps_of(self, task: StoredTask) -> Steps:
-        """Return the steps of a new attempt."""
-        from durable_queue._engine.remembered import Steps, StepStore  # noqa: PLC0415 - most programs have no steps
-
-        self._step_store = self._step_store or StepStore(self.storage, self.faults, self.is_started)
-        return Steps(task, self._step_store, self.threads, self.converter)
+def _returns_coroutine(function: _Function) -> _Function:
+    """Mark a plain function, so that a mock of it can be awaited."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:
+        vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    return function
 
 
 class TaskContext:
     """A handler's access to its running attempt.
 
-    A plain-function handler runs in a thread: it may use everything here, and awaits through `call`.
+    A plain-function handler awaits through `call`. In a process or on a cluster, `step`, `postpone` and `hand_off`
+    raise QueueStateError.
 
     Attributes:
         task_id: the task's id.
@@ -77,30 +44,14 @@ class TaskContext:
         deduplication_key: the key given at enqueue, or None.
     """
 
-    _steps: Steps | None = None
-    _are_steps_stopped = False
-    _postponed_until: datetime | None = None
-
-    def __init__(self, task: StoredTask, services: Services) -> None:
+    def __init__(self, backend: Backend) -> None:
+        task = backend.task
         self.task_id = task.id
         self.attempt = task.attempts
         self.max_attempts = task.retry_policy.max_attempts
         self.idempotency_key = effect_key(task)
         self.deduplication_key = task.deduplication_key
-        self._process = Process.current
-        self._services = services
-        self._task = task
-        self._progress = services.progress
-        self._loop = asyncio.get_running_loop()
-        self._cancellation_requested = task.cancel_requested
-        self._has_seen_request = False
-        self._hand_off: tuple[str, datetime | None] | None = None
-        self._returned = False
-        self._has_marked = False
-
-    @cached_property
-    def _cancelled(self) -> asyncio.Event:
-        return asyncio.Event()
+        self._backend = backend
 
     @property
     def cancellation_requested(self) -> bool:
@@ -109,12 +60,7 @@ class TaskContext:
         A plain function that has seen True here and then returns None is treated as if it had called
         `raise_if_cancelled`.
         """
-        is_requested = self._cancellation_requested
-        if is_requested:
-            self._has_seen_request = True
-            if (step := running_step.get()) is not None:
-                step.has_seen_request = True
-        return is_requested
+        return self._backend.see_request()
 
     def raise_if_cancelled(self) -> None:
         """Raise if the task was asked to stop; call it between two parts of long work.
@@ -128,9 +74,8 @@ class TaskContext:
 
     async def wait_cancelled(self) -> None:
         """Wait until the task is asked to stop; see `cancellation_requested`."""
-        if not self._cancellation_requested:
-            await self._cancelled.wait()
-        self._has_seen_request = True
+        await self._backend.wait_asked_to_end()
+        self._backend.see_request()
 
     def hand_off(self, reference: str | None = None, *, deadline: datetime | None = None) -> str:
         """Leave the task to outside work: when the handler returns, it stays running and holds no slot.
@@ -146,56 +91,37 @@ class TaskContext:
             HandOffError: the attempt is handed off or postponed already, or has ended.
             ValueError: the reference is invalid, or the deadline is naive.
         """
-        if self._returned:
-            raise HandOffError(
-                f"the attempt of task {self.task_id!r} has ended; it cannot be handed off any more"
-            )
-        if self._hand_off is not None:
-            raise HandOffError(f"task {self.task_id!r} is handed off already")
-        if self._postponed_until is not None:
-            raise HandOffError(
-                f"task {self.task_id!r} is postponed; an attempt postpones or hands off, not both"
-            )
-        reference = default_reference(self._task) if reference is None else check_name(reference, "reference")
-        self._hand_off = (reference, None if deadline is None else check_instant(deadline, "deadline"))
-        return reference
+        return self._backend.hand_off(reference, deadline)
 
-    async def step(self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+    # Not `async def`: a step has to be known even if nobody awaits it.
+    @_returns_coroutine
+    def step(
+        self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, Any]:
         """Call a function once for this task, store its result, and return that as a JSON value.
 
         A later attempt gets the stored result without a call. A crash between the function's effect and the write
-        repeats the call: pass `step_key` to other services. A step that raises is not stored.
+        repeats the call: pass `step_key` to other services. A step that raises is not stored, and can be tried again.
+        Await it, or pass it to `call`: a step that never runs fails the attempt.
 
         Args:
             name: identifies the step in every attempt; `DurableQueue.explain` shows it.
-            function: a coroutine function, or a plain one, which runs in a thread.
+            function: a coroutine function, or a plain one, which runs in a thread: with `call`, in the caller's.
             args: its arguments; they are neither stored nor compared.
             kwargs: its keyword arguments.
 
         Raises:
-            ValueError: the name is invalid, or was used before in this attempt.
+            ValueError: the name is invalid, or a step of this attempt with that name has returned or is running.
             PayloadError: the result cannot be stored as JSON; the task fails without a retry.
             NotImplementedError: the storage keeps no steps; the function is not called.
             TaskCancelledError: the queue has stopped this attempt; the function is not called.
             TaskStateError: the attempt has ended.
         """
-        check_name(name, "the name of a step")
-        if not callable(function) or is_generator_function(function):
-            raise TypeError("a step takes a function that returns, and its arguments: step(name, send, mail)")
-        self._check_running("have a step")
-        if not is_in(self._loop):
-            raise QueueStateError(
-                "a step runs in the queue's event loop; write context.call(context.step(...))"
-            )
-        if self._steps is None:
-            self._steps = self._services.steps_of(self._task)
-            if self._are_steps_stopped:
-                self._steps.stop()
-        return await self._steps.run(name, partial(function, *args, **kwargs))
+        return self._backend.step(name, function, args, kwargs)
 
     def step_key(self, name: str) -> str:
         """Return an idempotency key for a step: 32 hex digits made from the type, `idempotency_key` and the name."""
-        parts = (self._task.type, self.idempotency_key, check_name(name, "the name of a step"))
+        parts = (self._backend.task.type, self.idempotency_key, check_name(name, "the name of a step"))
         return blake2b("\0".join(parts).encode(), digest_size=16).hexdigest()
 
     def postpone(self, *, delay: timedelta | None = None, until: datetime | None = None) -> None:
@@ -212,17 +138,7 @@ class TaskContext:
             HandOffError: the attempt is handed off.
             TaskStateError: the attempt has ended.
         """
-        self._check_running("be postponed")
-        if self._hand_off is not None:
-            raise HandOffError(
-                f"task {self.task_id!r} is handed off; an attempt postpones or hands off, not both"
-            )
-        if (delay is None) is (until is None):
-            raise ValueError("give delay= or until=, one of them")
-        if delay is not None and check_delay(delay, "delay") < SHORTEST_POSTPONEMENT:
-            raise ValueError("delay must be at least a second; for less, wait in the handler")
-        earliest = later(self._services.clock.now().astimezone(UTC), delay or SHORTEST_POSTPONEMENT)
-        self._postponed_until = earliest if until is None else max(earliest, check_instant(until, "until"))
+        self._backend.postpone(delay, until)
 
     def report_progress(self, fraction: float, message: str | None = None) -> None:
         """Report the progress of the attempt; safe to call from any thread.
@@ -239,26 +155,31 @@ class TaskContext:
             ValueError: `fraction` is not from 0 to 1.
             QueueStateError: called in a process that the handler has forked.
         """
-        self._process.check()
-        if not self._returned:
-            latest = self._progress.make_report(fraction, message)
-            self._progress.report(
-                Subject(self.task_id, self._task.type, self.attempt), latest, loop=self._loop
-            )
+        self._backend.process.check()
+        if not self._backend.has_ended:
+            self._backend.report_progress(check_fraction(fraction), check_message(message))
 
     async def dependencies(self) -> list[StoredTask]:
         """Return the records of the dependencies, however they ended, in the order of `depends_on`.
 
-        One that is no longer stored is absent.
+        Raises:
+            TaskNotFoundError: one was deleted or purged. With the dependency policy `RUN` it is left out instead.
         """
-        ids = self._task.depends_on
-        stored = await self._services.storage.get_many(ids) if ids else {}
-        return [stored[task_id] for task_id in ids if task_id in stored]
+        task, stored = self._backend.task, await self._backend.read_dependencies()
+        missing = next((task_id for task_id in task.depends_on if task_id not in stored), None)
+        if missing is not None and task.on_dependency_failure is not DependencyFailurePolicy.RUN:
+            raise TaskNotFoundError(
+                missing,
+                f"dependency {missing!r} of task {task.id!r} was deleted or cannot be read, so its result is gone; "
+                "enqueue both again",
+            )
+        return [stored[task_id] for task_id in task.depends_on if task_id in stored]
 
     async def dependency_results(self) -> dict[str, Any]:
         """Return the results of the dependencies that completed, by id.
 
-        A dependency that did not complete or is no longer stored is absent.
+        Raises:
+            TaskNotFoundError: as for `dependencies`.
         """
         return {
             task.id: task.result for task in await self.dependencies() if task.status is TaskStatus.COMPLETED
@@ -267,62 +188,11 @@ class TaskContext:
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the queue's event loop and return its result; for plain-function handlers only.
 
+        In a process or on a cluster it runs in an event loop of that process, where no queue can be used.
+
         Raises:
             QueueStateError: called from the event loop itself, where it would deadlock: use await there. Or
                 from a process that the handler has forked.
             RuntimeError: the event loop has been closed.
         """
-        if self._process.is_parent:
-            coroutine.close()
-            self._process.check()
-        if is_in(self._loop):
-            coroutine.close()
-            raise QueueStateError("context.call is for plain-function handlers; await the coroutine here")
-
-        async def carry() -> Returned:
-            return Returned(await coroutine)
-
-        carried = carry()
-        try:
-            answer = asyncio.run_coroutine_threadsafe(carried, self._loop)
-        except RuntimeError:
-            # The loop was closed while the handler was still running.
-            carried.close()
-            coroutine.close()
-            raise
-        try:
-            value: T = answer.result().value
-        except CancelledError:
-            if self._are_steps_stopped:
-                self.raise_if_cancelled()
-            raise
-        return value
-
-    def _check_running(self, what: str) -> None:
-        self._process.check()
-        if self._returned:
-            raise TaskStateError(f"the attempt of task {self.task_id!r} has ended; it cannot {what} any more")
-
-    def _stop_steps(self) -> None:
-        self._are_steps_stopped = True
-        if self._steps is not None:
-            self._steps.stop()
-
-    def _check_finished(self) -> None:
-        """Raise if a handler has returned None after seeing the request to stop (S5.10)."""
-        if self._has_seen_request and not self._has_marked:
-            raise TaskCancelledError(
-                "the handler returned without a result after it had seen that it is to end"
-            )
-
-    def _request_cancellation(self) -> None:
-        self._cancellation_requested = True
-        self._cancelled.set()
-
-
-def calling_task(progress: ProgressBoard) -> str | None:
-    """Return the id of the task whose running handler is the caller, if it belongs to the queue with this board."""
-    context = current_context.get()
-    if context is None or context._returned or context._progress is not progress:  # noqa: SLF001 - same module
-        return None
-    return context.task_id
+        return self._backend.call(coroutine)

@@ -7,7 +7,7 @@ import logging
 import math
 import re
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
@@ -39,6 +39,7 @@ class Part(Protocol):
     failures: int
 
 
+_T = TypeVar("_T")
 _Part = TypeVar("_Part", bound=Part)
 
 
@@ -204,10 +205,29 @@ class Faults:
             logger.info("the storage works again after %d failures", self._logged)
         self.is_failing = self._has_warned
 
-    async def wait(self) -> None:
-        """Sleep for the retry delay."""
+    async def wait(self, until: asyncio.Event | None = None) -> None:
+        """Sleep for the retry delay, or until an event is set."""
         with suppress(TimeoutError):
-            await within(self._clock, self.delay, asyncio.Event().wait(), "")
+            await within(self._clock, self.delay, (until or asyncio.Event()).wait(), "")
+
+    async def retry(
+        self, operation: str, call: Callable[[], Awaitable[_T]], *, while_: Callable[[], bool]
+    ) -> _T:
+        """Return the answer of a call to the storage, waiting out its faults while a condition holds."""
+        has_failed = False
+        while True:
+            try:
+                answer = await call()
+            except Exception as error:
+                if isinstance(error, NotImplementedError) or not while_():
+                    raise
+                has_failed = True
+                self.report(operation, error)
+                await self.wait()
+            else:
+                if has_failed:
+                    self.clear(wrote=False, quiet=False)
+                return answer
 
     async def report_unreadable(self, storage: QueueStorage) -> list[CorruptRecordError]:
         """Report each unreadable record once (S7.3); return those that queries have met since the last call."""

@@ -5,19 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime
 
 from durable_queue._checks import check_name
 from durable_queue._core.dependencies import settle
-from durable_queue._core.failures import failure_of
-from durable_queue._core.outcomes import Deferred, Outcome, conclude
+from durable_queue._core.outcomes import Outcome, conclude
 from durable_queue._core.requests import find_reported
 from durable_queue._core.step import Step
-from durable_queue._engine.attempt import Attempt, failed_outcome
-from durable_queue._engine.context import calling_task
+from durable_queue._engine.attempt import Attempt
 from durable_queue._engine.ledger import Caller, Ledger
+from durable_queue._engine.local import calling_task
 from durable_queue._engine.progress import Subject
-from durable_queue._engine.registry import TaskType
 from durable_queue._engine.worker import Worker
 from durable_queue.errors import HandOffError, TaskNotFoundError
 from durable_queue.tasks import StoredTask
@@ -86,28 +83,19 @@ class HandOffs:
                 # The report arrived during the write of the hand-off, and that write failed. Try again: the report
                 # is now early, or follows the repeated write.
 
-    async def end(self, task_id: str, reference: str, outcome: Outcome) -> None:
+    async def end(self, task_id: str, reference: str, outcome: Outcome, raised_at: str | None) -> None:
         """Store what a runner has learned about a stored hand-off, unless that has ended or the queue has stopped."""
 
         async def decide(step: Step) -> None:
             if self._worker.is_started:
                 await self._decide(step, task_id, reference, lambda _: outcome)
 
-        with suppress(HandOffError, TaskNotFoundError):
-            await self._ledger.submit(decide, needs_consumer=True)
-
-    def outcome_of(
-        self, task: StoredTask, task_type: TaskType, error: BaseException, at: datetime, *, may_retry: bool
-    ) -> Outcome:
-        """Return the outcome of an error in a runner, and close the gates that `defer_on` names for it."""
-        with suppress(BaseException):
-            # Only an error with a traceback is stored with that of its cause.
-            raise error
-        if may_retry and (gates := task_type.gates_for(error)):
-            for gate in gates:
-                self._worker.flow.close_gate(gate)
-            return Deferred(failure=failure_of(error, at=at, attempt=task.attempts))
-        return failed_outcome(task, task_type, error, at=at, may_retry=may_retry)
+        self._worker.raised_elsewhere[task_id] = raised_at
+        try:
+            with suppress(HandOffError, TaskNotFoundError):
+                await self._ledger.submit(decide, needs_consumer=True)
+        finally:
+            self._worker.raised_elsewhere.pop(task_id, None)
 
     async def _report_early(
         self, attempt: Attempt, outcome_of: Callable[[StoredTask], Outcome], caller: Caller

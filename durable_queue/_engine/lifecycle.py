@@ -19,7 +19,7 @@ from durable_queue._engine.dispatch import Dispatcher
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.queries import Retention, Status
-from durable_queue._engine.runner import Importing
+from durable_queue._engine.runner import RemoteProcess
 from durable_queue._engine.standby import Standby, outwait_calls
 from durable_queue._engine.subscriptions import Listeners
 from durable_queue._engine.threads import Process, call_in
@@ -96,11 +96,7 @@ class Lifecycle:
             self.process.check()
         loop = asyncio.get_running_loop()
         if self.loop is None:
-            if Importing.is_under_way:
-                raise QueueStateError(
-                    'importing the handler uses a queue; put that code under `if __name__ == "__main__":`, '
-                    "or move the handler and its task class to a module of their own"
-                )
+            RemoteProcess.check_first_use(loop)
             self.loop, self.process = loop, Process.current
             self._ledger.leave_loop()
         elif self.loop is not loop:
@@ -240,6 +236,7 @@ class Lifecycle:
                 self._enter(RunState.STOPPING)
             if grace is not None:
                 self._grace_timers.append(self._clock.call_later(grace, self._end_grace))
+                self._tell_runners(grace)
             # Shielded: the stop goes on when a caller is cancelled.
             interrupted = list(await asyncio.shield(self._stopping))
         # Another caller of the same stop may have started the queue again by now.
@@ -253,7 +250,13 @@ class Lifecycle:
             self.standby.stop()
             self._enter(RunState.IDLE)
 
+    def _tell_runners(self, grace: timedelta) -> None:
+        for runner in self._worker.registry.runners:
+            runner.set_grace(grace)
+
     def _end_grace(self) -> None:
+        # They count real time, which a fake clock may have overtaken.
+        self._tell_runners(timedelta(0))
         self._is_grace_over = True
         self._listeners.check_conditions()
 

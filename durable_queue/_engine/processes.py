@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import inspect
 import logging
 import os
 import pickle
@@ -16,8 +15,9 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
+from datetime import timedelta
 from multiprocessing import Pipe, spawn
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -25,13 +25,15 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from durable_queue._engine.child import CANCEL, MAIN_NAMES, POLL_SECONDS, UnpicklableResult
-from durable_queue._engine.context import TaskContext
+from durable_queue._engine.child import CANCEL, MAIN_NAMES
+from durable_queue._engine.importing import import_problem, importable
+from durable_queue._engine.local import LocalBackend
 from durable_queue._engine.process_group import Channel, ProcessGroup
-from durable_queue._engine.remote import RemoteError
+from durable_queue._engine.remote import POLL_SECONDS, RemoteError, UnpicklableResult
 from durable_queue._engine.runner import Runner
 from durable_queue._engine.threads import Process, call_in
 from durable_queue.clock import FakeQueueClock
+from durable_queue.errors import TaskCancelledError
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
@@ -43,8 +45,14 @@ logger = logging.getLogger("durable_queue")
 IDLE_SECONDS = 60.0
 """How long a process without work is kept."""
 
-EXIT_SECONDS = 1.0
-"""How long a process without work may take for its exit handlers before it is killed."""
+EXIT_SECONDS = 10.0
+"""How long a process without work may take for its exit handlers, unless a stop has a grace."""
+
+MIN_EXIT_SECONDS = 1.0
+"""How long it may take when the grace is over."""
+
+REAP_SECONDS = 4.0
+"""How long a stop waits for a process that has been killed."""
 
 START_SECONDS = 60.0
 """How long an attempt waits for the resources for a process, and how long that may start without a warning."""
@@ -59,7 +67,7 @@ class _Call:
     """One attempt in one process; `value` or `error` is set before `ended`."""
 
     message: tuple[object, ...]
-    context: TaskContext
+    backend: LocalBackend
     on_start: Callable[[], object]
     ended: asyncio.Event = attrs.Factory(asyncio.Event)
     has_started: bool = False
@@ -78,6 +86,7 @@ class ProcessRunner(Runner):
         self.children: set[_Child] = set()
         # Shared with the children's threads: whoever removes a child from it decides what becomes of that child.
         self.idle: list[_Child] = []
+        self._grace_ends: float | None = None
 
     def check(self, queue: DurableQueue, task_type: TaskType) -> None:  # noqa: ARG002 - as in the base class
         if getattr(sys, "frozen", False):
@@ -85,21 +94,13 @@ class ProcessRunner(Runner):
         for what, value in ("handler", task_type.handler), ("task class", task_type.codec.task_class):
             if problem := self._import_problem(value):
                 raise TypeError(
-                    f'with run_in="process" another process imports the {what} of {task_type.name!r}, but {problem}; '
-                    "define it at the top level of a module"
+                    f'with run_in="process" another process imports the {what} of {task_type.name!r}, but {problem}'
                 )
 
     def _import_problem(self, value: object) -> str | None:
         if getattr(value, "__module__", None) in MAIN_NAMES and not self.main_module:
-            return "it is defined in an interactive session or a __main__.py"
-        if inspect.isfunction(value) or inspect.isclass(value):
-            # Not by pickling: a function that is being decorated is not in its module yet.
-            return f"{value.__qualname__} is local or a lambda" if "<" in value.__qualname__ else None
-        try:
-            pickle.dumps(value)
-        except Exception as error:  # noqa: BLE001 - `__reduce__` may raise anything
-            return f"it cannot be pickled ({error})"
-        return None
+            return "it is defined in an interactive session or a __main__.py; define it at the top level of a module"
+        return import_problem(value)
 
     def start(self, queue: DurableQueue) -> None:
         """Do nothing: processes start on demand."""
@@ -109,56 +110,80 @@ class ProcessRunner(Runner):
         task_type: TaskType,
         record: StoredTask,
         task: object,
-        context: TaskContext,
+        backend: LocalBackend,
         on_start: Callable[[], object],
     ) -> Any:
-        dependencies: list[StoredTask] | RemoteError
+        dependencies: Mapping[str, StoredTask] | RemoteError
         try:
-            dependencies = await context.dependencies()
+            dependencies = dict(await backend.read_dependencies())
         except Exception as error:  # noqa: BLE001 - raised only in a handler that asks for them
             dependencies = RemoteError(error)
         # Tests that run side by side have the same ids and times.
-        scope = os.getpid() if isinstance(context._services.clock, FakeQueueClock) else ""  # noqa: SLF001
+        scope = os.getpid() if isinstance(backend.services.clock, FakeQueueClock) else ""
         lock_name = f"{scope} {record.id} {record.created_at.timestamp()}"
-        message = (task_type.handler, task, record, dependencies, lock_name, _current_directory())
+        message = (importable(task_type.handler), task, record, dependencies, lock_name, _current_directory())
+        try:
+            value = await self._call(message, backend, on_start)
+        except (ChildProcessError, asyncio.CancelledError) as error:
+            # The process may have died, or been killed by the queue, between its commit and its answer.
+            if isinstance(error, ChildProcessError) or backend.is_asked_to_end:
+                await backend.services.raise_if_marked(record)
+            raise
+        if isinstance(value, RemoteError):
+            raise value.rebuild()
+        return value
+
+    async def _call(
+        self, message: tuple[object, ...], backend: LocalBackend, on_start: Callable[[], object]
+    ) -> Any:
         deadline = None
         while True:
-            call = _Call(message, context, on_start)
+            call = _Call(message, backend, on_start)
             try:
                 child, is_new = self.idle.pop(), False
             except IndexError:
                 child, is_new = _Child(self), True
             await child.run(call)
             if call.error is None:
-                break
+                return call.value
             # Failing at once would fail a whole backlog during a short lack of resources.
             if not call.has_started and getattr(call.error, "errno", None) in _SHORTAGES:
                 if deadline is None:
                     deadline = child.loop.time() + START_SECONDS
                     logger.warning(
-                        "no process can start for task %r: %s; trying again", record.id, call.error
+                        "no process can start for task %r: %s; trying again", backend.task.id, call.error
                     )
                 if child.loop.time() < deadline:
                     await asyncio.sleep(5 * POLL_SECONDS)
-                    context.raise_if_cancelled()
+                    if backend.is_asked_to_end:
+                        raise TaskCancelledError("cancellation was requested before a process could start")
                     continue
             # A process that has died while it was idle must not cost the task an attempt.
             if is_new or call.has_started or not isinstance(call.error, ChildProcessError):
                 raise call.error
-        if isinstance(call.value, RemoteError):
-            raise call.value.rebuild()
-        return call.value
+
+    def set_grace(self, grace: timedelta) -> None:
+        ends = asyncio.get_running_loop().time() + grace.total_seconds()
+        self._grace_ends = ends if self._grace_ends is None else min(ends, self._grace_ends)
+
+    def exit_deadline(self, began: float) -> float:
+        """Return when a process that began to exit at some time is killed, in the time of the event loop."""
+        grace_ends = self._grace_ends
+        return began + EXIT_SECONDS if grace_ends is None else max(grace_ends, began + MIN_EXIT_SECONDS)
 
     def stop(self) -> None:
         for child in self.children.copy():
             child.end(kill=not child.leave_idle())
 
     async def wait_stopped(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(5 * EXIT_SECONDS):
-                for child in self.children.copy():
-                    if child.loop is asyncio.get_running_loop():
-                        await child.gone.wait()
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        for child in [child for child in self.children.copy() if child.loop is loop]:
+            # In slices, because a second stop may shorten the grace.
+            while not child.gone.is_set() and loop.time() < self.exit_deadline(began) + REAP_SECONDS:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(child.gone.wait(), POLL_SECONDS)
+        self._grace_ends = None
 
 
 class _Child:
@@ -187,7 +212,7 @@ class _Child:
                 self.end(kill=True)
                 await self.gone.wait()
                 # While the queue's process is suspended, a handler can finish and its time-out pass.
-                if call.has_result and call.context._cancellation_requested:  # noqa: SLF001
+                if call.has_result and call.backend.is_asked_to_end:
                     return
             raise
         if call.error is None and not self._is_ending:
@@ -228,8 +253,7 @@ class _Child:
                     while self._call is not None and not self._is_ending:
                         self._exchange(self._call, process, channel)
                         self._wait_for_call()
-                with suppress(subprocess.TimeoutExpired):
-                    process.wait(EXIT_SECONDS)
+                self._wait_for_exit(process)
             error = ChildProcessError(f"the process of the handler {_describe_exit(process.returncode)}")
         except BaseException as raised:  # noqa: BLE001 - raised again in the event loop
             error = raised
@@ -238,6 +262,18 @@ class _Child:
             call_in(self.loop, self._call.ended.set)
         self._pool.children.discard(self)
         call_in(self.loop, self.gone.set)
+
+    def _wait_for_exit(self, process: subprocess.Popen[bytes]) -> None:
+        began = self.loop.time()
+        while self.loop.time() < self._pool.exit_deadline(began):
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(POLL_SECONDS)
+                return
+        logger.warning(
+            "process %d is killed: its exit handlers or threads had not ended after %.0f s",
+            process.pid,
+            self.loop.time() - began,
+        )
 
     def _spawn(self, stack: ExitStack) -> tuple[subprocess.Popen[bytes], Channel]:
         # Not `multiprocessing.Process`: it cannot start in a new group, nor in the daemonic worker of a web server.
@@ -274,8 +310,7 @@ class _Child:
         has_asked = has_warned = False
         sent_at = self.loop.time()
         while True:
-            # Not by the property, which would count as the handler having seen it (S5.10).
-            if call.context._cancellation_requested and not has_asked:  # noqa: SLF001
+            if call.backend.is_asked_to_end and not has_asked:
                 # The result of a process that has been killed may still be in the pipe.
                 with suppress(OSError):
                     channel.send_bytes(CANCEL)
@@ -290,7 +325,7 @@ class _Child:
                         "process %d has not begun task %r: it is suspended, is still importing the handler, "
                         "or waits for the process of an earlier attempt to end",
                         process.pid,
-                        call.context.task_id,
+                        call.backend.task.id,
                     )
                 continue
             kind, value = _unpickle_message(channel.recv_bytes())
@@ -298,7 +333,8 @@ class _Child:
                 call.has_started = True
                 call_in(self.loop, call.on_start)
             elif kind == "progress":
-                call.context.report_progress(*value)
+                if not call.backend.has_ended:
+                    call.backend.report_progress(*value)
             elif kind == "unloadable":
                 raise value.rebuild()
             else:

@@ -76,7 +76,7 @@ class ProgressBoard:
             ValueError: `fraction` is not from 0 to 1.
         """
         return ProgressReport(
-            fraction=_check_fraction(fraction), message=_check_message(message), at=self._clock.now()
+            fraction=check_fraction(fraction), message=check_message(message), at=self._clock.now()
         )
 
     def report(
@@ -186,7 +186,8 @@ class _Entry:
             self.timer = None
 
 
-def _check_fraction(value: float) -> float:
+def check_fraction(value: float) -> float:
+    """Return the fraction of a report; TypeError or ValueError unless it is a number from 0 to 1."""
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         raise TypeError(f"fraction must be a number from 0 to 1, not {type(value).__name__}")
     if not 0 <= value <= 1:
@@ -194,7 +195,8 @@ def _check_fraction(value: float) -> float:
     return float(value)
 
 
-def _check_message(text: str | None) -> str | None:
+def check_message(text: str | None) -> str | None:
+    """Return the message of a report, shortened if need be; TypeError unless it is a string or None."""
     if text is None:
         return None
     if not isinstance(text, str):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, get_origin
 
 import attrs
 import cattrs
@@ -35,6 +35,8 @@ from durable_queue.limits import RateLimit
 from durable_queue.retry import RetryPolicy
 from durable_queue.serialization import PayloadCodec, make_converter, task_type_name
 from durable_queue.tasks import StoredTask
+
+_Handler = TypeVar("_Handler")
 
 ErrorGates: TypeAlias = Mapping[type[BaseException], str]
 """Maps exception classes to the gates that they close."""
@@ -347,15 +349,37 @@ def _with_only_leaf(error: BaseException) -> list[BaseException]:
     return [error, *leaves] if len(leaves) == 1 else [error]
 
 
-def _takes_two_arguments(handler: Callable[..., Any]) -> bool:
+def _takes_two_arguments(function: Callable[..., Any]) -> bool:
     try:
-        inspect.signature(handler).bind(None, None)
+        inspect.signature(function, follow_wrapped=False).bind(None, None)
+        # A wrapper may add arguments, so only a function that has no room for two is certainly wrong.
+        inner = inspect.unwrap(function, stop=lambda layer: not _passes_arguments_on(layer))
+        inspect.signature(inner, follow_wrapped=False).bind_partial(None, None)
     except ValueError:
         # Some builtins have no signature.
         return True
     except TypeError:
         return False
     return True
+
+
+def _passes_arguments_on(function: Callable[..., Any]) -> bool:
+    first = next(iter(inspect.signature(function, follow_wrapped=False).parameters.values()), None)
+    return first is not None and first.kind is first.VAR_POSITIONAL
+
+
+def handler_decorator(
+    register: Callable[..., None], task_class: type, options: RegisterOptions
+) -> Callable[[_Handler], _Handler]:
+    """Return the decorator of `DurableQueue.handler`; TypeError if that was itself used as one."""
+    if not isinstance(get_origin(task_class) or task_class, type):
+        raise TypeError("handler takes the task class: write @queue.handler(TaskClass) above the function")
+
+    def decorate(function: _Handler) -> _Handler:
+        register(task_class, function, **options)
+        return function
+
+    return decorate
 
 
 def migrated(task: StoredTask, newest: int, migrate: Migrate | None) -> JsonText:

@@ -6,140 +6,115 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import cattrs
 
 from durable_queue import _json
 from durable_queue._checks import is_coroutine_function
-from durable_queue._engine.faults import Faults
-from durable_queue._engine.threads import HandlerThreads, Returned
+from durable_queue._engine.step_store import StepStore
+from durable_queue._engine.threads import Returned, Threads
 from durable_queue._json import JsonText
 from durable_queue.effects import RunningStep, running_step
 from durable_queue.errors import EffectDoneError, PayloadError, TaskCancelledError
 from durable_queue.serialization import encode_result
-from durable_queue.storage import QueueStorage, StoredStep
+from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask
 
 _T = TypeVar("_T")
 
 
-class StepStore:
-    """Reads and writes the steps of all attempts of a queue; results that arrive together share a commit.
+class _Pending(NamedTuple):
+    """Work of a step that its attempt waits for, with the asyncio task whose cancellation ends it, if there is one."""
 
-    Args:
-        storage: where they are.
-        faults: where failures are reported.
-        is_started: whether a failed call is still to be repeated.
-    """
-
-    def __init__(self, storage: QueueStorage, faults: Faults, is_started: Callable[[], bool]) -> None:
-        self.storage = storage
-        self._faults = faults
-        self.is_started = is_started
-        self._batch: list[StoredStep] = []
-        self._write: asyncio.Task[None] | None = None
-
-    def save(self, step: StoredStep) -> asyncio.Task[None]:
-        """Return the write that stores a step."""
-        if not self._batch or self._write is None or self._write.done():
-            self._batch = []
-            self._write = asyncio.Task(self._save_after(self._write), name="durable_queue steps")
-        self._batch.append(step)
-        return self._write
-
-    async def _save_after(self, previous: asyncio.Task[None] | None) -> None:
-        if previous is not None and not previous.done():
-            await asyncio.wait([previous])
-        batch, self._batch = self._batch, []
-        await self.persist(self.storage.save_steps, batch)
-
-    async def persist(self, method: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
-        """Call a method of the storage, waiting out an outage: a handler must not fail, or repeat a step, for it."""
-        has_failed = False
-        while True:
-            try:
-                answer = await method(*arguments)
-            except Exception as error:
-                if isinstance(error, NotImplementedError) or not self.is_started():
-                    raise
-                has_failed = True
-                self._faults.report(method.__name__, error)
-                await self._faults.wait()
-            else:
-                if has_failed:
-                    self._faults.clear(wrote=False, quiet=False)
-                return answer
+    name: str
+    caller: asyncio.Task[Any] | None
 
 
 class Steps:
     """The steps of one attempt.
 
     Attributes:
-        threads: how many of their functions run in a thread.
-        calls: how many are being called.
+        running: those whose functions are being called.
+        threads: how many of these run in a thread.
         is_cut_short: whether `stop` has cancelled one.
         unstorable: why a result could not be stored, which fails the task whatever the handler does.
     """
 
     def __init__(
-        self, task: StoredTask, store: StepStore, pool: HandlerThreads, converter: cattrs.Converter
+        self, task: StoredTask, asked_to_end: asyncio.Event, store: StepStore, converter: cattrs.Converter
     ) -> None:
-        self.threads = self.calls = 0
+        self.running: set[RunningStep] = set()
+        self.threads = 0
         self.unstorable: PayloadError | None = None
+        self.is_cut_short = self._is_aborted = False
         self._task = task
+        self._asked_to_end = asked_to_end
         self._store = store
-        self._pool = pool
         self._converter = converter
-        self._used: set[str] = set()
+        self._stopped = asyncio.Event()
         self._stored: asyncio.Task[frozenset[str]] | None = None
-        self.is_cut_short = self._is_stopped = self._is_aborted = False
-        # What the attempt waits for, each with the asyncio task whose cancellation ends it, if there is one.
-        self._pending: dict[asyncio.Future[Any], asyncio.Task[Any] | None] = {}
+        self._begun: set[str] = set()
+        self._returned: set[str] = set()
+        self._late_errors: dict[str, Exception] | None = None
+        self._refused: list[StoredStep] = []
+        self._pending: dict[asyncio.Future[Any], _Pending] = {}
 
-    async def run(self, name: str, call: Callable[[], Any]) -> Any:
-        """Return the remembered result of a step, calling its function if there is none."""
+    async def run(self, name: str, call: Callable[[], Any], threads: Threads) -> Any:
+        """Return the remembered result of a step; without one call its function, a plain one in `threads`."""
         if self.unstorable is not None:
             raise self.unstorable
-        if name in self._used:
-            raise ValueError(
-                f"the step {name!r} was used before in this attempt; in a loop, number the names"
-            )
-        self._used.add(name)
-        ended = self._track(asyncio.get_running_loop().create_future(), asyncio.current_task())
+        if is_repeated := name in self._begun:
+            self._check_unused(name)
+        self._begun.add(name)
+        ended = self._track(asyncio.get_running_loop().create_future(), name, asyncio.current_task())
         try:
             # The names once, so that a new step costs no read.
-            self._stored = self._stored or asyncio.Task(self._read_names())
-            text = await self._read(name) if name in await _shielded(self._stored) else None
-            if text is None and (self._is_stopped or self._is_aborted or not self._store.is_started()):
+            self._stored = self._stored or asyncio.Task(self._store.names(self._task))
+            # An earlier try may have been stored although it raised: by its marker, or after its caller had left.
+            may_be_stored = name in await _shielded(self._stored) or is_repeated
+            text = await self._store.read(self._task, name) if may_be_stored else None
+            if text is None and (self._stopped.is_set() or self._is_aborted or not self._store.is_started()):
                 raise TaskCancelledError(f"the attempt is to end, so the step {name!r} was not begun")
-            return _json.decode(text or await self._call(name, call))
+            result = _json.decode(text or await self._call(name, call, threads))
+        except Exception as error:
+            if self._late_errors is not None:
+                self._late_errors[name] = error
+            raise
         finally:
             ended.set_result(None)
+        self._returned.add(name)
+        return result
 
-    async def _call(self, name: str, call: Callable[[], Any]) -> JsonText:
+    def _check_unused(self, name: str) -> None:
+        if name in self._returned:
+            raise ValueError(
+                f"the step {name!r} was used before in this attempt and is stored; "
+                "keep its result, or give other work another name"
+            )
+        if any(one.name == name and not work.done() for work, one in self._pending.items()):
+            raise ValueError(
+                f"the step {name!r} is still running; wait for it, or give other work another name"
+            )
+
+    async def _call(self, name: str, call: Callable[[], Any], threads: Threads) -> JsonText:
         running = RunningStep(self._task, name)
         if not is_coroutine_function(call):
             # A thread cannot be cancelled, so its result is stored even if its caller is.
-            job = self._track(asyncio.Task(self._call_plain(running, call)))
+            job = self._track(asyncio.Task(self._call_plain(running, call, threads)), name)
             found = (await _shielded(job)).value
             if isinstance(found, JsonText):
                 return found
             return await self._remember(running, await self._value_of(running, lambda: found))
         return await self._remember(running, await self._value_of(running, call))
 
-    async def _call_plain(self, running: RunningStep, call: Callable[[], Any]) -> Returned:
+    async def _call_plain(self, running: RunningStep, call: Callable[[], Any], threads: Threads) -> Returned:
         """Return the stored result, or the awaitable that a wrapper such as a lambda has returned."""
         self.threads += 1
         try:
-            value = await self._value_of(running, partial(self._pool.run, call, lambda: None))
+            value = await self._value_of(running, partial(threads.run, call, lambda: None))
         finally:
             self.threads -= 1
-        if value is None and running.has_seen_request and not running.is_marked:
-            # As for a plain handler (S5.10): it has given up, and must not count as done.
-            raise TaskCancelledError(
-                f"the step {running.name!r} returned nothing after it had seen that it is to end"
-            )
         return Returned(value if inspect.isawaitable(value) else await self._remember(running, value))
 
     async def _remember(self, running: RunningStep, value: object) -> JsonText:
@@ -147,39 +122,56 @@ class Steps:
         if self._is_aborted:
             raise asyncio.CancelledError
         # The application may have rolled its transaction back.
-        if running.is_marked and (marked := await self._read(running.name)):
+        if running.is_marked and (marked := await self._store.read(self._task, running.name)):
             return marked
+        if value is None and running.has_seen_request:
+            # As for a plain handler (S5.10): it has given up, and must not count as done.
+            raise TaskCancelledError(
+                f"the step {running.name!r} returned nothing after cancellation was requested"
+            )
         try:
             step = running.stored(encode_result(self._converter, value))
         except PayloadError as error:
             error.add_note(f"It is the result of the step {running.name!r}.")
             self.unstorable = error
             raise
-        await _shielded(self._track(self._store.save(step)))
+        await _shielded(self._track(asyncio.Task(self._save(step)), step.name))
         return step.result_text
 
+    async def _save(self, step: StoredStep) -> None:
+        if not await self._store.save(step, self._stopped):
+            self._refused.append(step)
+            raise TaskCancelledError(f"the attempt is to end, and the storage refuses the step {step.name!r}")
+
+    def save_refused(self) -> None:
+        """Try the refused results once more, now that the storage has taken the attempt's outcome (S20.2)."""
+        while self._refused:
+            self._store.try_once_more(self._refused.pop(0))
+
     async def _value_of(self, running: RunningStep, call: Callable[[], Awaitable[Any]]) -> Any:
-        token = running_step.set(running)
-        self.calls += 1
+        caller = asyncio.current_task()
+        assert caller is not None
+        cancellations, token = caller.cancelling(), running_step.set(running)
+        self.running.add(running)
         try:
-            return await call()
+            value = await call()
         except EffectDoneError:
             # The thread of an abandoned attempt has marked this step first; its result counts.
             if not running.is_marked:
                 raise
             return None
         finally:
-            self.calls -= 1
+            self.running.remove(running)
             running_step.reset(token)
+        if caller.cancelling() > cancellations and self._asked_to_end.is_set():
+            # It has caught the CancelledError.
+            running.has_seen_request = True
+        return value
 
-    async def _read_names(self) -> frozenset[str]:
-        return frozenset(await self._store.persist(self._store.storage.get_step_names, self._task))
-
-    async def _read(self, name: str) -> JsonText | None:
-        return await self._store.persist(self._store.storage.get_step, self._task, name)
-
-    def _track(self, work: asyncio.Future[_T], caller: asyncio.Task[Any] | None = None) -> asyncio.Future[_T]:
-        self._pending[work] = caller
+    def _track(
+        self, work: asyncio.Future[_T], name: str, caller: asyncio.Task[Any] | None = None
+    ) -> asyncio.Future[_T]:
+        self._pending[work] = _Pending(name, caller)
         work.add_done_callback(self._untrack)
         return work
 
@@ -189,18 +181,32 @@ class Steps:
             # Its caller may have been cancelled, and asyncio would log the error with the application's text.
             work.exception()
 
-    async def finish(self) -> None:
-        """Wait for the steps that outlast their handler, so that none runs beside the next attempt (S20.2)."""
-        while (left := [work for work in self._pending if not work.done()]) and not self._is_aborted:
+    async def finish(self, *, may_begin: bool) -> Exception | None:
+        """Wait for the steps that outlast their handler, so that none runs beside the next attempt (S20.2).
+
+        Args:
+            may_begin: whether one may have been given to an asyncio task that has not had its first turn.
+
+        Returns:
+            The error of one that has failed meanwhile, which the handler cannot have dealt with; or None.
+        """
+        errors: dict[str, Exception] = {}
+        self._late_errors = errors
+        while (
+            (left := [work for work in self._pending if not work.done()]) or may_begin
+        ) and not self._is_aborted:
+            may_begin = False
             try:
-                await asyncio.wait(left)
+                await (asyncio.wait(left) if left else asyncio.sleep(0))
             except asyncio.CancelledError:
                 self.stop()
+        self._late_errors = None
+        return next((error for name, error in errors.items() if name not in self._returned), None)
 
     def stop(self) -> None:
         """Cancel the callers of the running steps, and begin no new one; threads and writes go on."""
-        self._is_stopped = True
-        for work, caller in self._pending.items():
+        self._stopped.set()
+        for work, (_, caller) in self._pending.items():
             if caller is not None and not work.done() and not caller.cancelling():
                 self.is_cut_short = True
                 caller.cancel()
@@ -208,7 +214,7 @@ class Steps:
     def abort(self) -> None:
         """Store nothing more, as at the end of the process."""
         self._is_aborted = True
-        for work, caller in self._pending.items():
+        for work, (_, caller) in self._pending.items():
             (caller or work).cancel()
 
 

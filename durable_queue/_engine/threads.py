@@ -13,8 +13,11 @@ import os
 import sys
 import threading
 import traceback
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Future
+from queue import SimpleQueue
 from typing import Any, ClassVar, NoReturn
 
 from durable_queue.errors import QueueStateError
@@ -57,16 +60,10 @@ class ThreadedExit(Exception):  # noqa: N818  # a wrapper, not an error
         self.error = error
 
 
-class HandlerThreads:
-    """Runs functions in daemon threads; the caller bounds how many at once.
-
-    Idle threads are reused, and exit after `IDLE_SECONDS`.
-    """
+class Threads(ABC):
+    """Runs plain functions outside the event loop."""
 
     def __init__(self) -> None:
-        self._condition = threading.Condition()
-        self._jobs: deque[Callable[[], None]] = deque()
-        self._idle = 0
         self._calls: set[object] = set()
 
     @property
@@ -112,6 +109,40 @@ class HandlerThreads:
             self._calls.discard(done)
             raise
         return (await done).value
+
+    @abstractmethod
+    def _submit(self, job: Callable[[], None]) -> None: ...
+
+
+class WaitingThread(Threads):
+    """Runs functions in a thread that would otherwise only wait for the event loop."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+
+    def serve_until(self, answer: Future[Returned]) -> Returned:
+        """Run in the calling thread what is submitted before a future is done, and return its result."""
+        answer.add_done_callback(lambda _: self._jobs.put(None))
+        while job := self._jobs.get():
+            job()
+        return answer.result()
+
+    def _submit(self, job: Callable[[], None]) -> None:
+        self._jobs.put(job)
+
+
+class HandlerThreads(Threads):
+    """Runs functions in daemon threads; the caller bounds how many at once.
+
+    Idle threads are reused, and exit after `IDLE_SECONDS`.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._condition = threading.Condition()
+        self._jobs: deque[Callable[[], None]] = deque()
+        self._idle = 0
 
     def _submit(self, job: Callable[[], None]) -> None:
         with self._condition:

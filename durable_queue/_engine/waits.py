@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from durable_queue._core.step import READ_BATCH
+from durable_queue._engine.backend import calling_backend
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.ledger import Ledger
 from durable_queue._engine.queries import Status
@@ -107,6 +108,19 @@ class Waits:
 
     def _left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:
         return timeout and max(timedelta(0), timeout - timedelta(seconds=self._clock.monotonic() - began))
+
+    async def wait_for_caller(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
+        """Return `wait_all`, unless the caller is a handler of this store, which could wait for its own slot (S7.7)."""
+        if (backend := calling_backend()) is not None:
+            # Another process has its own queue and storage objects, so only the record tells.
+            task = backend.task
+            stored = (await self._storage.get_many([task.id])).get(task.id)
+            if stored is not None and (stored.type, stored.created_at) == (task.type, task.created_at):
+                raise QueueStateError(
+                    "a task was waited for from inside a handler of the same queue, which may hold the slot that "
+                    "it needs; enqueue a task that depends on the other one, or wait from outside"
+                )
+        return await self.wait_all(ids, timeout)
 
     async def wait_all(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
         """Return the first terminal record that is seen of each task."""

@@ -19,9 +19,9 @@ from durable_queue._core.outcomes import PutBack, conclude
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.step import Step
 from durable_queue._engine.attempt import Attempt, Stopped
-from durable_queue._engine.context import Services
 from durable_queue._engine.faults import Faults, Retries, log_failed, operation_of
 from durable_queue._engine.flow import Flow, StepLimits
+from durable_queue._engine.local import Services
 from durable_queue._engine.meter import Meter, SlotTuner
 from durable_queue._engine.outages import Outages
 from durable_queue._engine.progress import ProgressBoard
@@ -72,6 +72,7 @@ class Worker:
         is_claiming: false while it is paused or stopping.
         is_grace_over: whether a claim that is written now is put back at once.
         put_back: ids of the attempts that a stop has interrupted so far.
+        raised_elsewhere: by task id, the place of an error whose outcome a runner is storing.
         parts: what is to be written one by one, at once.
         retries: the parts that were refused alone.
         threads: where plain functions run.
@@ -98,6 +99,7 @@ class Worker:
         self.attempts: dict[str, Attempt] = {}
         self.is_started = self.is_claiming = self.is_grace_over = False
         self.put_back: list[str] = []
+        self.raised_elsewhere: dict[str, str | None] = {}
         self.parts: deque[Batch] = deque()
         self.retries: Retries[Batch] = Retries(clock, faults.delay, self._end_delay)
         self.refresh_at = 0.0
@@ -274,9 +276,8 @@ class Worker:
             if attempt is not None and task.status is TaskStatus.RUNNING:
                 attempt.task = task
             elif event is TaskFailed:
-                log_failed(
-                    task, attempt.raised_at if attempt else None, self.registry.interruption_of(task.type)
-                )
+                raised_at = attempt.raised_at if attempt else self.raised_elsewhere.get(task_id)
+                log_failed(task, raised_at, self.registry.interruption_of(task.type))
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
         if self.progress.entries:
@@ -296,8 +297,7 @@ class Worker:
             self.attempts.pop(attempt.task.id, None)
             if isinstance(attempt.outcome, PutBack) and attempt.outcome.has_started:
                 self.put_back.append(attempt.task.id)
-            if attempt.early_report is not None:
-                attempt.answer_early_report(written=True)
+            attempt.on_written()
         if batch.attempts:
             self.meter.record(batch.attempts)
         for claimed in batch.claimed:

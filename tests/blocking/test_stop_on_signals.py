@@ -208,6 +208,16 @@ def test_signals_get_their_previous_handlers_back(kind):
     assert within[1] is not signal.SIG_DFL
 
 
+def test_a_blocking_queue_says_that_a_signal_has_closed_it(make_queue):
+    """S13.9."""
+    with make_queue() as queue:
+        with stop_on_signals(queue):
+            assert not queue.is_closed
+            signal.raise_signal(signal.SIGTERM)
+
+        assert queue.is_closed
+
+
 def test_another_thread_is_refused(make_queue):
     """S13.10: only the main thread handles signals."""
     with ThreadPoolExecutor(1) as pool, pytest.raises(QueueStateError, match="main thread"):

@@ -1,5 +1,6 @@
 """Handlers for `run_in="process"`, in a module that a new process imports quickly."""
 
+import atexit
 import os
 import signal
 import subprocess
@@ -124,3 +125,15 @@ def until_file(task, context):
     while not Path(task.text).exists():
         time.sleep(0.01)
     return "finished"
+
+
+def flush_at_exit(task, context):
+    """At exit, make a file and wait until it is deleted."""
+    file = Path(task.text)
+
+    @atexit.register
+    def flush():
+        file.touch()
+        while file.exists():
+            time.sleep(0.01)
+        file.with_name("sent").touch()

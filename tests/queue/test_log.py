@@ -65,7 +65,7 @@ async def test_the_place_of_an_error_in_a_group_and_of_a_late_handler(queue, clo
     clock.advance(SECOND)
     await queue.wait(waits)
     in_group, timed_out = texts(caplog)
-    assert in_group.endswith(f" at {FAILS_AT}")
+    assert f" at {FAILS_AT}, called from {__file__}:" in in_group
     line = inspect.getsourcelines(late)[1] + 2
     assert timed_out.endswith(f"failed (attempt 1 of 1): TaskTimeoutError at {__file__}:{line}")
 

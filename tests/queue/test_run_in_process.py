@@ -18,7 +18,7 @@ from durable_queue.serialization import make_converter
 from durable_queue.testing import crash
 from tests.architecture.sources import ROOT
 from tests.platforms import needs_pty, needs_signals, needs_windows, not_under_wine
-from tests.queue.common import MINUTE, NOW, assert_task, begin_stop, memory_only, tries
+from tests.queue.common import HOUR, MINUTE, NOW, assert_task, begin_stop, memory_only, tries
 from tests.queue.handlers import succeed
 from tests.queue.process_handlers import Call, Complex, RefusedError, dispatch, square
 from tests.torture.pool import is_alive
@@ -72,6 +72,41 @@ async def test_a_process_is_reused_and_ends_with_the_stop(queue):
     assert set(psutil.Process().children()) <= before
     await queue.start()
     assert_task(await ended(queue, "pid"), "completed")
+
+
+@pytest.mark.parametrize("grace", [None, MINUTE])
+async def test_a_stop_waits_for_exit_handlers(queue, processes, monkeypatch, tmp_path, caplog, grace):
+    """S21.1."""
+    monkeypatch.setattr(processes, "MIN_EXIT_SECONDS", 0)
+    monkeypatch.setattr(processes, "EXIT_SECONDS", 0 if grace else 60)
+    await ended(queue, "flush_at_exit", str(tmp_path / "flushing"))
+
+    stopping = await begin_stop(queue, grace)
+    await until((tmp_path / "flushing").exists)
+    (tmp_path / "flushing").unlink()
+    await stopping
+
+    assert ((tmp_path / "sent").exists(), caplog.messages) == (True, [])
+
+
+@pytest.mark.parametrize("end", ["no grace", "grace", "second stop"])
+async def test_exit_handlers_that_take_too_long_are_killed_with_a_warning(
+    queue, processes, monkeypatch, clock, tmp_path, caplog, end
+):
+    """S21.1."""
+    monkeypatch.setattr(processes, "MIN_EXIT_SECONDS", 0)
+    monkeypatch.setattr(processes, "EXIT_SECONDS", HOUR.seconds)
+    await ended(queue, "flush_at_exit", str(tmp_path / "flushing"))
+    stopping = await begin_stop(queue, HOUR if end == "grace" else None)
+    await until((tmp_path / "flushing").exists)
+
+    if end == "no grace":
+        monkeypatch.setattr(processes, "EXIT_SECONDS", 0)
+    else:
+        clock.advance(HOUR) if end == "grace" else await queue.stop(grace=NOW)
+    await stopping
+
+    assert "is killed: its exit handlers" in caplog.text
 
 
 async def test_an_idle_process_that_dies_or_retires_costs_no_attempt(queue, monkeypatch):

@@ -194,13 +194,16 @@ async def test_steps_side_by_side_share_a_commit_and_outlast_an_outage(make_queu
     async def handler(task, context):
         return await asyncio.gather(*(context.step(str(n), asyncio.sleep, 0, n) for n in range(9)))
 
-    flaky.fail("save_steps")
+    flaky.fail_until_cleared("save_steps")
     with queue.subscribe(QueueStorageFailure) as failures:
         task_id = await submit(queue, handler)
-        assert (await anext(failures)).operation == "save_steps"
+        # Together, then each alone.
+        assert [(await anext(failures)).operation for _ in range(10)] == ["save_steps"] * 10
+    await after_the_storage(queue)
+    flaky.clear()
     clock.advance(SECOND)
     assert await queue.result(task_id) == list(range(9))
-    assert [flaky.calls[name] for name in ("save_steps", "get_step_names", "get_step")] == [2, 1, 0]
+    assert [flaky.calls[name] for name in ("save_steps", "get_step_names", "get_step")] == [11, 1, 0]
 
 
 @atomic_only

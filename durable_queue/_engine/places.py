@@ -1,0 +1,39 @@
+"""Where a handler's error was raised, for a log line that must not contain the error's text (S1.8)."""
+
+from __future__ import annotations
+
+import inspect
+import traceback
+from collections.abc import Callable
+from functools import partial
+from types import CodeType
+from typing import Any
+
+
+def place_of(error: BaseException, handler: Callable[..., Any] | None) -> str | None:
+    """Return the line that raised an error, or the first of a group, and the handler's lines that led there."""
+    frames = list(traceback.walk_tb(error.__traceback__))
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+        frames += traceback.walk_tb(error.__traceback__)
+    # Innermost first. The frames of asyncio and of the engine do not show what the handler was doing.
+    lines = [
+        (frame.f_code, f"{frame.f_code.co_filename}:{number}")
+        for frame, number in reversed(frames)
+        if frame.f_globals.get("__package__") not in ("asyncio", __package__)
+    ]
+    own = _code_of(handler)
+    in_file = [line for code, line in lines if own is not None and code.co_filename == own.co_filename]
+    in_handler = [line for code, line in lines if code is own]
+    if not lines:
+        return None
+    return ", called from ".join(
+        dict.fromkeys([lines[0][1], *(in_file[:1] or [lines[-1][1]]), *in_handler[:1]])
+    )
+
+
+def _code_of(handler: Any) -> CodeType | None:
+    while isinstance(handler := inspect.unwrap(handler), partial):
+        handler = handler.func
+    code = getattr(handler if inspect.isroutine(handler) else type(handler).__call__, "__code__", None)
+    return code if isinstance(code, CodeType) else None
