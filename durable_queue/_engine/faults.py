@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import re
 import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from durable_queue._checks import STACK_TRACE_LIMIT, storable
 from durable_queue._core.failures import is_dependency_failure, is_own, trace_of
@@ -20,9 +19,6 @@ from durable_queue.errors import CorruptRecordError, StorageError, TaskInterrupt
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
-
-if TYPE_CHECKING:
-    from durable_queue._engine.registry import TaskType
 
 logger = logging.getLogger("durable_queue")
 
@@ -131,7 +127,6 @@ class Faults:
         self._failed_at = -math.inf
         self._has_warned = False
         self._parked_types: set[str] = set()
-        self._unwatched_types: set[str] = set()
         self._unreadable: set[str | None] = set()
 
     def report(
@@ -202,7 +197,7 @@ class Faults:
         self.consecutive = 0
         if self._has_warned and not quiet:
             self._has_warned = False
-            logger.info("the storage works again after %d failures", self._logged)
+            logger.info("the storage works again after %d failure%s", self._logged, "s" * (self._logged > 1))
         self.is_failing = self._has_warned
 
     async def wait(self, until: asyncio.Event | None = None) -> None:
@@ -237,22 +232,6 @@ class Faults:
                 self._unreadable.add(error.task_id)
                 self.announce("read a record", error)
         return errors
-
-    def log_unwatched(self, task: StoredTask, task_type: TaskType | None) -> None:
-        """Log the first task of each type that a `DaskRunner` has handed off, if the type now runs elsewhere."""
-        if task_type is None or (task_type.runner is not None and task_type.runner.watches_hand_offs):
-            return
-        if task.type not in self._unwatched_types and re.match(
-            r"dask:\w{16}:", task.hand_off_reference or ""
-        ):
-            self._unwatched_types.add(task.type)
-            logger.warning(
-                "task %r of type %r was sent to a Dask cluster, and stays running until the type has a DaskRunner "
-                "again; or cancel and retry it, and others like it",
-                task.id,
-                task.type,
-                extra={"task_id": task.id, "task_type": task.type},
-            )
 
     def log_parked(self, task: StoredTask) -> None:
         """Log the first parked task of each type."""

@@ -17,7 +17,7 @@ from tests.architecture.sources import PACKAGES, ROOT, files, module_name
 
 DURABLE_QUEUE = {
     *("AdaptiveConcurrency", "ConcurrencyDecision", "ConcurrencyReason", "SystemLoad"),
-    *("ManualGate", "PollingGate", "RateLimit"),
+    *("ManualGate", "Outage", "PollingGate", "RateLimit"),
     *("DurableQueue", "QueueStorage", "MemoryQueueStorage", "StoredTask", "TaskStatus", "TaskFailure"),
     *("RetryPolicy", "DependencyFailurePolicy", "TaskContext", "TaskGraph", "QueueClock", "SystemQueueClock"),
     *("FakeQueueClock", "RunState", "DrainResult", "Subscription", "Save", "Update", "Delete"),
