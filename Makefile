@@ -15,6 +15,8 @@ TELL_VERSION := -c "import sys; print('%d.%d' % sys.version_info[:2] + getattr(s
 VERSION := $(shell $(PYTHON) $(TELL_VERSION) 2>/dev/null || echo missing)
 PYTEST = $(BIN)/python -m pytest --numprocesses $(WORKERS) --dist loadfile
 INSTALL := -m pip install --quiet --disable-pip-version-check
+# As a plain path: PyInstaller and type checkers do not follow the import hook that is the default.
+EDITABLE := --config-settings editable_mode=compat --editable
 
 # Installed again only when pyproject.toml has changed or another Python is asked for.
 RUN_READY := $(VENV)/.ready-to-run-$(VERSION)
@@ -94,19 +96,19 @@ $(VENV)/.made-by-$(VERSION) $(BENCH_VENV)/.made-by-$(VERSION) $(AUDIT_VENV)/.mad
 	@touch $@
 
 $(RUN_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
-	$(BIN)/python $(INSTALL) --editable .
+	$(BIN)/python $(INSTALL) $(EDITABLE) .
 	@touch $@
 
 $(TEST_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
-	$(BIN)/python $(INSTALL) --editable ".[test]"
+	$(BIN)/python $(INSTALL) $(EDITABLE) ".[test]"
 	@touch $(RUN_READY) $@
 
 $(DEV_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
-	$(BIN)/python $(INSTALL) --editable ".[dev]"
+	$(BIN)/python $(INSTALL) $(EDITABLE) ".[dev]"
 	@touch $(RUN_READY) $(TEST_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
-	$(BENCH_VENV)/bin/python $(INSTALL) --editable ".[dask]" --requirement tests/benchmarks/requirements.txt
+	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask]" --requirement tests/benchmarks/requirements.txt
 	@touch $@
 
 $(AUDIT_READY): $(AUDIT_VENV)/.made-by-$(VERSION)
