@@ -367,16 +367,18 @@ class Oracle:
         item = self.items[task_id]
         if name in item.steps_used:
             return "ValueError"
-        item.steps_used += (name,)
         if name not in item.steps:
             if value is None:
                 return "ConnectionError"
             item.steps = {**item.steps, name: value}
+        item.steps_used += (name,)
         return item.steps[name]
 
     def dependency_results(self, task_id: str) -> dict[str, str | None] | str:
         """S5.8."""
         item = self.items[task_id]
+        if item.node.policy != "run" and None in map(self._state, item.depends_on):
+            return "TaskNotFoundError"
         return {one: self.items[one].result for one in item.depends_on if self._state(one) == "completed"}
 
     def outdated(self, retention: timedelta) -> set[str]:
