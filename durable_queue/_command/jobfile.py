@@ -337,6 +337,8 @@ class _Reader:
         if sys.platform == "win32" and _gives_lines_to_cmd(job):
             problem = "run has several lines, and cmd.exe would run only the first"
             cure = "join them with &&, put them into a .cmd file, or name another shell"
+            if isinstance(job.run, str) and (escape := accidental_escape(job.run, is_script=True)):
+                cure = _describe_escape("it", escape)
             self.errors.append(self._about(job, "run", f"{problem}; {cure}"))
         texts = {"run": [job.run] if isinstance(job.run, str) else job.run, "shell": job.shell or ()}
         for key, values in {**texts, "env": job.env.values()}.items():

@@ -117,7 +117,7 @@ def test_limits(read):
         job(run=["sync", "D:\new\backup"]),
         job(run=["sync", "--to=C:\temp files"]),
         job(run=["sync", "data\raw.csv"]),
-        job(run="copy a D:\new"),
+        job(run="copy a D:\new", shell=["pwsh", "-c"]),
         job(more=r'env.OUT = "c:\temp"'),
     ],
 )
@@ -140,7 +140,7 @@ def test_a_windows_path_that_became_escapes_gets_a_warning(read, text):
     ],
 )
 def test_intended_control_characters_get_no_warning(read, run):
-    assert read(job(run=run)).warnings == ()
+    assert read('shell = ["sh", "-c"]\n', job(run=run)).warnings == ()
 
 
 def test_control_characters_in_cwd_are_refused(read):

@@ -27,6 +27,12 @@ def test_several_lines_for_cmd_are_refused(bench, keys):
     assert bench.run().refusal().startswith('jobs.toml:3: job "a": run has several lines, and cmd.exe')
 
 
+def test_a_path_that_became_a_line_break_is_explained(bench):
+    bench.write(job(run="copy a D:\new"))
+
+    assert "write the text in single quotes" in bench.run().refusal()
+
+
 def test_blank_lines_around_a_command_and_lines_for_another_shell_run(bench):
     bench.write(job("a", "\necho one>> done\n"), job("b", "pass\nnote('done', 'two')", shell=SHELL))
 
