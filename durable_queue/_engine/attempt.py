@@ -186,14 +186,14 @@ class Attempt:
         """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
         backend, stopped = self._backend, self._stopped
         self.is_in_thread = False
-        steps = backend.make_steps()
-        # A plain handler that has returned after a stop has dealt with the steps that it cut short.
-        steps.is_cut_short = False
-        if stopped is not None:
-            steps.stop()
-        late_error = await steps.finish(may_begin=bool(backend.new_steps))
+        if (steps := backend.steps) is not None:
+            # A plain handler that has returned after a stop has dealt with the steps that it cut short.
+            steps.is_cut_short = False
+            if stopped is not None:
+                steps.stop()
+            await steps.finish()
         unawaited = backend.drop_new_steps()
-        if steps.unstorable is not None:
+        if steps is not None and steps.unstorable is not None:
             self._in_handler, self._stopped = False, None
             raise steps.unstorable
         if not has_returned:
@@ -201,15 +201,14 @@ class Attempt:
             self._stopped = stopped
             return
         self._in_handler = True
-        if steps.is_cut_short:
+        if steps is not None and steps.is_cut_short:
             raise asyncio.CancelledError
-        if unawaited:
+        # A postponed task comes back to it.
+        if unawaited and backend.postponed_until is None:
             raise TaskStateError(
                 f"the step {unawaited[0]!r} was never awaited, so it has not run; "
                 "write await context.step(...), or in a plain function context.call(context.step(...))"
             )
-        if late_error is not None:
-            raise late_error
 
     def _on_runner_done(self, runner: asyncio.Task[None]) -> None:
         if runner.cancelled():

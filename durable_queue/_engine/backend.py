@@ -45,14 +45,23 @@ class Backend(ABC):
         """The steps whose functions are being called."""
         return ()
 
-    def see_request(self) -> bool:
-        """Return whether cancellation was requested, and note who may give up because of it (S5.10, S20.1)."""
+    def see_request(self, *, only_caller: bool = False) -> bool:
+        """Return whether cancellation was requested, and note who may give up because of it (S5.10, S20.1).
+
+        Args:
+            only_caller: whether to leave the steps alone if the caller is not known to be in one.
+        """
         if not self.is_asked_to_end:
             return False
         self.has_seen_request = True
         step, running = running_step.get(), self.running_steps
-        # A thread of a pool does not know which step it works for, and a handler may tell any of them.
-        for witness in (step, *step.outer) if step is not None and step in running else running:
+        if step is not None and step in running:
+            running = (step, *step.outer)
+        elif only_caller or (step is None and current_backend.get() is self):
+            # The handler itself. Taking its steps for given up would repeat their effects.
+            running = ()
+        # Otherwise it is a thread of a pool, which may work for any of them.
+        for witness in running:
             witness.has_seen_request = True
         return True
 

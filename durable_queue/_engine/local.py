@@ -18,7 +18,7 @@ from durable_queue._engine.backend import Backend, calling_backend
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.progress import ProgressBoard, Subject
 from durable_queue._engine.references import default_reference
-from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread, is_in
+from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread, is_in, running_loop
 from durable_queue.clock import QueueClock, check_instant, later
 from durable_queue.effects import RunningStep
 from durable_queue.errors import (
@@ -28,7 +28,6 @@ from durable_queue.errors import (
     TaskCancelledError,
     TaskStateError,
 )
-from durable_queue.health import ProgressReport
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
@@ -117,10 +116,7 @@ class LocalBackend(Backend):
         await self._in_loop(self._asked_to_end.wait())
 
     def report_progress(self, fraction: float, message: str | None) -> None:
-        task, latest = (
-            self.task,
-            ProgressReport(fraction=fraction, message=message, at=self.services.clock.now()),
-        )
+        task, latest = self.task, self.services.progress.make_report(fraction, message)
         self.services.progress.report(Subject(task.id, task.type, task.attempts), latest, loop=self._loop)
 
     async def read_dependencies(self) -> Mapping[str, StoredTask]:
@@ -136,13 +132,14 @@ class LocalBackend(Backend):
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         thread = WaitingThread()
-        if step := self.new_steps.get(coroutine):
-            # Its function may use what is bound to this thread, such as a database connection.
+        # Its function may use what is bound to this thread, such as a connection; or start a loop, which cannot nest.
+        if (step := self.new_steps.get(coroutine)) and running_loop() is None:
             step.threads = thread
         try:
             value: T = thread.serve_until(self.submit(coroutine, self._loop)).value
         except CancelledError:
-            if self._are_steps_stopped and self.see_request():
+            if self._are_steps_stopped:
+                self.see_request(only_caller=True)
                 raise TaskCancelledError("the handler ended because it was asked to") from None
             raise
         return value
@@ -192,14 +189,13 @@ class LocalBackend(Backend):
                 raise QueueStateError(
                     "a step runs in the queue's event loop; write context.call(context.step(...))"
                 )
-            return await self.make_steps().run(name, partial(function, *args, **kwargs), new.threads)
+            return await self._make_steps().run(name, partial(function, *args, **kwargs), new.threads)
 
         coroutine = step()
         new = self.new_steps[coroutine] = _NewStep(name, self.services.threads)
         return coroutine
 
-    def make_steps(self) -> Steps:
-        """Return `steps`, made if there are none yet; only in the event loop."""
+    def _make_steps(self) -> Steps:
         if self.steps is None:
             self.steps = self.services.steps_of(self.task, self._asked_to_end)
             if self._are_steps_stopped:

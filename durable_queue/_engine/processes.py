@@ -34,6 +34,7 @@ from durable_queue._engine.runner import Runner
 from durable_queue._engine.threads import Process, call_in
 from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import TaskCancelledError
+from durable_queue.health import RunState
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
@@ -103,7 +104,9 @@ class ProcessRunner(Runner):
         return import_problem(value)
 
     def start(self, queue: DurableQueue) -> None:
-        """Do nothing: processes start on demand."""
+        """Forget the last stop; processes start on demand."""
+        if queue.run_state is not RunState.STOPPING:
+            self._grace_ends = None
 
     async def run(
         self,
@@ -183,7 +186,6 @@ class ProcessRunner(Runner):
             while not child.gone.is_set() and loop.time() < self.exit_deadline(began) + REAP_SECONDS:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(child.gone.wait(), POLL_SECONDS)
-        self._grace_ends = None
 
 
 class _Child:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
 from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, get_origin
@@ -35,6 +36,8 @@ from durable_queue.limits import RateLimit
 from durable_queue.retry import RetryPolicy
 from durable_queue.serialization import PayloadCodec, make_converter, task_type_name
 from durable_queue.tasks import StoredTask
+
+logger = logging.getLogger("durable_queue")
 
 _Handler = TypeVar("_Handler")
 
@@ -169,13 +172,18 @@ class TaskType:
             self._call_retry_if(self.retry_if, part) for part in _with_only_leaf(error)
         )
 
-    @staticmethod
-    def _call_retry_if(retry_if: Callable[[BaseException], bool], error: BaseException) -> bool:
+    def _call_retry_if(self, retry_if: Callable[[BaseException], bool], error: BaseException) -> bool:
         try:
             return bool(retry_if(error))
         except (KeyboardInterrupt, SystemExit):
             raise
-        except BaseException:  # noqa: BLE001 - the outcome must be stored even if the callback raises
+        except BaseException as raised:  # noqa: BLE001 - the outcome must be stored even if the callback raises
+            logger.warning(
+                "retry_if of type %r raised %s, which counts as False",
+                self.name,
+                type(raised).__name__,
+                extra={"task_id": None, "task_type": self.name},
+            )
             return False
 
     def delay_for(self, error: BaseException) -> timedelta | None:

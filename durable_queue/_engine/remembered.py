@@ -56,7 +56,6 @@ class Steps:
         self._stored: asyncio.Task[frozenset[str]] | None = None
         self._begun: set[str] = set()
         self._returned: set[str] = set()
-        self._late_errors: dict[str, Exception] | None = None
         self._refused: list[StoredStep] = []
         self._pending: dict[asyncio.Future[Any], _Pending] = {}
 
@@ -77,10 +76,6 @@ class Steps:
             if text is None and (self._stopped.is_set() or self._is_aborted or not self._store.is_started()):
                 raise TaskCancelledError(f"the attempt is to end, so the step {name!r} was not begun")
             result = _json.decode(text or await self._call(name, call, threads))
-        except Exception as error:
-            if self._late_errors is not None:
-                self._late_errors[name] = error
-            raise
         finally:
             ended.set_result(None)
         self._returned.add(name)
@@ -90,7 +85,7 @@ class Steps:
         if name in self._returned:
             raise ValueError(
                 f"the step {name!r} was used before in this attempt and is stored; "
-                "keep its result, or give other work another name"
+                "repeat only the step that has failed, and give different work different names"
             )
         if any(one.name == name and not work.done() for work, one in self._pending.items()):
             raise ValueError(
@@ -181,27 +176,13 @@ class Steps:
             # Its caller may have been cancelled, and asyncio would log the error with the application's text.
             work.exception()
 
-    async def finish(self, *, may_begin: bool) -> Exception | None:
-        """Wait for the steps that outlast their handler, so that none runs beside the next attempt (S20.2).
-
-        Args:
-            may_begin: whether one may have been given to an asyncio task that has not had its first turn.
-
-        Returns:
-            The error of one that has failed meanwhile, which the handler cannot have dealt with; or None.
-        """
-        errors: dict[str, Exception] = {}
-        self._late_errors = errors
-        while (
-            (left := [work for work in self._pending if not work.done()]) or may_begin
-        ) and not self._is_aborted:
-            may_begin = False
+    async def finish(self) -> None:
+        """Wait for the steps that outlast their handler, so that none runs beside the next attempt (S20.2)."""
+        while (left := [work for work in self._pending if not work.done()]) and not self._is_aborted:
             try:
-                await (asyncio.wait(left) if left else asyncio.sleep(0))
+                await asyncio.wait(left)
             except asyncio.CancelledError:
                 self.stop()
-        self._late_errors = None
-        return next((error for name, error in errors.items() if name not in self._returned), None)
 
     def stop(self) -> None:
         """Cancel the callers of the running steps, and begin no new one; threads and writes go on."""

@@ -26,12 +26,17 @@ IDLE_SECONDS = 10.0
 """How long a thread without work is kept."""
 
 
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that the caller runs in, or None."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
 def is_in(loop: asyncio.AbstractEventLoop) -> bool:
     """Whether the caller runs in this event loop."""
-    try:
-        return asyncio.get_running_loop() is loop
-    except RuntimeError:
-        return False
+    return running_loop() is loop
 
 
 def call_in(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> None:
@@ -227,12 +232,8 @@ if hasattr(os, "register_at_fork"):
 
 def _has_reentered_loop() -> bool:
     """Whether a child that was forked outside the handler runs its copy of the loop, to shut it down."""
-    try:
-        # A loop that was running at the fork does not count as running in the child; one that was entered again does.
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+    # A loop that was running at the fork does not count as running in the child; one that was entered again does.
+    return running_loop() is not None
 
 
 def _exit_process(error: BaseException | None) -> NoReturn:

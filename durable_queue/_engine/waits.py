@@ -114,8 +114,10 @@ class Waits:
         if (backend := calling_backend()) is not None:
             # Another process has its own queue and storage objects, so only the record tells.
             task = backend.task
-            stored = (await self._storage.get_many([task.id])).get(task.id)
-            if stored is not None and (stored.type, stored.created_at) == (task.type, task.created_at):
+            stored = await self._storage.get_many({task.id, *ids})
+            own = stored.get(task.id)
+            is_own_store = own is not None and (own.type, own.created_at) == (task.type, task.created_at)
+            if is_own_store and any(not stored[one].status.is_terminal for one in ids if one in stored):
                 raise QueueStateError(
                     "a task was waited for from inside a handler of the same queue, which may hold the slot that "
                     "it needs; enqueue a task that depends on the other one, or wait from outside"

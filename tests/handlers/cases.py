@@ -157,12 +157,12 @@ def _touch(path):
     Path(path).touch()
 
 
-async def wait_through(context, wait, path, method):
-    """Enqueue in a file and wait, with a queue of its own."""
+async def wait_through(context, wait, path, method, task_id=None):
+    """Wait with a queue of its own: for a stored task, or for one that it runs itself."""
     with closing(BlockingQueue(SqliteQueueStorage(path))) as queue:
         queue.register(Case, as_function)
-        task_id = queue.enqueue(Case("give", ["child"]))
-        if queue.consumer() is None:
+        if task_id is None:
+            task_id = queue.enqueue(Case("give", ["child"]))
             queue.start()
         return getattr(queue, method)(
             [task_id] if method == "wait_all" else task_id, timeout=timedelta(seconds=20)

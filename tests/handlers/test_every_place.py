@@ -1,7 +1,7 @@
 """A handler behaves the same wherever it runs, but for the table in docs/how-to/grow.md."""
 
 from datetime import timedelta
-from functools import partial
+from functools import partial, wraps
 
 import pytest
 
@@ -90,6 +90,29 @@ def test_the_log_names_the_line_in_the_handlers_file(place, caplog):
     [line] = [line for line in caplog.messages if task.id in line]
     assert "decoder.py:" in line
     assert f"called from {cases.__file__}:{cases.parse.__code__.co_firstlineno + 1}" in line
+
+
+@only_in("thread")
+def test_the_log_finds_the_handler_behind_the_error_of_its_decorator(place, caplog):
+    @wraps(cases.as_function)
+    def retrying(task, context):
+        try:
+            return cases.as_function(task, context)
+        except ValueError as error:
+            raise RuntimeError from error
+
+    place.register(retrying)
+    place.run(cases.parse)
+
+    assert f"caused at {cases.__file__}:{cases.parse.__code__.co_firstlineno + 1}" in caplog.text
+
+
+@elsewhere
+def test_a_retry_if_that_misses_an_attribute_is_logged(place, caplog):
+    place.register(retry_if=lambda error: not error.lock.locked(), retry_policy=tries(2))
+
+    assert_task(place.run(cases.throw, "refused"), "failed", attempts=1)
+    assert "retry_if of type 'case' raised AttributeError" in caplog.text
 
 
 def test_a_handler_cancels_its_task(place):
@@ -216,10 +239,16 @@ def test_a_stop_costs_no_attempt(place):
 @pytest.mark.parametrize("method", ["wait", "wait_all", "result"])
 def test_a_handler_cannot_wait_for_a_task_of_its_own_file(place, method):
     """S7.7."""
-    task = place.run(cases.wait_through, place.file, method)
+    task = place.run(cases.wait_through, place.file, method, place.enqueue(cases.give, "a", delay=HOUR))
 
     assert_task(task, "failed", error_type="QueueStateError")
     assert "inside a handler" in task.last_failure.error
+
+
+def test_a_handler_reads_a_result_through_another_queue(place):
+    task = place.run(cases.wait_through, place.file, "result", place.run(cases.give, "a").id)
+
+    assert_task(task, "completed", result="a")
 
 
 def test_a_handler_waits_for_a_task_of_another_file(place, tmp_path):

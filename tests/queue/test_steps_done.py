@@ -11,7 +11,18 @@ import pytest
 
 from durable_queue import MemoryQueueStorage, QueueStorageFailure, StorageError, TaskContext
 from durable_queue.testing import WRITES, MemoryEffects
-from tests.queue.common import HOUR, NOW, SECOND, assert_task, begin_stop, memory_only, outcome, submit, tries
+from tests.queue.common import (
+    HOUR,
+    NOW,
+    SECOND,
+    after_the_storage,
+    assert_task,
+    begin_stop,
+    memory_only,
+    outcome,
+    submit,
+    tries,
+)
 from tests.queue.handlers import Threaded, fail, succeed
 from tests.queue.two_programs import until
 from tests.support import Work
@@ -95,9 +106,7 @@ async def test_a_step_beside_one_that_gives_up_is_stored(queue):
 
 
 @pytest.mark.parametrize("is_plain", [False, True])
-@pytest.mark.parametrize(
-    "then", [lambda _: 1, TaskContext.hand_off, lambda context: context.postpone(delay=HOUR)]
-)
+@pytest.mark.parametrize("then", [lambda _: 1, TaskContext.hand_off])
 async def test_a_step_that_nobody_awaits_fails_the_attempt(queue, is_plain, then):
     """S20.1."""
 
@@ -115,27 +124,21 @@ async def test_a_step_that_nobody_awaits_fails_the_attempt(queue, is_plain, then
     assert "'charge' was never awaited" in task.last_failure.error
 
 
-@pytest.mark.parametrize(
-    ("how", "status", "calls"),
-    [("works", "completed", 1), ("raises", "failed", 1), ("is cancelled", "completed", 0)],
-)
-async def test_a_step_that_is_left_to_an_asyncio_task_decides_the_outcome(queue, how, status, calls):
-    """S20.2."""
-    detached, called = [], []
-
-    async def charge():
-        called.append(how)
-        assert how == "works"
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_step_that_its_asyncio_task_has_not_begun(queue, is_cancelled):
+    """S20.1."""
+    detached = []
 
     async def handler(task, context):
-        detached.append(asyncio.create_task(context.step("charge", charge)))
-        if how == "is cancelled":
+        detached.append(asyncio.create_task(context.step("charge", int)))
+        if is_cancelled:
             detached[0].cancel()
+            await asyncio.wait(detached)
 
     task = await outcome(queue, handler)
     await asyncio.gather(*detached, return_exceptions=True)
 
-    assert (str(task.status), len(called)) == (status, calls)
+    assert_task(task, "completed" if is_cancelled else "failed")
 
 
 async def test_the_step_of_a_plain_handler_runs_in_its_thread(queue):
@@ -262,3 +265,72 @@ async def test_a_mock_of_the_context_has_a_step_to_await(storage):
     context.step.return_value = 7
 
     assert await context.step("a", succeed) == 7
+
+
+@pytest.mark.parametrize("is_plain", [False, True])
+@pytest.mark.parametrize("handler_looks", [False, True])
+async def test_a_step_that_never_looked_is_stored_whatever_its_handler_sees(queue, is_plain, handler_looks):
+    """S20.2."""
+    threaded, ended = Threaded(), threading.Event()
+
+    def send(context):
+        threaded(None, context)
+
+    def plain(task, context):
+        try:
+            context.call(context.step("send", send, context))
+        finally:
+            assert not handler_looks or context.cancellation_requested
+            ended.set()
+
+    async def coroutine(task, context):
+        try:
+            await context.step("send", send, context)
+        finally:
+            assert not handler_looks or context.cancellation_requested
+            ended.set()
+
+    task_id = await submit(queue, plain if is_plain else coroutine)
+    await threaded.began.wait()
+    await queue.cancel(task_id, force=True)
+    await after_the_storage(queue)
+    threaded.released.set()
+    # Blocks the loop, so that the handler ends before the step's result is seen.
+    assert ended.wait(30)
+    await queue.wait(task_id)
+
+    assert (await queue.explain(task_id)).steps == ("send",)
+
+
+async def test_a_handler_deals_with_the_first_of_two_failing_steps(queue):
+    returned = asyncio.Event()
+
+    async def fail_later():
+        await returned.wait()
+        raise RuntimeError
+
+    async def handler(task, context):
+        with suppress(RuntimeError):
+            await asyncio.gather(context.step("a", fail, task, context), context.step("b", fail_later))
+        returned.set()
+        return "fallback"
+
+    assert_task(await outcome(queue, handler), "completed", result="fallback")
+
+
+async def test_a_handler_leaves_a_step_for_after_its_postponement(queue):
+    async def handler(task, context):
+        context.step("later", int)
+        context.postpone(delay=HOUR)
+
+    task_id = await submit(queue, handler)
+    await queue.drain()
+
+    assert (await queue.get_task(task_id)).is_postponed
+
+
+async def test_a_step_and_its_plain_handler_each_run_an_event_loop(queue):
+    async def main(context):
+        return context.call(context.step("a", lambda: asyncio.run(asyncio.sleep(0, 7))))
+
+    assert (await outcome(queue, lambda task, context: asyncio.run(main(context)))).result == 7
