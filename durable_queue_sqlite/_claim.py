@@ -53,6 +53,7 @@ class ConsumerClaim:
         self._lock_path = MEMORY if path == MEMORY else f"{path}.lock"
         self._lock: FileLock | None = None
         self._folder_lock = FolderLock(path)
+        self._lost: FolderLock | None = None
         self._locked: Identity = None
         self._is_held = self._is_borrowed = False
         self._note = Consumer()
@@ -66,6 +67,7 @@ class ConsumerClaim:
         if self._is_held:
             name = "this storage" if self._path == MEMORY else self._path
             raise QueueInUseError(f"{name}: a live queue consumes it through this object already")
+        self.release_lost(None)
         self._is_borrowed = is_borrowed
         self._note = Consumer()
         if self._path != MEMORY:
@@ -166,7 +168,8 @@ class ConsumerClaim:
         """Make the lock file again if it was deleted; until then, a queue that sees no `FolderLock` can start.
 
         Raises:
-            QueueInUseError: another queue has had the claim meanwhile, and with it the tasks; this claim has ended.
+            QueueInUseError: another queue has had the claim meanwhile, and with it the tasks; this claim has ended,
+                and `release_lost` or `release` must follow.
         """
         if not self.needs_renewal():
             return
@@ -178,7 +181,10 @@ class ConsumerClaim:
                 )
             self._take(self._file_holder)
         except QueueInUseError:
+            # The new file may be a mere copy, and only this keeps a standby away from the handlers that still run.
+            lost, self._folder_lock = self._folder_lock, FolderLock(self._path)
             self.release()
+            self._lost = lost
             raise
         if deleted is not None:
             deleted.release()
@@ -204,6 +210,7 @@ class ConsumerClaim:
         """Release the claim, if it is held."""
         self._is_held = False
         self._folder_lock.release()
+        self.release_lost(None)
         if self._lock is not None:
             with suppress(OSError):
                 if identity(self._lock_path) == self._locked:
@@ -216,24 +223,16 @@ class ConsumerClaim:
         if self._lock is None or not is_needed():
             self.release()
             return
-        key, releasing = (os.getpid(), self._path), Lock()
-
-        def release_if_unused() -> bool:
-            with releasing:
-                if self._is_held and not is_needed():
-                    _kept.pop(key, None)
-                    self.release()
-                return not self._is_held
-
-        def poll() -> None:
-            while not release_if_unused():
-                time.sleep(_KEEP_POLL_SECONDS)
-
         self.publish(is_stopped=True, outage=None)
-        _kept[key] = release_if_unused
-        # No thread starts while the interpreter exits, and then the claim ends with the process.
-        with suppress(RuntimeError):
-            Thread(target=poll, name="durable_queue lock", daemon=True).start()
+        _keep(self._path, is_needed, self.release)
+
+    def release_lost(self, is_needed: Callable[[], bool] | None) -> None:
+        """Release what a failed `renew` has left, as `release_after` does; for any thread."""
+        lost, self._lost = self._lost, None
+        if lost is not None and is_needed is not None and is_needed():
+            _keep(self._path, is_needed, lost.release)
+        elif lost is not None:
+            lost.release()
 
     def _take(self, find_holder: Callable[[], Consumer | None]) -> None:
         from filelock import FileLock, Timeout  # noqa: PLC0415 - slow to load, and only for a consumer
@@ -267,3 +266,26 @@ class ConsumerClaim:
         self._lock = lock
         self._write_note()
         self._locked = identity(self._lock_path)
+
+
+def _keep(path: str, is_needed: Callable[[], bool], release: Callable[[], None]) -> None:
+    """Call `release` once, when the lock is no longer needed."""
+    key, releasing, is_released = (os.getpid(), path), Lock(), False
+
+    def release_if_unused() -> bool:
+        nonlocal is_released
+        with releasing:
+            if not is_released and not is_needed():
+                _kept.pop(key, None)
+                release()
+                is_released = True
+            return is_released
+
+    def poll() -> None:
+        while not release_if_unused():
+            time.sleep(_KEEP_POLL_SECONDS)
+
+    _kept[key] = release_if_unused
+    # No thread starts while the interpreter exits, and then the claim ends with the process.
+    with suppress(RuntimeError):
+        Thread(target=poll, name="durable_queue lock", daemon=True).start()

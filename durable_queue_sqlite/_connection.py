@@ -158,6 +158,10 @@ class Connection:
             return self._yielding.is_idle and also() and self._session.is_unchanged()
         return False
 
+    def release_lost_claim(self, is_needed: Callable[[], bool] | None) -> None:
+        """See `ConsumerClaim.release_lost`."""
+        self._session.claim.release_lost(is_needed)
+
     def take_unreadable(self) -> list[CorruptRecordError]:
         """Return and clear the errors of the records that queries skipped."""
         self.check_usable()

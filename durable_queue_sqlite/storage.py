@@ -460,7 +460,9 @@ class SqliteQueueStorage(QueueStorage):
         try:
             return await self._run(name, operation, *arguments)
         except QueueInUseError:
-            self.end_claim(stays_open=True)
+            is_working = self.end_claim(stays_open=True)
+            if self._connection is not None:
+                self._connection.release_lost_claim(is_working)
             raise
 
     def _run(

@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, QueueInUseError
+from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, QueueInUseError, RunState
 from durable_queue_sqlite import SqliteQueueStorage, _ofd
 from durable_queue_sqlite._claim import ConsumerClaim
 from tests.platforms import not_on_windows, removes_open_files
+from tests.queue.handlers import Threaded
 from tests.queue.two_programs import until
 from tests.sqlite.support import run_python
 from tests.support import Work
@@ -160,3 +161,26 @@ def test_the_lock_structure_of_macos():
         )
 
     assert _ofd.ABIS["darwin"].pack(3, 2**40, 510) == bytes(Flock(l_type=3, l_start=2**40, l_len=510))
+
+
+@removes_open_files
+async def test_a_replaced_lock_file_lets_nobody_in_beside_a_thread(path):
+    """S7.12: the queue has to assume that an earlier release has made the new file."""
+    threaded = Threaded()
+    async with (
+        SqliteQueueStorage(path) as first,
+        SqliteQueueStorage(path) as second,
+        DurableQueue(first) as queue,
+    ):
+        queue.register(Work, threaded)
+        await queue.enqueue(Work())
+        await threaded.began.wait()
+        path.with_name("copy").touch()
+        path.with_name("copy").replace(path.with_name("q.db.lock"))
+        await until(lambda: queue.run_state is RunState.STANDBY)
+        try:
+            with pytest.raises(QueueInUseError):
+                await second.acquire_consumer()
+        finally:
+            threaded.released.set()
+        await until(lambda: queue.run_state is RunState.RUNNING)
