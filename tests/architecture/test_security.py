@@ -20,6 +20,7 @@ DECODERS_THAT_RUN_CODE = {
 PICKLES_CALLS = {
     "durable_queue._engine.child": "pickle",
     "durable_queue._engine.cluster_call": "cloudpickle",
+    "durable_queue._engine.importing": "pickle",
     "durable_queue._engine.processes": "pickle",
     "durable_queue._engine.remote": "pickle",
 }

@@ -196,7 +196,7 @@ async def test_a_dependent_that_is_cancelled_is_left_alone_by_what_ends_later(qu
 
 
 async def test_a_dependent_of_a_completed_task_is_pending_and_outlives_it(queue, script):
-    """S4.1, S4.2, S5.8, S6.4: the dependency can be deleted, and is then absent from the results."""
+    """S4.1, S4.2, S5.8, S6.4: the dependency can be deleted, and asking for its result is then an error."""
     a = await queue.enqueue(Work(1))
     await run_all(queue)
     await queue.pause()
@@ -205,8 +205,8 @@ async def test_a_dependent_of_a_completed_task_is_pending_and_outlives_it(queue,
 
     await queue.delete(a)
     await queue.resume()
-    await queue.wait(b)
-    assert script.results == {1: {}, 2: {}}
+    assert (await queue.wait(b)).last_failure.error_type == "TaskNotFoundError"
+    assert script.started == [1, 2]
 
 
 async def test_an_outcome_and_the_claim_of_what_it_released_are_one_write(make_queue, storage, flaky, script):
