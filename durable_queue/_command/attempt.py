@@ -51,6 +51,7 @@ class JobRunner:
     Args:
         jobs: the jobs by name.
         logs: the path of each job's log, by name.
+        database: the file whose owner gets the logs.
         processes: runs the child processes.
         say: prints a line of the output, given its first word and its text.
     """
@@ -59,11 +60,13 @@ class JobRunner:
         self,
         jobs: Mapping[str, Job],
         logs: Mapping[str, Path],
+        database: Path,
         processes: Processes,
         say: Callable[[str, str], None] = lambda *_: None,
     ) -> None:
         self._jobs = jobs
         self._logs = logs
+        self._database = database
         self._processes = processes
         self._say = say
         # Python buffers output to a file, so a log would lag behind, and lose its end when the job is killed.
@@ -81,7 +84,7 @@ class JobRunner:
         """
         job = self._jobs[task.name]
         env = _environment(self._inherited, job, context)
-        with open_log(self._logs[job.name]) as log:
+        with open_log(self._logs[job.name], self._database) as log:
             attempt = f"attempt {context.attempt} of {job.retries + 1}"
             write_mark(log, describe_begin(datetime.now(UTC), attempt, job.run))
             began = time.monotonic()

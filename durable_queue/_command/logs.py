@@ -12,7 +12,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import IO
 
-from durable_queue_sqlite._owner import create_file
+from durable_queue_sqlite._owner import create_file, create_folder
 
 _PLAIN = re.compile(r"[a-z0-9_-]+(?:\.[a-z0-9_-]+)*")
 _RESERVED = re.compile(r"(?:con|prn|aux|nul|com\d|lpt\d)(?:\..*)?")
@@ -37,17 +37,17 @@ def log_name(name: str) -> str:
     return f"{kept}~{digest}.log"
 
 
-def open_log(path: Path) -> IO[bytes]:
+def open_log(path: Path, database: Path) -> IO[bytes]:
     """Open a log unbuffered and in append mode, so that several processes can write to it.
+
+    A new log or folder gets the owner of the database.
 
     Raises:
         OSError: it cannot be opened.
     """
-    with suppress(FileNotFoundError):
-        create_file(path, 0o600, like=path.parent)
-        return open(path, "ab", buffering=0, opener=open_private)
     # The folder may have been deleted during the run, to free space.
-    path.parent.mkdir(mode=0o700, exist_ok=True)
+    create_folder(path.parent, like=database)
+    create_file(path, 0o600, like=database)
     return open(path, "ab", buffering=0, opener=open_private)
 
 

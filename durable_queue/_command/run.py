@@ -262,7 +262,7 @@ class _Call:
 
     async def _run(self, queue: DurableQueue) -> int:
         began = time.monotonic()
-        runner = JobRunner(self._file.jobs, self._logs, self._processes, self._say)
+        runner = JobRunner(self._file.jobs, self._logs, self._database, self._processes, self._say)
         store = RunStore(queue, self._file, self._database, runner)
         before = await find_run(queue, self._file, self._database)
         try:

@@ -25,7 +25,9 @@ def attempt(bench):
         bench.write(*parts)
         said, error = [], None
         jobs = read_job_file(bench.folder / "jobs.toml").jobs
-        runner = JobRunner(jobs, {"a": bench.folder / "log"}, Processes(), lambda *line: said.append(line))
+        runner = JobRunner(
+            jobs, {"a": bench.folder / "log"}, bench.folder, Processes(), lambda *line: said.append(line)
+        )
         try:
             await runner(ShellJob("a", "jobs.toml"), SimpleNamespace(attempt=1, task_id="id"))
         except JobFailedError as failure:

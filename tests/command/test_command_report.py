@@ -124,11 +124,11 @@ def test_no_two_names_share_a_log():
 def test_a_mark_stands_on_its_own_line(tmp_path):
     """Output that does not end its line is not run together with what the command adds."""
     path = tmp_path / "a.log"
-    with open_log(path) as log:
+    with open_log(path, tmp_path) as log:
         write_mark(log, "one")
         log.write(b"no end of line")
         write_mark(log, "two")
-    with open_log(path) as log:
+    with open_log(path, tmp_path) as log:
         log.write(b"line\n")
         write_mark(log, "three")
 
@@ -147,7 +147,7 @@ def test_a_mark_stands_on_its_own_line(tmp_path):
 @pytest.mark.parametrize("length", [1, 100_000])
 def test_the_last_output_is_that_of_the_last_attempt(tmp_path, output, expected, length):
     """It has no part of the command line, however long that is."""
-    with open_log(tmp_path / "a.log") as log:
+    with open_log(tmp_path / "a.log", tmp_path) as log:
         for written in (b"earlier\n", output):
             write_mark(log, describe_begin(AT, "attempt 1 of 1", "x" * length))
             log.write(written)

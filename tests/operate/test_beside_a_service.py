@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import BlockingQueue, TaskStateError
+from durable_queue._command.logs import open_log
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue.mailbox import Request
 from durable_queue_sqlite import SqliteQueueStorage
@@ -74,7 +75,9 @@ def test_what_root_creates_belongs_to_the_owner_of_the_database(jobs, folder):
     store()
     os.chown("q.db", 65534, 65533)
     assert run().returncode == 0
-    for name in ("q.db.lock", "q.db-runs", "q.db-logs", "q.db-logs/a.log"):
+    # As when the folder of logs is deleted during a run.
+    open_log(folder / "new" / "a.log", folder / "q.db").close()
+    for name in ("q.db.lock", "q.db-runs", "q.db-logs", "q.db-logs/a.log", "new", "new/a.log"):
         found = (folder / name).stat()
         assert (found.st_uid, found.st_gid) == (65534, 65533), name
 
