@@ -4,11 +4,10 @@ PYTHON ?= python3
 VENV ?= .venv
 BENCH_VENV ?= .venv-bench
 AUDIT_VENV ?= .venv-audit
-export WINDOWS_VENV ?= .venv-windows
 DIST ?= dist
 SECONDS ?= 60
-# At least four, because many tests wait for processes and the disk.
-WORKERS ?= $(shell $(PYTHON) -c "import os; print(max(4, os.cpu_count() or 1))")
+# Each worker collects all tests, which pays for more than four only with the slow ones. Many of those wait for processes.
+WORKERS ?= $(shell $(PYTHON) -c "import os; print($(if $(filter test,$@),min,max)(4, os.cpu_count() or 1))")
 BIN := $(VENV)/bin
 # With the flags, because a free-threaded build (3.14t) needs an environment of its own.
 TELL_VERSION := -c "import sys; print('%d.%d' % sys.version_info[:2] + getattr(sys, 'abiflags', ''))"
@@ -85,7 +84,7 @@ audit: $(AUDIT_READY) ## Look for known vulnerabilities in the run-time dependen
 	$(AUDIT_VENV)/bin/pip-audit --strict --progress-spinner off .
 
 clean: ## Remove what was built, installed and cached here
-	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) $(WINDOWS_VENV) $(DIST) build run-demo *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) .venv-windows $(DIST) build run-demo *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 
 $(VENV)/.made-by-$(VERSION) $(BENCH_VENV)/.made-by-$(VERSION) $(AUDIT_VENV)/.made-by-$(VERSION):
 	@$(PYTHON) -c "import sys; sys.exit(sys.version_info < (3, 11))" || { \

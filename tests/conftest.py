@@ -1,5 +1,6 @@
 """What every test may count on, however the suite was started."""
 
+import gc
 import signal
 from pathlib import Path
 
@@ -10,6 +11,9 @@ INTEGRATION_FOLDERS = {
     for name in ("cluster", "dashboard", "desktop", "type_checks", "web_frameworks")
 }
 """All their tests have the marker `integration`, and their modules may import what the extra `test` lacks."""
+
+SLOW_FOLDERS = {Path(__file__).with_name(name) for name in ("architecture", "faults", "soak", "torture")}
+"""All their tests have the marker `slow`."""
 
 
 def pytest_addoption(parser):
@@ -28,11 +32,19 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if item.path.parent in INTEGRATION_FOLDERS:
             item.add_marker(pytest.mark.integration)
+        elif item.path.parent in SLOW_FOLDERS:
+            item.add_marker(pytest.mark.slow)
     if config.option.without_integration:
         config.hook.pytest_deselected(
             items=[item for item in items if item.get_closest_marker("integration")]
         )
         items[:] = [item for item in items if not item.get_closest_marker("integration")]
+
+
+def pytest_collection_finish():
+    # Otherwise each full collection of garbage walks thousands of tests.
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -133,6 +133,7 @@ def test_an_expression_or_a_zone_that_makes_no_sense_is_refused(cron, timezone, 
         ),
     ],
 )
+@pytest.mark.slow
 def test_what_is_not_installed_is_named_with_the_way_to_get_it(absent, timezone, message):
     """S18.9: without the extra, or without time zone data, the error says what to install; `every` needs neither."""
     program = f"""

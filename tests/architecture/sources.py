@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -23,6 +24,7 @@ def module_name(file: Path) -> str:
 MODULES = {module_name(file): file for package in PACKAGES for file in files(package)}
 
 
+@cache
 def imports(file: Path) -> set[str]:
     """The modules that a file imports anywhere but for type checking; names of modules, not of what is in them."""
     found: set[str] = set()

@@ -1,7 +1,11 @@
 """The suite starts on systems that cannot run all of it."""
 
+import pytest
+
 from tests.architecture.sources import ROOT
 from tests.sqlite.support import run_python
+
+pytestmark = pytest.mark.integration
 
 IMPORT_WITHOUT_POSIX = """
     import importlib, os, signal, sys, time

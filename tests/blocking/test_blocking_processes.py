@@ -9,6 +9,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import needs_signals
 from tests.sqlite.support import needs_fork, run_python, start_python
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
     import asyncio, multiprocessing, os, signal, sys, threading, time
     from datetime import timedelta

@@ -1,7 +1,5 @@
 """A cluster that cannot run its calls, by each way to ask (S15.4, S15.7)."""
 
-import pytest
-
 from durable_queue.dask import DaskRunner
 from tests.cluster.conftest import cuts_connections
 from tests.cluster.jobs import Job, work
@@ -9,7 +7,7 @@ from tests.operate.conftest import cli, folder, service  # noqa: F401 - fixtures
 from tests.operate.obstacles import Truth, assert_told, until
 from tests.operate.support import DEADLINE, FUTURE
 
-pytestmark = [cuts_connections, pytest.mark.slow, pytest.mark.integration]
+pytestmark = cuts_connections
 
 
 def test_an_outage_is_told_while_it_lasts(servers, service, cli, tmp_path):  # noqa: F811

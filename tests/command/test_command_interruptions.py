@@ -17,6 +17,8 @@ from tests.platforms import (
     not_on_windows,
 )
 
+pytestmark = pytest.mark.slow
+
 ends_orphans = pytest.mark.skipif(
     sys.platform not in ("linux", "win32"), reason="the jobs of a killed run live on here"
 )

@@ -15,6 +15,8 @@ from tests.platforms import (
     removes_open_files,
 )
 
+pytestmark = pytest.mark.slow
+
 KILLED = step("a") + step("b", "a", then=STOP)
 WAIT_ONCE = f"once('waited'); {WAIT}"
 

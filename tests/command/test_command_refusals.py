@@ -115,6 +115,7 @@ def test_a_database_that_would_not_last_is_refused(bench, arguments):
     assert bench.call("run", *arguments).refusal().endswith(" with --db\n")
 
 
+@pytest.mark.slow
 def test_jobs_from_standard_input_are_one_run(bench):
     """However the stream is named."""
     for file in ("-", "-" if IS_WINDOWS else "/dev/stdin"):

@@ -6,6 +6,8 @@ from durable_queue import TaskStatus
 from durable_queue.tasks import TERMINAL_STATUSES
 from tests.command.conftest import KILLED_STATUS, STOP, WAIT, step
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_retry_during_the_run_is_waited_for(bench):
     begun, go = bench.channel("begun"), bench.channel("go")

@@ -12,6 +12,8 @@ from contract_tests._walk import MOST_REPEATS
 from durable_queue import MemoryQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
 
+pytestmark = pytest.mark.slow
+
 pytest_plugins = ["pytester"]
 
 ROOT = Path(__file__).parents[2]

@@ -9,6 +9,8 @@ import pytest
 from contract_tests import OpenStorage, QueueStorageContract, make_task
 from durable_queue import QueueStorage, StorageError
 
+pytestmark = pytest.mark.slow
+
 DOCS = Path(__file__).parents[2] / "docs"
 EXAMPLE = DOCS / "examples" / "json_file_storage.py"
 PAGE = DOCS / "how-to" / "write-a-storage-adapter.md"

@@ -72,6 +72,7 @@ async def test_judgeable_is_exact():
 
 
 @pytest.mark.parametrize("order", ["as listed", "backwards", "at random"])
+@pytest.mark.slow
 async def test_a_wide_join_costs_each_parent_the_same(order):
     """S4.9: the ten thousand dependencies of a join end one after the other, each for the price of one look."""
     parents = [f"p{number}" for number in range(10_000)]
@@ -94,6 +95,7 @@ async def test_a_wide_join_costs_each_parent_the_same(order):
     assert calls() < 5_000_000
 
 
+@pytest.mark.slow
 async def test_claims_walk_no_backlog():
     """S3.5: claims beside a large backlog of another type, of later times and of held tasks cost what others do."""
     storage = MemoryQueueStorage()
@@ -131,6 +133,7 @@ async def test_claims_walk_no_backlog():
     assert calls() < 1_000_000
 
 
+@pytest.mark.slow
 async def test_time_moves_only_what_crosses_the_line():
     """S12.3: steps of time in either direction cost what crosses the boundary, not what is stored."""
     storage = MemoryQueueStorage()

@@ -10,6 +10,8 @@ from contract_tests import QueueStorageContract
 from tests.contract import broken_heads, broken_queries, broken_writes
 from tests.contract.breaking import AREA_OF
 
+pytestmark = pytest.mark.slow
+
 
 class Outcomes:
     """A plugin that keeps, of each broken storage, the tests of the area that has to notice, and their outcomes."""

@@ -97,6 +97,7 @@ def has_cycle(edges):
     return any(leads_back(name, name, len(edges)) for name in edges)
 
 
+@pytest.mark.slow
 def test_a_very_deep_graph_is_ordered_without_recursion():
     """S4.6: 100,000 nodes one behind the other."""
     edges = {str(n): [str(n + 1)] for n in range(100_000)}

@@ -166,6 +166,7 @@ def test_every_world_of_up_to_three_tasks_follows_the_clauses(size, alone):
 
 
 @pytest.mark.parametrize("alone", [True, False])
+@pytest.mark.slow
 def test_every_world_of_four_tasks_follows_the_clauses(alone, monkeypatch):
     """S4.1-S4.8: any graph, any policies, any ends in any order."""
     if not alone:

@@ -13,8 +13,6 @@ from durable_queue.web import dashboard
 from tests.dashboard.support import Client
 from tests.support import Work
 
-pytestmark = pytest.mark.integration
-
 
 @contextmanager
 def serve(app, prefix, root_path=""):

@@ -5,8 +5,6 @@ import pytest
 from tests.queue.handlers import fail, succeed
 from tests.support import Other, Work
 
-pytestmark = pytest.mark.integration
-
 
 @pytest.mark.parametrize("causes", [2, 11])
 def test_the_button_of_a_join_reopens_all_its_causes(queue, mount, causes):

@@ -3,13 +3,9 @@
 import threading
 from datetime import timedelta
 
-import pytest
-
 from tests.operate.obstacles import until
 from tests.operate.support import store, task
 from tests.support import Other
-
-pytestmark = [pytest.mark.slow, pytest.mark.integration]
 
 REFRESH = {"X-Refresh": "1"}
 

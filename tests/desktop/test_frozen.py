@@ -7,8 +7,6 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow]
-
 PROGRAM = """
 import asyncio
 from dataclasses import dataclass

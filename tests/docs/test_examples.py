@@ -22,6 +22,8 @@ import pytest
 from durable_queue.serialization import make_converter
 from tests.docs.pages import PAGES, ROOT, Block, blocks, name_of
 
+pytestmark = pytest.mark.integration
+
 LANGUAGES = {"", "console", "python", "text", "toml", "sql", "json", "mermaid"}
 
 
@@ -97,7 +99,6 @@ def test_the_migration_example_reads_the_first_version(run_page):
 
 def test_the_python_of_all_pages_passes_mypy(tmp_path):
     """One process checks all pages and the example files."""
-    pytest.importorskip("mypy", reason="mypy comes with the extra dev")
     for page in PAGES:
         (tmp_path / f"page_{page.stem.replace('-', '_')}.py").write_text(program(page), "utf-8")
     files = [*tmp_path.glob("*.py"), *(ROOT / "docs" / "examples").glob("*.py")]

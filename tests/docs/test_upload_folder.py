@@ -16,6 +16,8 @@ import pytest
 from tests.docs.pages import ROOT
 from tests.platforms import needs_posix
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = ROOT / "docs" / "examples" / "upload_folder.py"
 FILES = {"a.txt": b"a" * 1000, "b.txt": b"b", "sub folder/c #1.bin": bytes(range(256))}
 PATIENCE = 60

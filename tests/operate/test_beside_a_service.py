@@ -125,8 +125,9 @@ def test_every_process_has_the_same_warning(service, monkeypatch, version):
 
 
 @pytest.mark.parametrize(("version", "ask"), [(UNSAFE, False), (UNSAFE, True), (SAFE, False)])
+@pytest.mark.integration
 def test_the_dashboard_writes_only_where_that_is_safe_or_wanted(service, monkeypatch, version, ask):
-    source = pytest.importorskip("durable_queue._command.web_source", exc_type=ImportError)
+    from durable_queue._command import web_source as source  # noqa: PLC0415 - needs the extra `web`
 
     async def look(queue):
         return await asyncio.gather(queue.explain("id-a"), queue.health(), queue.progress())

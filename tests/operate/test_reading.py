@@ -93,6 +93,7 @@ def test_how_a_task_is_named(cli):
 
 
 @pytest.mark.parametrize("kind", ["own", "shared", "earlier release"])
+@pytest.mark.slow
 def test_reading_changes_nothing_and_shows_no_secret(cli, kind):
     if kind == "earlier release":
         store_earlier_release()

@@ -46,6 +46,7 @@ def in_terminal(cli, monkeypatch):
 
 @needs_pty
 @pytest.mark.parametrize("width", [40, 57, 80])
+@pytest.mark.slow
 def test_output_fits_the_terminal(in_terminal, width):
     store(
         *nightly(),
@@ -189,6 +190,7 @@ def test_bash_completes_commands_options_and_files(cli):
 
 
 @needs_sh
+@pytest.mark.integration
 def test_zsh_loads_the_completion(cli):
     Path("script").write_text(cli("completion zsh").out)
     # Newer versions of shtab register the function before the first prompt.

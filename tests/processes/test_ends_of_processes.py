@@ -18,6 +18,8 @@ from tests.processes.schedule_child import HOUR
 from tests.sqlite.support import execute
 from tests.support import Work
 
+pytestmark = pytest.mark.slow
+
 PENDING, RUNNING = TaskStatus.PENDING, TaskStatus.RUNNING
 COMPLETED, FAILED = TaskStatus.COMPLETED, TaskStatus.FAILED
 REFUSED = "the queue was not started: another queue consumes this storage (QueueInUseError)\n"

@@ -5,7 +5,7 @@ import pytest
 from tests.platforms import leaves_loop_after_fork
 from tests.sqlite.support import execute, needs_fork, run_python
 
-pytestmark = needs_fork
+pytestmark = [needs_fork, pytest.mark.slow]
 
 _QUEUE = """
     import asyncio, multiprocessing, os, sys, threading

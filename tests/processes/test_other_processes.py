@@ -294,6 +294,7 @@ WRITE_ALL_THE_TIME = """
 """
 
 
+@pytest.mark.slow
 async def test_another_program_writes_and_reads_all_the_time(file, consumer, notes, caplog):
     """S7.9: a process that writes every 5 ms and a reader with an old snapshot cause no failure."""
     with (

@@ -12,7 +12,10 @@ import pytest
 from durable_queue import TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="a socket is handed over by its number")
+pytestmark = [
+    pytest.mark.skipif(sys.platform == "win32", reason="a socket is handed over by its number"),
+    pytest.mark.integration,
+]
 
 APP = "tests.processes.web_app:app"
 PATIENCE = 20.0

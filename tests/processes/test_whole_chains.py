@@ -8,6 +8,8 @@ from tests.processes.conftest import Notes
 from tests.sqlite.support import execute, needs_fork, run_python
 from tests.support import Work
 
+pytestmark = pytest.mark.slow
+
 _KILLED = """
     import asyncio, os, sqlite3, sys
     from durable_queue import DurableQueue

@@ -25,6 +25,8 @@ from tests.queue.common import FAIL, HOUR, NOW, record_of, tries
 from tests.queue.handlers import Handler, HandsOffAndWaits, succeed
 from tests.support import Other, ThirteenMethodStorage, Work, YieldingStorage
 
+pytestmark = pytest.mark.slow
+
 NEVER = 10**9  # more turns than any call takes
 FALLEN = TaskFailure(
     error="failed",

@@ -130,6 +130,7 @@ async def test_a_replay_is_a_fresh_start_under_the_same_id(make_queue):
         await queue.replay("unknown")
 
 
+@pytest.mark.slow
 async def test_a_reason_is_replayed_as_a_whole(make_queue):
     """S16.10: more than a batch, each once, although they fail again at once; other reasons stay."""
     queue, handler = make_queue(max_concurrent_tasks=64), Switch()

@@ -104,6 +104,7 @@ WAYS = [
 
 
 @pytest.mark.parametrize(("act", "fails"), WAYS)
+@pytest.mark.slow
 async def test_a_crash_after_any_write_strands_no_task(clock, act, fails):
     """S4.7, S10.7: on thirteen methods, after each single write no verdict is overdue, and a new queue ends it all."""
     recorder, script = Recorder(), Script(fails)

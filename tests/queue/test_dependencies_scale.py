@@ -24,6 +24,8 @@ from tests.queue.common import CANCEL, RUN, counted_calls, run_all
 from tests.queue.handlers import Script
 from tests.support import Work
 
+pytestmark = pytest.mark.slow
+
 MANY = 1200  # above Python's recursion limit, and above the 999 variables that some builds of SQLite allow
 
 

@@ -15,6 +15,8 @@ from tests.queue.fault_support import time_goes_on
 from tests.queue.handlers import Counting
 from tests.support import Work
 
+pytestmark = pytest.mark.slow
+
 READS = OPERATIONS - WRITES - {"acquire_consumer", "release_consumer", "close"}
 ENDS = {
     TaskStatus.COMPLETED: "TaskCompleted",

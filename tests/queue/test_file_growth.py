@@ -11,6 +11,8 @@ from tests.queue.common import SECOND
 from tests.queue.handlers import succeed
 from tests.support import Anything
 
+pytestmark = pytest.mark.slow
+
 MIB = 1024 * 1024
 
 

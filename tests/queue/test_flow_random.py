@@ -12,6 +12,8 @@ from durable_queue.testing import advance
 from tests.queue.common import pass_turns, tries
 from tests.support import Other, Work
 
+pytestmark = pytest.mark.slow
+
 MILLISECOND, MINUTE = timedelta(milliseconds=1), timedelta(minutes=1)
 CLASSES = (Work, Other)
 READY = (TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED)

@@ -287,6 +287,7 @@ async def test_a_chain_is_stored_whole_or_not_at_all(make_queue, storage, script
     assert script.started == list(range(10))
 
 
+@pytest.mark.slow
 async def test_a_deep_chain_and_a_wide_graph(make_queue, storage, script):
     """S2.6, S4.6: a cancellation runs down a deep chain, and the join of a wide graph starts last."""
     size = 550 if storage.atomic else 50

@@ -195,6 +195,7 @@ async def test_running_handlers_cannot_be_collected(make_queue):
 
 
 @memory_only
+@pytest.mark.slow
 async def test_finished_tasks_and_waits_leave_nothing_behind(make_queue, handler):
     """S5.1: rounds of finished tasks and of waits that timed out do not add up in the queue."""
     queue = make_queue(work=succeed, other=handler, max_concurrent_tasks=8)

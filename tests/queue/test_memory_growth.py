@@ -12,6 +12,8 @@ from tests.queue.handlers import succeed
 from tests.sqlite.support import execute
 from tests.support import Anything, Work, fill_meter
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def peak():

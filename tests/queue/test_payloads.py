@@ -90,6 +90,7 @@ def nested(depth):
 
 
 @memory_only
+@pytest.mark.slow
 async def test_nesting(queue):
     """S2.2: up to the limit a nesting is delivered; beyond it is refused at any depth, also in a result."""
     returned = {}
@@ -166,6 +167,7 @@ ENVELOPE = len('{"value":""}')
 
 
 @sqlite_only
+@pytest.mark.slow
 async def test_a_payload_just_within_the_limit_and_one_byte_above(queue):
     """S2.2: 16 MiB of JSON are stored and come back; one byte more is refused with its size, and no row is left."""
     queue.register(Anything, echo)

@@ -180,6 +180,7 @@ async def test_a_storage_may_tell_of_one_ready_task_at_a_time(make_queue, starts
     assert starts.all[2:] == [(0, 2)]
 
 
+@pytest.mark.slow
 async def test_a_start_looks_past_five_hundred_tasks_whose_keys_have_to_wait(make_queue, clock, starts):
     """S14.4: that bounds what a start can cost; what is farther back has its turn when those before it are gone."""
     queue = make_queue(max_concurrent_tasks=16)

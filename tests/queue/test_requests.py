@@ -109,6 +109,7 @@ async def test_a_failed_write_is_the_answer(programs, consumer, other, later):
 
 @pytest.mark.parametrize("after_commit", [False, True])
 @pytest.mark.parametrize("verb", ["purge", "replay"])
+@pytest.mark.slow
 async def test_batches_go_on_after_a_crash(programs, consumer, other, clock, verb, after_commit):
     """S19.5, S19.6: the caller takes the claim, and the answer counts the batches of both."""
     consumer.register(Work, fail)

@@ -392,6 +392,7 @@ async def test_members_that_ended_before_or_cannot_come_back_stay(queue, clock):
     assert await statuses_by_name(queue, ids) == wanted | {"old": "pending"}
 
 
+@pytest.mark.slow
 async def test_a_group_that_is_ending_needs_a_queue_that_runs(queue, storage):
     """S6.6: an idle queue cannot end what a crash has left; the error says what to do, and nothing has changed."""
     began = asyncio.Event()

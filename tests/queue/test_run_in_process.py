@@ -23,7 +23,7 @@ from tests.queue.handlers import succeed
 from tests.queue.process_handlers import Call, Complex, RefusedError, dispatch, square
 from tests.torture.pool import is_alive
 
-pytestmark = memory_only
+pytestmark = [memory_only, pytest.mark.slow]
 
 
 @pytest.fixture

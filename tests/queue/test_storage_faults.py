@@ -249,6 +249,7 @@ async def test_an_idle_queue_survives_a_failing_claim_of_the_storage(make_queue,
 
 
 @in_process
+@pytest.mark.slow
 async def test_an_outage_of_an_hour_neither_floods_the_log_nor_the_storage(
     make_queue, clock, caplog, flaky, handler
 ):

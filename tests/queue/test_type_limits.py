@@ -71,6 +71,7 @@ async def test_a_task_that_is_handed_off_leaves_its_place_to_the_next(make_queue
     assert (await run_all(queue)).handed_off == 3
 
 
+@pytest.mark.slow
 async def test_a_backlog_that_has_to_wait_blocks_no_other_type_and_keeps_its_order(queue):
     """S14.2: behind over 500 tasks of higher priority that must wait, another type starts at once."""
     gate = ManualGate(is_open=False)

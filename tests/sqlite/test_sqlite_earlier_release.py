@@ -256,6 +256,7 @@ def release(tmp_path_factory):
     return archive
 
 
+@pytest.mark.slow
 async def test_its_consumer_runs_on_while_the_file_is_migrated(release, path):
     """S10.10: it ends the running task, runs one that this release enqueues, and still enqueues itself."""
     column = "SELECT name FROM pragma_table_info('tasks') WHERE name = 'started_at'"

@@ -131,6 +131,7 @@ COMPACT = """
 """
 
 
+@pytest.mark.slow
 def test_a_small_folder_for_temporary_files_is_named(path, tmp_path, monkeypatch):
     """S17.9: the disk of the database has room enough, so "disk is full" would lead astray."""
     (tmp_path / "small").mkdir()

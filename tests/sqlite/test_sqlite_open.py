@@ -224,6 +224,7 @@ def test_synchronous_is_one_of_two():
 
 @pytest.mark.skipif(os.name != "posix", reason="Windows has no modes of this kind")
 @pytest.mark.parametrize("what", ["file", "folder"])
+@pytest.mark.slow
 def test_without_the_right_to_write_it_is_refused_at_open(what):
     """S10.10: a read-only file or folder is refused at open, not at the first task, and nothing is created."""
     # Not in pytest's folder, which other users cannot enter; root ignores modes and becomes somebody else.

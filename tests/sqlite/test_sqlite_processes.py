@@ -9,6 +9,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import IS_WINDOWS, leaves_loop_after_fork
 from tests.sqlite.support import execute, ids, needs_fork, run_python, start_python, task
 
+pytestmark = pytest.mark.slow
+
 _HOLD = """
     import asyncio, sys
     from durable_queue_sqlite import SqliteQueueStorage

@@ -306,6 +306,7 @@ async def test_a_save_of_what_is_known(storage, a):
     assert await storage.get_all() == [A]
 
 
+@pytest.mark.slow
 async def test_more_rows_than_are_known(storage):
     """C9.1: lists of more rows than are remembered are written like any other; the memory stays bounded."""
     count = MOST_ROWS + 300

@@ -257,6 +257,7 @@ _OPEN = """
 """
 
 
+@pytest.mark.slow
 async def test_many_processes_may_make_a_file_at_once(path):
     """S7.9: one makes the tables, the others wait or find them made; none is refused."""
     ended = all_at_once([start_python(_OPEN, path, f"t{number}") for number in range(4)])

@@ -166,6 +166,7 @@ async def test_compact_is_left_to_the_application(app):
             await storage.compact()
 
 
+@pytest.mark.slow
 async def test_a_copy_comes_to_its_end_while_others_write(app, monkeypatch):
     """S2.1: without a log a write begins it anew, but only once."""
     monkeypatch.setattr(_maintenance, "_STEP", 10)
@@ -202,6 +203,7 @@ _KILLED = """
 """
 
 
+@pytest.mark.slow
 async def test_the_next_process_goes_on_after_a_crash(app):
     """S7.1: nothing acknowledged is lost, and what ran counts as interrupted."""
     with start_python(_KILLED, app) as child:
@@ -228,6 +230,7 @@ async def test_a_log_that_the_application_turns_on_later_is_guarded(tmp_path):
     assert execute(app, "SELECT id FROM durable_queue_tasks") == [("a",), ("b",), ("c",)]
 
 
+@pytest.mark.slow
 async def test_the_command_finds_the_tables(app):
     """S17.6: a run can be kept there too."""
     jobs = app.with_name("jobs.toml")

@@ -235,6 +235,7 @@ async def test_a_list_may_be_changed_by_its_owner_afterwards(storage):
     assert ids(await storage.get_all()) == ["a"]
 
 
+@pytest.mark.slow
 async def test_ten_thousand_ids_fit_any_build_of_sqlite(storage):
     """S4.9: a list of ids is one parameter, so a build that takes few of them does as well."""
     await on_connection(

@@ -8,8 +8,6 @@ import pytest
 
 from tests.docs.pages import ROOT
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow]
-
 FASTAPI = """
 from fastapi.testclient import TestClient
 from web_fastapi import app
