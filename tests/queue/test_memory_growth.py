@@ -40,14 +40,6 @@ def multiply(file, count):
     execute(file, f'{copies} INSERT INTO payloads SELECT "row" + n, text FROM copies, payloads')
 
 
-@pytest.fixture(autouse=True)
-def small_heap():
-    """Keeps the objects of earlier tests out of garbage collection, where they cost seconds."""
-    gc.freeze()
-    yield
-    gc.unfreeze()
-
-
 @sqlite_only
 async def test_a_start_reads_no_task_that_is_due_tomorrow(make_queue, tmp_path, peak):
     """S7.1: it takes less than 100 bytes for each."""

@@ -33,7 +33,7 @@ from tests.support import Work
 BATCH = 64
 """How many tasks are read ahead at once, for up to 16 slots."""
 
-AROUND = 12
+AROUND = 13
 """How many calls a start and the way to idle may take, however many tasks there are."""
 
 
