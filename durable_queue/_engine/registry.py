@@ -359,13 +359,15 @@ def _with_only_leaf(error: BaseException) -> list[BaseException]:
 
 def _takes_two_arguments(function: Callable[..., Any]) -> bool:
     try:
-        inspect.signature(function, follow_wrapped=False).bind(None, None)
-        # A wrapper may add arguments, so only a function that has no room for two is certainly wrong.
-        inner = inspect.unwrap(function, stop=lambda layer: not _passes_arguments_on(layer))
-        inspect.signature(inner, follow_wrapped=False).bind_partial(None, None)
-    except ValueError:
-        # Some builtins have no signature.
+        wrapped = inspect.unwrap(function, stop=lambda layer: not _passes_arguments_on(layer))
+        outer, inner = (inspect.signature(one, follow_wrapped=False) for one in (function, wrapped))
+    except (TypeError, ValueError):
+        # Some builtins have no signature, nor has an AsyncMock in early releases of Python 3.11.
         return True
+    try:
+        outer.bind(None, None)
+        # A wrapper may add arguments, so only a function that has no room for two is certainly wrong.
+        inner.bind_partial(None, None)
     except TypeError:
         return False
     return True
