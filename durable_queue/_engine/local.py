@@ -28,6 +28,7 @@ from durable_queue.errors import (
     TaskCancelledError,
     TaskStateError,
 )
+from durable_queue.health import ProgressReport
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
@@ -116,7 +117,8 @@ class LocalBackend(Backend):
         await self._in_loop(self._asked_to_end.wait())
 
     def report_progress(self, fraction: float, message: str | None) -> None:
-        task, latest = self.task, self.services.progress.make_report(fraction, message)
+        task = self.task
+        latest = ProgressReport(fraction=fraction, message=message, at=self.services.clock.now())
         self.services.progress.report(Subject(task.id, task.type, task.attempts), latest, loop=self._loop)
 
     async def read_dependencies(self) -> Mapping[str, StoredTask]:
