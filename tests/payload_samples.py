@@ -10,6 +10,7 @@ from collections.abc import Set as AbstractSet
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag, IntEnum, StrEnum
+from functools import cache
 from typing import Any, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
 
@@ -179,7 +180,12 @@ EVERYTHING_TEXT = (
 
 
 def codec_of(task_class, converter=None):
-    return PayloadCodec(converter or make_converter(), task_class)
+    return PayloadCodec(converter, task_class) if converter else _default_codec(task_class)
+
+
+@cache
+def _default_codec(task_class):
+    return PayloadCodec(make_converter(), task_class)
 
 
 def round_trip(task):

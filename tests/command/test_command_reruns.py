@@ -10,6 +10,8 @@ from tests.command.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, ste
 from tests.sqlite.support import needs_fork
 from tests.sqlite.test_sqlite_earlier_release import release as release
 
+pytestmark = pytest.mark.slow
+
 CHAIN = step("a") + step("b", "a") + step("c", "b")
 FAILING = step("a") + step("b", "a", then="require('network')") + step("c", "b")
 KILLED = step("a") + step("b", "a", then=STOP) + step("c", "b")
@@ -32,7 +34,6 @@ FAILED_AND_KILLED = step("x", then="require('network')") + KILLED
     ],
     ids=lambda _: "",
 )
-@pytest.mark.slow
 def test_the_table_of_runs(bench, first, second, plain, retry, again):
     """Each cell runs in a copy of the folder. A further call runs nothing and has the same status."""
     (bench.folder / "first").mkdir()
@@ -139,7 +140,6 @@ def test_named_jobs_run_with_their_needs(bench):
     assert bench.ran() == (0, "b c")
 
 
-@pytest.mark.slow
 def test_named_jobs_of_an_unfinished_run(bench):
     """The others neither start nor stay held, even if this call is killed too."""
     bench.write(FAILED_AND_KILLED, step("d"))
@@ -201,7 +201,6 @@ for number in range(100):
     [(KILLED, "--retry", step("d"), "b c d"), (FAILING, "--again", "", "a b c")],
     ids=["unfinished", "finished"],
 )
-@pytest.mark.slow
 def test_a_kill_at_any_write_of_a_changed_file(bench, first, option, put_back, expected):
     """No job is lost or repeated, not even one that was being removed and is put back."""
     (bench.folder / "first").mkdir()
@@ -225,7 +224,6 @@ def test_a_kill_at_any_write_of_a_changed_file(bench, first, option, put_back, e
     [(KILLED, (0, "b c"), "b c d"), (FAILING, (1, ""), "b c d"), (CHAIN, (0, ""), "d")],
     ids=["unfinished", "failed", "completed"],
 )
-@pytest.mark.slow
 def test_a_run_of_the_earlier_release(bench, release, text, expected, retried):
     """It is recognised, also in another folder. If the file was edited first, the user has to choose."""
     (bench.folder / "old").mkdir()
@@ -250,7 +248,6 @@ def test_a_run_of_the_earlier_release(bench, release, text, expected, retried):
     assert bench.ran("--retry", file="moved/jobs.toml") == (0, retried)
 
 
-@pytest.mark.slow
 def test_the_same_input_in_another_folder_is_other_work(bench):
     """Jobs from standard input run in the current folder."""
     for bench.folder in [bench.folder / name for name in ("x", "y", "x")]:

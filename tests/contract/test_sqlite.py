@@ -45,7 +45,12 @@ class TestSqliteQueueStorage(QueueStorageContract):
 
         return None if os.name == "nt" else lose_claim
 
+    @pytest.mark.slow
+    async def test_random_walk(self, open_storage):
+        await super().test_random_walk(open_storage)
 
+
+@pytest.mark.slow
 class TestSharedSqliteQueueStorage(TestSqliteQueueStorage):
     """The same in the database of an application, without a write-ahead log and beside a table of the same name."""
 

@@ -13,6 +13,8 @@ from durable_queue_sqlite._schema import with_prefix
 from tests.operate.support import FUTURE, nightly, store, store_earlier_release, task
 from tests.platforms import not_on_windows
 
+pytestmark = pytest.mark.slow
+
 TABLES = "tasks payloads results edges completion_markers consumer_requests remembered_steps".split()  # noqa: SIM905
 DAMAGE = {
     **{f"DROP TABLE {table}": table for table in TABLES},

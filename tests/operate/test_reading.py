@@ -257,6 +257,7 @@ def test_backup_overwrites_nothing_by_accident(cli):
 
 
 @pytest.mark.parametrize("name", [".", "missing.toml", "new.toml"])
+@pytest.mark.integration
 def test_web_refuses_a_file_as_the_other_commands_do(cli, folder, name):
     (folder / "new.toml").touch()
     refusal = cli(f"list {name}")

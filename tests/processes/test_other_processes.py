@@ -27,6 +27,8 @@ from durable_queue.testing import collect_events, run_until_idle
 from tests.sqlite.support import run_python, start_python
 from tests.support import Other, Work
 
+pytestmark = pytest.mark.slow
+
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
 
@@ -294,7 +296,6 @@ WRITE_ALL_THE_TIME = """
 """
 
 
-@pytest.mark.slow
 async def test_another_program_writes_and_reads_all_the_time(file, consumer, notes, caplog):
     """S7.9: a process that writes every 5 ms and a reader with an old snapshot cause no failure."""
     with (

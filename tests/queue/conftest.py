@@ -15,7 +15,7 @@ from tests.support import Other, ThirteenMethodStorage, Work
 MakeQueue = Callable[..., DurableQueue]
 
 
-@pytest.fixture(params=["memory", "sqlite", "thirteen"])
+@pytest.fixture(params=["memory", "sqlite", pytest.param("thirteen", marks=pytest.mark.slow)])
 async def storage(request):
     """An empty storage of each kind."""
     if request.param == "sqlite":

@@ -14,6 +14,8 @@ from tests.queue.handlers import succeed
 from tests.sqlite.support import on_connection
 from tests.support import Work
 
+pytestmark = pytest.mark.slow
+
 LATER = timedelta(days=1)
 ENDED = [status for status in TaskStatus if status.is_terminal]
 

@@ -16,6 +16,8 @@ from tests.queue.handlers import fail, hand_off, succeed
 from tests.queue.two_programs import POLL
 from tests.support import Anything, Other, Work
 
+pytestmark = pytest.mark.slow
+
 CALLS = {
     "cancel": lambda queue: queue.cancel("later"),
     "cancel too late": lambda queue: queue.cancel("done"),

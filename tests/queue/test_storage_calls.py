@@ -30,6 +30,8 @@ from tests.queue.handlers import Counting
 from tests.sqlite.support import on_connection
 from tests.support import Work
 
+pytestmark = pytest.mark.slow
+
 BATCH = 64
 """How many tasks are read ahead at once, for up to 16 slots."""
 

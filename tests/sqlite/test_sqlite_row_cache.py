@@ -17,6 +17,8 @@ from durable_queue import (
 from durable_queue_sqlite._row_cache import MOST_ROWS, MOST_TEXT
 from tests.sqlite.support import T0, execute, ids, on_connection, query, save_all, task, waiting
 
+pytestmark = pytest.mark.slow
+
 RUNNING, COMPLETED, WAITING = TaskStatus.RUNNING, TaskStatus.COMPLETED, TaskStatus.WAITING
 
 A = task("a", sequence=1, group="g", deduplication_key="k", depends_on=["root"])
@@ -306,7 +308,6 @@ async def test_a_save_of_what_is_known(storage, a):
     assert await storage.get_all() == [A]
 
 
-@pytest.mark.slow
 async def test_more_rows_than_are_known(storage):
     """C9.1: lists of more rows than are remembered are written like any other; the memory stays bounded."""
     count = MOST_ROWS + 300
