@@ -216,10 +216,16 @@ def only_what_ran_changes(story: Story, before: Stored, after: Stored) -> Iterat
         elif task.status.value == "running" and task.hand_off_reference is not None:
             if not any(story.about("complete_hand_off", task_id=task.id)):
                 yield f"{told(task)} was handed off and is now {told(now)}"
-        elif now.interruptions != task.interruptions + (task.status.value == "running"):
+        elif now.interruptions != task.interruptions + _is_interrupted(task):
             yield f"{told(task)} had {task.interruptions} interruptions and has {now.interruptions}"
         elif task.cancel_requested and now.status.value != "cancelled":
             yield f"{told(task)} was asked to stop and is now {told(now)}"
+
+
+def _is_interrupted(task: StoredTask) -> bool:
+    """S7.12: a handler that a stop has left behind does not count."""
+    was_stopped = task.last_failure is not None and task.last_failure.error_type == "TaskStoppedError"
+    return task.status.value == "running" and not was_stopped
 
 
 def everything_has_ended(stored: Stored) -> Iterator[str]:

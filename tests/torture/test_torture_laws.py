@@ -239,3 +239,12 @@ async def test_a_look_at_the_file_finds_what_does_not_fit(tmp_path, damage):
     execute(file, damage)
 
     assert len(look(file, tmp_path / "after").faults) == 1
+
+
+@pytest.mark.parametrize("interruptions", [0, 1])
+def test_a_handler_that_a_stop_has_left_is_no_interruption(interruptions):
+    stopped = TaskFailure(error="stopped", error_type="TaskStoppedError", failed_at=NOW, attempt=1)
+    before = {"a": job("a", RUNNING, attempts=1, last_failure=stopped)}
+    after = {"a": job("a", FAILED, attempts=1, interruptions=interruptions)}
+
+    assert len(list(laws.only_what_ran_changes(Story([]), before, after))) == interruptions
