@@ -17,8 +17,8 @@ from durable_queue.errors import CorruptRecordError, TaskNotFoundError
 from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
 from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
-from durable_queue.storage import Change, Delete, KnownDependents, QueueStorage, Save, Update
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.storage import Change, Delete, KnownDependents, QueueStorage, Save, Update, pages
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 CHECKPOINT_EVERY = 64
 """How many records a rule works on between two checkpoints."""
@@ -281,6 +281,8 @@ class Step:
             and hasattr(self.storage, "get_waiting_dependents_of")
         ):
             stored += await self.storage.get_waiting_dependents_of([first.id])
+        if first is not None and is_expired(first, self.now):
+            stored += await self._hidden_holders(key)
         stored[:0] = self._rivals.get(key, ())
         self.reads.expect_holders(key, {task.id for task in stored if not task.status.is_terminal})
         found = self._overlay(stored, self._by_key.get(key, ()))
@@ -291,6 +293,19 @@ class Step:
         return sorted(
             active.values(), key=lambda task: (any(id_ in active for id_ in task.depends_on), order_key(task))
         )
+
+    async def _hidden_holders(self, key: str) -> list[StoredTask]:
+        """Search for the task that another queue has stored behind an expired holder, which it may not cancel."""
+        # With transactions the write conflicts with that task instead, and `submission.Lookups` skip expired ones.
+        if not isinstance(self.storage, QueueStorage) or self.storage.atomic:
+            return []
+        return [
+            task
+            for status in ACTIVE_STATUSES
+            async for page in pages(self.storage, status)
+            for task in page
+            if task.deduplication_key == key
+        ]
 
     async def step_names(self, task: StoredTask) -> Sequence[str]:
         """Return the names under which `context.step` has stored results for a task."""

@@ -162,7 +162,9 @@ class Oracle:
         for node, task_id in zip(nodes, ids, strict=True):
             holder = None
             if node.key is not None:
-                holder = holders.get(node.key) or self._holder(node.key)
+                holder = holders.get(node.key) or self._holder(
+                    node.key, may_settle=self._is_prompt or not elsewhere
+                )
                 holders.setdefault(node.key, holder or task_id)
             if holder is None:
                 new[task_id] = node
@@ -546,14 +548,13 @@ class Oracle:
         item.due = item.expires = None
         return True
 
-    def _holder(self, key: str) -> str | None:
-        """S2.3, S8.3: a holder that is past its time is settled and holds nothing."""
-        for item in self.items.values():
-            if item.node.key == key and item.is_active:
-                if item not in self._overdue():
-                    return item.id
-                self._expire([item])
-        return None
+    def _holder(self, key: str, *, may_settle: bool = True) -> str | None:
+        """S2.3, S8.3: a holder that is past its time holds nothing; the consumer settles it to free the key."""
+        active = [item for item in self.items.values() if item.node.key == key and item.is_active]
+        holder = next((item.id for item in active if item not in self._overdue()), None)
+        if holder is None and may_settle:
+            self._expire(active)
+        return holder
 
     def _known(self, task_id: str) -> Item:
         if task_id not in self.items:

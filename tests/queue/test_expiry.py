@@ -286,3 +286,15 @@ async def test_an_expiry_that_has_become_moot_disturbs_nothing(queue, clock, end
         await queue.drain()
         assert events == []
     assert await queue.get_task(task_id) == before
+
+
+async def test_an_expired_holder_hides_no_task_of_another_queue(make_queue, clock):
+    """S8.3, S2.3: only the consumer cancels it, and on some storages not before it asks for the key."""
+    consumer, other = make_queue(work=succeed), make_queue(work=succeed)
+    await consumer.start(paused=True)
+    await consumer.enqueue(Work(), deduplication_key="k", expires_in=HOUR)
+    clock.advance(2 * HOUR)
+
+    ids = [await queue.enqueue(Work(), deduplication_key="k") for queue in (other, other, consumer)]
+
+    assert len(set(ids)) == 1
