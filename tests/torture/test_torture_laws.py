@@ -247,4 +247,4 @@ def test_a_handler_that_a_stop_has_left_is_no_interruption(interruptions):
     before = {"a": job("a", RUNNING, attempts=1, last_failure=stopped)}
     after = {"a": job("a", FAILED, attempts=1, interruptions=interruptions)}
 
-    assert len(list(laws.only_what_ran_changes(Story([]), before, after))) == interruptions
+    assert len(list(laws.only_what_ran_changes(Story([], after), before, after))) == interruptions
