@@ -3,6 +3,7 @@
 import asyncio
 import sqlite3
 from contextlib import closing, suppress
+from contextvars import Context
 from datetime import date
 
 import pytest
@@ -300,7 +301,9 @@ async def test_a_marker_that_has_lost_its_step_is_refused(queue, storage):
     """S20.3: `run_in_executor` does not carry context variables."""
 
     async def book(context):
-        await asyncio.get_running_loop().run_in_executor(None, MemoryEffects(storage).done, context)
+        await asyncio.get_running_loop().run_in_executor(
+            None, Context().run, MemoryEffects(storage).done, context
+        )
 
     task = await outcome(queue, lambda task, context: context.step("book", book, context))
     assert ("to_thread" in task.last_failure.error, storage.has_markers) == (True, False)
