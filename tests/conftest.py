@@ -47,6 +47,15 @@ def pytest_collection_finish():
     gc.freeze()
 
 
+@pytest.fixture
+def unfrozen_heap():
+    """For Hypothesis, which looks for what refers to its random generator and would not see frozen objects."""
+    gc.unfreeze()
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(scope="session", autouse=True)
 def signals() -> None:
     """In the background of a shell a suite is told to ignore some signals, and so would be the processes it starts."""

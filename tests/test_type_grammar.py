@@ -41,6 +41,7 @@ def check(source):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("unfrozen_heap")
 @settings(SETTINGS, derandomize=True, max_examples=250)
 @given(modules())
 def test_a_value_of_its_declared_type_is_stored_in_the_documented_form(source):

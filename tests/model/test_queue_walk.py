@@ -8,11 +8,13 @@ from tests.model.walk import go
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.usefixtures("unfrozen_heap")
 def test_three_queues_and_the_clauses_agree_after_every_step():
     """S3, S4, S6, S7.2, S10.1, S14, S19.3, S20: whatever happens in whatever order, on each kind of storage."""
     go(walks=40, steps=30)
 
 
+@pytest.mark.usefixtures("unfrozen_heap")
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     monkeypatch.setattr(Oracle, "rest", lambda self, noticed: 1 / 0)
     with pytest.raises(ZeroDivisionError):
