@@ -355,9 +355,16 @@ class Side:
 
     def fail_next(self, fault: Fault | None) -> None:
         if fault is not None:
-            self.storage.fail(WRITES, times=fault.times, after_commit=fault.after_commit)
-            # After three failures of a claim, others with a slot go first (S10.5).
-            self._is_orderly = fault.times < 3
+            # After three failures of a claim, others with a slot go first (S10.5). Under a limit that decides
+            # which task runs at all, and the oracle does not know which of the writes have failed.
+            limited = [
+                one.node.type
+                for one in self.oracle.items.values()
+                if one.is_active and one.node.type != "free"
+            ]
+            times = fault.times if len(set(limited)) == len(limited) else min(fault.times, 2)
+            self.storage.fail(WRITES, times=times, after_commit=fault.after_commit)
+            self._is_orderly = times < 3
 
     def _go_back(self, items: dict[str, Item], announced: int) -> None:
         self.oracle.items = items
