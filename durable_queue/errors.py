@@ -14,6 +14,20 @@ if TYPE_CHECKING:
 
 StorageErrorKind: TypeAlias = Literal["full", "locked", "denied", "damaged", "missing", "other"]
 
+FailureKind: TypeAlias = Literal[
+    "error",
+    "payload",
+    "unknown_type",
+    "dependency",
+    "cancelled",
+    "expired",
+    "interrupted",
+    "stopped",
+    "parked",
+]
+"""Where a `TaskFailure` comes from. "error" is what a handler raised or outside work reported, whatever its class, or a
+timeout. The others are the queue's own, and "payload" includes a result that cannot be stored."""
+
 
 class DurableQueueError(Exception):
     """Base class of this package's exceptions."""

@@ -6,14 +6,15 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from operator import attrgetter
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 import attrs
 
 from durable_queue import _json
+from durable_queue._compat.records import guess_kind, unpickle
 from durable_queue._json import JsonText, Reader, as_object, optional_text, text_list
 from durable_queue.clock import EPOCH, check_instant
-from durable_queue.errors import CorruptRecordError, PayloadError, TaskParkedError
+from durable_queue.errors import CorruptRecordError, FailureKind, PayloadError
 from durable_queue.retry import RetryPolicy
 from durable_queue.retry import policy_from_json as policy_from_json
 from durable_queue.retry import policy_to_json as policy_to_json
@@ -21,6 +22,7 @@ from durable_queue.schedules import ScheduleRule
 
 _MICROSECOND = timedelta(microseconds=1)
 _NO_RETRY = RetryPolicy.none()
+_FAILURE_KINDS: dict[str | None, FailureKind] = {kind: kind for kind in get_args(FailureKind)}
 
 
 class TaskStatus(Enum):
@@ -83,6 +85,7 @@ class TaskFailure:
         failed_at: when, aware UTC.
         attempt: how many attempts had begun.
         cause_task_id: for a dependent ended by its policy, the task at the root of the cascade.
+        kind: where it comes from; None if an earlier release wrote it or the storage drops it. Not compared.
     """
 
     error: str = attrs.field(repr=False)
@@ -91,6 +94,12 @@ class TaskFailure:
     failed_at: datetime = attrs.field(converter=_failed_at)
     attempt: int = 0
     cause_task_id: str | None = None
+    kind: FailureKind | None = attrs.field(default=None, eq=False, repr=False)
+
+    def __getstate__(self) -> dict[str, Any]:
+        return attrs.asdict(self, recurse=False)
+
+    __setstate__ = unpickle
 
     def to_json(self) -> dict[str, Any]:
         """Return the canonical JSON object."""
@@ -101,6 +110,7 @@ class TaskFailure:
             "failedAt": format_instant(self.failed_at),
             "attempt": self.attempt,
             "causeTaskId": self.cause_task_id,
+            **({} if self.kind is None else {"kind": self.kind}),
         }
 
     @classmethod
@@ -118,7 +128,18 @@ class TaskFailure:
             failed_at=reader.instant("failedAt"),
             attempt=reader.integer("attempt", default=0),
             cause_task_id=reader.text("causeTaskId", default=None),
+            # A newer release may have more kinds.
+            kind=_FAILURE_KINDS.get(reader.text("kind", default=None)),
         )
+
+
+def kind_of(failure: TaskFailure | None) -> FailureKind | None:
+    """Return the kind of a failure, also of one that was stored without it; None for no failure."""
+    if failure is None:
+        return None
+    return failure.kind or guess_kind(
+        failure.error_type, failure.error, failure.stack_trace, failure.cause_task_id
+    )
 
 
 def _object_text(payload: object) -> JsonText:
@@ -136,7 +157,14 @@ def _folded(ids: Iterable[str]) -> tuple[str, ...]:
 
 
 class _BrokenRuleError(ValueError):
-    """A field breaks a rule of S1.5; the message is its name, then the reason."""
+    """A field breaks a rule of S1.5."""
+
+    def __init__(self, field: str, reason: str) -> None:
+        super().__init__(field, reason)
+        self.field, self.reason = field, reason
+
+    def __str__(self) -> str:
+        return f"{self.field} {self.reason}"
 
 
 # No weak references: `transitions.freeze` requires that.
@@ -224,13 +252,11 @@ class StoredTask:
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
         if "" in (self.id, self.type, self.group, self.deduplication_key, self.idempotency_key):
-            raise _BrokenRuleError(next(n for n in _NAMES if getattr(self, n) == "") + " must not be empty")
+            raise _BrokenRuleError(next(n for n in _NAMES if getattr(self, n) == ""), "must not be empty")
         if self.attempts < 0 or self.sequence < 0:
-            raise _BrokenRuleError(
-                ("attempts" if self.attempts < 0 else "sequence") + " must not be negative"
-            )
+            raise _BrokenRuleError("attempts" if self.attempts < 0 else "sequence", "must not be negative")
         if self.depends_on and ("" in self.depends_on or self.id in self.depends_on):
-            raise _BrokenRuleError("depends_on must not hold an empty id or the task's own")
+            raise _BrokenRuleError("depends_on", "must not hold an empty id or the task's own")
         for value in _instants_of(self):
             if value is not None and getattr(value, "tzinfo", None) is not UTC:
                 for name in _INSTANTS:
@@ -240,10 +266,7 @@ class StoredTask:
     def __getstate__(self) -> dict[str, Any]:
         return attrs.asdict(self, recurse=False)
 
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        # An adapter may hold records that were pickled before these fields existed.
-        for name, value in {"started_at": None, "name": None, "attempts_reset": False, **state}.items():
-            object.__setattr__(self, name, value)
+    __setstate__ = unpickle
 
     def __repr__(self) -> str:
         # No payload, result, key or group: they may be confidential (S1.8).
@@ -281,10 +304,7 @@ class StoredTask:
             return None
         if self.schedule is not None and self.next_attempt_at is None:
             return "unplanned"
-        # A TaskParkedError that a handler raised has a stack trace; the queue's own has none.
-        failure = self.last_failure
-        is_parked = failure and failure.error_type == TaskParkedError.__name__ and failure.stack_trace is None
-        return "parked" if is_parked else "requested"
+        return "parked" if kind_of(self.last_failure) == "parked" else "requested"
 
     def to_json(self) -> dict[str, Any]:
         """Return the canonical JSON object: every field, camelCase keys, ISO-8601 UTC with microseconds."""
@@ -380,9 +400,8 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
     try:
         return cls(**fields)
     except _BrokenRuleError as error:
-        field, _, reason = str(error).partition(" ")
-        head, *words = field.split("_")
-        raise CorruptRecordError(reason, field=head + "".join(map(str.title, words))) from None
+        head, *words = error.field.split("_")
+        raise CorruptRecordError(error.reason, field=head + "".join(map(str.title, words))) from None
 
 
 def effect_key(task: StoredTask) -> str:

@@ -12,12 +12,12 @@ import attrs
 from durable_queue._core import sentences
 from durable_queue._core.claims import MOST_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import Fact, read_facts
-from durable_queue._core.failures import is_dependency_failure, is_own
+from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.requests import REOPENABLE, retries_for
 from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
 from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
 from durable_queue.clock import EPOCH
-from durable_queue.errors import CorruptRecordError, TaskExpiredError
+from durable_queue.errors import CorruptRecordError
 from durable_queue.health import (
     Consumer,
     Explanation,
@@ -26,7 +26,7 @@ from durable_queue.health import (
     ReasonKind,
     RunState,
 )
-from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)
 
@@ -227,7 +227,7 @@ def _terminal_reasons(task: StoredTask) -> list[ExplanationReason]:
         return []
     if failure.cause_task_id is not None and is_dependency_failure(failure):
         return [ExplanationReason(kind=ReasonKind.DEPENDENCY, task_ids=(failure.cause_task_id,))]
-    if is_own(failure, TaskExpiredError):
+    if kind_of(failure) == "expired":
         return [ExplanationReason(kind=ReasonKind.EXPIRED, until=task.expires_at)]
     return []
 

@@ -2,37 +2,41 @@
 
 from __future__ import annotations
 
-import re
 import traceback
 from datetime import datetime
 
 from durable_queue._checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
+from durable_queue._compat.records import PAYLOAD_NOTE
 from durable_queue._error_json import text_of
 from durable_queue.errors import (
     DependencyFailedError,
-    PayloadError,
+    FailureKind,
     TaskCancelledError,
     TaskExpiredError,
     TaskInterruptedError,
     TaskParkedError,
     TaskStoppedError,
-    UnknownTaskTypeError,
 )
 from durable_queue.health import DeadReason
-from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
 
 _FRAMES_KEPT = 40
 
-# `Attempt._run`, `Steps._remember` or `Watch._collect`, directly followed by `TaskType.decode` or `encode_result`.
-# Stored tracebacks depend on these names.
-_PAYLOAD_TRACE = re.compile(
-    r", in (?:_run|_remember|_collect)\n(?:    .*\n)*"
-    r"  File \".*(?:registry|serialization)\.py\", line \d+, in (?:decode|encode_result)\n"
-)
+_DEAD_REASONS: dict[FailureKind | None, DeadReason] = {
+    "dependency": DeadReason.DEPENDENCY,
+    "interrupted": DeadReason.INTERRUPTED,
+    "payload": DeadReason.PAYLOAD,
+    "unknown_type": DeadReason.UNKNOWN_TYPE,
+}
 
 
 def failure_of(
-    error: BaseException, *, at: datetime, attempt: int, leaf: BaseException | None = None
+    error: BaseException,
+    *,
+    at: datetime,
+    attempt: int,
+    leaf: BaseException | None = None,
+    kind: FailureKind = "error",
 ) -> TaskFailure:
     """Return a storable description of an exception, without references to it or its frames.
 
@@ -41,18 +45,21 @@ def failure_of(
         at: when the attempt ended.
         attempt: which attempt it was.
         leaf: for an error group, the error in it that its text begins with; the first by default.
+        kind: where the error comes from.
     """
     text = text_of(error)
     if isinstance(error, BaseExceptionGroup):
         leaf = leaf or leaves_of(error)[0]
         name = type(leaf).__name__
         text = f"{text_of(leaf) or name} ({name} in a group: {text})"
+    trace = (trace_of(error) if error.__traceback__ else "") + (PAYLOAD_NOTE if kind == "payload" else "")
     return TaskFailure(
         error=storable(text, ERROR_TEXT_LIMIT),
         error_type=storable(type(error).__name__, ERROR_TEXT_LIMIT),
-        stack_trace=storable(trace_of(error), STACK_TRACE_LIMIT) if error.__traceback__ else None,
+        stack_trace=storable(trace, STACK_TRACE_LIMIT) or None,
         failed_at=at,
         attempt=attempt,
+        kind=kind,
     )
 
 
@@ -103,66 +110,51 @@ def dependency_failure(
         failed_at=at,
         attempt=task.attempts,
         cause_task_id=cause,
+        kind="dependency",
     )
 
 
 def is_dependency_failure(failure: TaskFailure | None) -> bool:
     """Whether a failure was made by `dependency_failure` and not raised by a handler."""
-    return (
-        failure is not None
-        and failure.cause_task_id is not None
-        and failure.error_type == DependencyFailedError.__name__
-    )
-
-
-def is_payload_failure(failure: TaskFailure | None) -> bool:
-    """Whether the queue failed to decode a task's payload or to encode its result.
-
-    A handler that enqueues can raise PayloadError too. Only the traceback distinguishes the two, also in records of
-    earlier releases.
-    """
-    return (
-        failure is not None
-        and failure.error_type == PayloadError.__name__
-        and _PAYLOAD_TRACE.search(failure.stack_trace or "") is not None
-    )
+    return kind_of(failure) == "dependency"
 
 
 def cancelled_failure(task: StoredTask, *, at: datetime) -> TaskFailure:
     """Return the failure of a task that was cancelled on request."""
-    return _own_failure(TaskCancelledError, "cancelled on request", task, at)
+    return _own_failure("cancelled", TaskCancelledError, "cancelled on request", task, at)
 
 
 def expired_failure(task: StoredTask, *, at: datetime) -> TaskFailure:
     """Return the failure of a task that had not started by its `expires_at`."""
-    return _own_failure(TaskExpiredError, f"had not started by {task.expires_at}", task, at)
+    return _own_failure("expired", TaskExpiredError, f"had not started by {task.expires_at}", task, at)
 
 
 def interrupted_failure(task: StoredTask, *, at: datetime) -> TaskFailure:
     """Return the failure of a task whose process or queue ended while it ran."""
     times = f" (interruption {task.interruptions + 1})" if task.interruptions else ""
     why = "it did not end when its queue was stopped" if is_stopped(task) else f"its process ended{times}"
-    return _own_failure(TaskInterruptedError, f"attempt {task.attempts} was interrupted: {why}", task, at)
+    return _own_failure(
+        "interrupted", TaskInterruptedError, f"attempt {task.attempts} was interrupted: {why}", task, at
+    )
 
 
 def stopped_failure(task: StoredTask, *, at: datetime) -> TaskFailure:
     """Return the failure that marks a task as left running by a stop."""
-    return _own_failure(TaskStoppedError, "the queue was stopped, and the handler did not end", task, at)
+    return _own_failure(
+        "stopped", TaskStoppedError, "the queue was stopped, and the handler did not end", task, at
+    )
 
 
 def is_stopped(task: StoredTask) -> bool:
     """Whether a running task was left behind by a stop, and not by a crash."""
-    return is_own(task.last_failure, TaskStoppedError)
+    return kind_of(task.last_failure) == "stopped"
 
 
 def parked_failure(task: StoredTask, why: str, *, at: datetime) -> TaskFailure:
     """Return the failure of a task that this program cannot run."""
-    return _own_failure(TaskParkedError, f"{why}; the task waits for a program that can run it", task, at)
-
-
-def is_own(failure: TaskFailure | None, kind: type[Exception]) -> bool:
-    """Whether the queue itself recorded a failure of this class; a raised error would have a traceback."""
-    return failure is not None and failure.stack_trace is None and failure.error_type == kind.__name__
+    return _own_failure(
+        "parked", TaskParkedError, f"{why}; the task waits for a program that can run it", task, at
+    )
 
 
 def no_handler(task_type: str) -> str:
@@ -175,25 +167,14 @@ def reason_of(task: StoredTask) -> DeadReason | None:
 
     A cancelled task is one only if it expired: the user, a handler and a dependency policy cancel on purpose.
     """
-    failure = task.last_failure
+    kind = kind_of(task.last_failure)
     if task.status is TaskStatus.CANCELLED:
-        return DeadReason.EXPIRED if is_own(failure, TaskExpiredError) else None
+        return DeadReason.EXPIRED if kind == "expired" else None
     if task.status is not TaskStatus.FAILED:
         return None
-    if is_dependency_failure(failure):
-        return DeadReason.DEPENDENCY
-    if is_own(failure, TaskInterruptedError):
-        return DeadReason.INTERRUPTED
-    if is_payload_failure(failure):
-        return DeadReason.PAYLOAD
-    if (
-        failure is not None
-        and failure.error_type == UnknownTaskTypeError.__name__
-        # A handler raises the same error when it enqueues what is not registered.
-        and failure.error == no_handler(task.type)
-    ):
-        return DeadReason.UNKNOWN_TYPE
-    has_attempts_left = failure is not None and task.attempts < task.retry_policy.max_attempts
+    if kind in _DEAD_REASONS:
+        return _DEAD_REASONS[kind]
+    has_attempts_left = kind is not None and task.attempts < task.retry_policy.max_attempts
     return DeadReason.REFUSED if has_attempts_left else DeadReason.ATTEMPTS
 
 
@@ -202,5 +183,9 @@ def status_of(reason: DeadReason) -> TaskStatus:
     return TaskStatus.CANCELLED if reason is DeadReason.EXPIRED else TaskStatus.FAILED
 
 
-def _own_failure(kind: type[Exception], text: str, task: StoredTask, at: datetime) -> TaskFailure:
-    return TaskFailure(error=text, error_type=kind.__name__, failed_at=at, attempt=task.attempts)
+def _own_failure(
+    kind: FailureKind, error_class: type[Exception], text: str, task: StoredTask, at: datetime
+) -> TaskFailure:
+    return TaskFailure(
+        error=text, error_type=error_class.__name__, failed_at=at, attempt=task.attempts, kind=kind
+    )

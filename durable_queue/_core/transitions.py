@@ -9,6 +9,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
+from durable_queue._compat.records import guess_attempts_reset
 from durable_queue._core.failures import cancelled_failure, expired_failure
 from durable_queue._json import JsonText
 from durable_queue.errors import TaskStateError
@@ -48,21 +49,8 @@ def claim(task: StoredTask, now: datetime) -> StoredTask:
     copy.started_at = now
     copy.next_attempt_at = copy.hand_off_reference = copy.hand_off_deadline = copy.schedule = None
     if task.last_failure is not None or task.status is RETRY_SCHEDULED:
-        copy.attempts_reset = task.attempts_reset or _shows_reset(task)
+        copy.attempts_reset = task.attempts_reset or guess_attempts_reset(task)
     return freeze(copy)
-
-
-def _shows_reset(task: StoredTask) -> bool:
-    """Whether the other fields of a task that has failed or was postponed show that its attempts were set back.
-
-    Earlier releases, and adapters with their own columns, do not store `attempts_reset`.
-    """
-    if not task.attempts:
-        # The failure on a planned run is that of its planning.
-        return task.schedule is None
-    if task.last_failure is not None and task.last_failure.attempt > task.attempts:
-        return True
-    return (task.hand_off_reference or "").startswith(f"{task.id}:{task.attempts}:")
 
 
 def complete(

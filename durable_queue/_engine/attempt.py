@@ -30,6 +30,7 @@ from durable_queue._json import JsonText
 from durable_queue.clock import TimerHandle
 from durable_queue.errors import (
     EffectDoneError,
+    FailureKind,
     HandOffError,
     PayloadError,
     QueueStateError,
@@ -148,7 +149,6 @@ class Attempt:
             self._end(None)
 
     async def _run(self) -> Outcome:
-        """Call the handler; `failures.is_payload_failure` knows this frame by its name in stored tracebacks."""
         backend, task_type = self._backend, self._type
         if self._services.storage.has_markers:
             await self._services.raise_if_marked(self.task)
@@ -277,9 +277,11 @@ class Attempt:
         at, duration = self._clock.now(), self._elapsed()
         if self._in_handler and task_type is not None:
             return handler_outcome(self.task, task_type, error, self._services.flow, at=at, duration=duration)
+        kind = own_kind(error)
         # A bad payload, an unencodable result or a missing handler: a retry would fail the same way.
-        may_retry = not isinstance(error, (PayloadError, UnknownTaskTypeError))
-        return failed_outcome(self.task, task_type, error, at=at, may_retry=may_retry, duration=duration)
+        return failed_outcome(
+            self.task, task_type, error, at=at, kind=kind, may_retry=kind == "error", duration=duration
+        )
 
     def request_cancellation(self, *, force: bool = False) -> None:
         """Ask the handler to stop; with `force` also cancel its coroutine."""
@@ -401,6 +403,7 @@ def failed_outcome(
     error: BaseException,
     *,
     at: datetime,
+    kind: FailureKind = "error",
     may_retry: bool = True,
     duration: timedelta | None = None,
 ) -> Failed:
@@ -411,7 +414,8 @@ def failed_outcome(
         task_type: its type; None when it is not registered.
         error: what was raised or reported.
         at: when the attempt ended.
-        may_retry: False where the kind of failure rules a retry out.
+        kind: where the error comes from.
+        may_retry: False where the cause rules a retry out.
         duration: how long the attempt took; None where it was not measured.
     """
     cancels = is_all(error, TaskCancelledError)
@@ -431,12 +435,19 @@ def failed_outcome(
         may_retry = task_type.may_retry(error)
         delay = task_type.delay_for(error) if may_retry else None
     return Failed(
-        failure=failure_of(error, at=at, attempt=task.attempts, leaf=leaf),
+        failure=failure_of(error, at=at, attempt=task.attempts, leaf=leaf, kind=kind),
         may_retry=may_retry,
         delay=delay,
         cancels=cancels,
         duration=duration,
     )
+
+
+def own_kind(error: BaseException) -> FailureKind:
+    """Return the kind of an error that the queue has raised before or after the call of a handler."""
+    if isinstance(error, PayloadError):
+        return "payload"
+    return "unknown_type" if isinstance(error, UnknownTaskTypeError) else "error"
 
 
 def _original(error: BaseException) -> BaseException:

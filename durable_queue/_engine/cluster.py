@@ -25,7 +25,7 @@ from distributed.versions import get_versions
 
 from durable_queue import events
 from durable_queue._core.outcomes import Completed, Outcome
-from durable_queue._engine.attempt import failed_outcome, handler_outcome
+from durable_queue._engine.attempt import failed_outcome, handler_outcome, own_kind
 from durable_queue._engine.cluster_call import (
     ClusterCall,
     Reference,
@@ -269,7 +269,10 @@ class Watch:
             return
         at = self._queue._clock.now()
         if not may_retry:
-            self._end(call, failed_outcome(call.record, call.type, error, at=at, may_retry=False))
+            self._end(
+                call,
+                failed_outcome(call.record, call.type, error, at=at, kind=own_kind(error), may_retry=False),
+            )
             return
         outcome = handler_outcome(call.record, call.type, error, self._worker.flow, at=at, duration=None)
         if isinstance(error, RaisedElsewhere):

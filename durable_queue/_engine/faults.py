@@ -12,13 +12,13 @@ from datetime import timedelta
 from typing import Generic, Protocol, TypeVar
 
 from durable_queue._checks import STACK_TRACE_LIMIT, storable
-from durable_queue._core.failures import is_dependency_failure, is_own, trace_of
+from durable_queue._core.failures import trace_of
 from durable_queue._core.outcomes import Interrupted
 from durable_queue.clock import QueueClock, TimerHandle, within
-from durable_queue.errors import CorruptRecordError, StorageError, TaskInterruptedError, UnknownTaskTypeError
+from durable_queue.errors import CorruptRecordError, StorageError
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
-from durable_queue.tasks import StoredTask
+from durable_queue.tasks import StoredTask, kind_of
 
 logger = logging.getLogger("durable_queue")
 
@@ -271,16 +271,17 @@ def _failure_summary(task: StoredTask, raised_at: str | None, rule: Interrupted)
     failure = task.last_failure
     if failure is None:
         return "for no known reason"
-    if is_own(failure, TaskInterruptedError):
+    kind = kind_of(failure)
+    if kind == "interrupted":
         if rule.most is not None and task.interruptions > rule.most:
             return (
                 f"TaskInterruptedError: {failure.error}; "
                 f"with a higher max_interruptions than {rule.most}, or None, it runs again"
             )
         return f"TaskInterruptedError: {failure.error}; with rerun_interrupted=True such a task runs again"
-    if failure.error_type == UnknownTaskTypeError.__name__ and raised_at is None:
+    if kind == "unknown_type":
         return "UnknownTaskTypeError: no handler is registered for its type"
-    if is_dependency_failure(failure):
+    if kind == "dependency":
         return "DependencyFailedError: a task that it depends on has not completed"
     return failure.error_type if raised_at is None else f"{failure.error_type} at {raised_at}"
 

@@ -113,7 +113,6 @@ class Steps:
         return Returned(value if inspect.isawaitable(value) else await self._remember(running, value))
 
     async def _remember(self, running: RunningStep, value: object) -> JsonText:
-        """Store a result; `failures.is_payload_failure` knows this frame by its name in stored tracebacks."""
         if self._is_aborted:
             raise asyncio.CancelledError
         # The application may have rolled its transaction back.

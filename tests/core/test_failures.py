@@ -72,3 +72,33 @@ def test_each_reason_belongs_to_one_status():
     """S16.9: expired tasks are cancelled, all others failed."""
     assert {reason for reason in DeadReason if status_of(reason) is CANCELLED} == {DeadReason.EXPIRED}
     assert {status_of(reason) for reason in DeadReason} == {FAILED, CANCELLED}
+
+
+EARLIER_TRACE = """\
+  File "/lib/durable_queue/_engine/attempt.py", line 158, in _run
+    instance = task_type.decode(self.task)
+  File "/lib/durable_queue/_engine/registry.py", line 150, in decode
+    return self.codec.decode(task.payload_text)
+"""
+
+
+def test_a_payload_failure_of_an_earlier_release_is_known_by_its_traceback():
+    """S16.9: it has no kind."""
+    assert reason_of(ended(FAILED, "PayloadError", trace=EARLIER_TRACE)) is DeadReason.PAYLOAD
+
+
+def test_a_stored_kind_goes_before_any_guess():
+    """S16.9: a handler's own module may have the names that the queue's had."""
+    task = ended(FAILED, "PayloadError", trace=EARLIER_TRACE, attempts=1)
+    raised = attrs.evolve(task, last_failure=attrs.evolve(task.last_failure, kind="error"))
+
+    assert reason_of(StoredTask.from_json(raised.to_json())) is DeadReason.ATTEMPTS
+
+
+def test_a_failure_is_read_without_its_kind_and_with_an_unknown_one():
+    failure = TaskFailure(error="", error_type="OSError", failed_at=NOW, kind="error")
+    unpickled = object.__new__(TaskFailure)
+    unpickled.__setstate__({name: value for name, value in failure.__getstate__().items() if name != "kind"})
+
+    assert (unpickled, unpickled.kind) == (failure, None)
+    assert TaskFailure.from_json(failure.to_json() | {"kind": "of a newer release"}).kind is None

@@ -2,9 +2,18 @@
 
 from datetime import timedelta
 
+import attrs
 import pytest
 
-from durable_queue import DeadReason, ReplayResult, TaskNotFoundError, TaskStateError, TaskStatus
+from durable_queue import (
+    DeadReason,
+    ReplayResult,
+    TaskInterruptedError,
+    TaskNotFoundError,
+    TaskStateError,
+    TaskStatus,
+    UnknownTaskTypeError,
+)
 from durable_queue.testing import crash
 from tests.queue.common import FAIL, NOW, SECOND, Changed, memory_only, run_all, started, submit, tries
 from tests.queue.handlers import Handler, fail, succeed
@@ -247,3 +256,41 @@ async def test_impossible_arguments_are_refused(queue):
         await queue.dead_letters(after=[])
     queue.register(Work, succeed)
     assert (await queue.get_task(await queue.enqueue(Work()))).status is TaskStatus.PENDING
+
+
+def nested(depth):
+    return nested(depth - 1) if depth else {}["missing"]
+
+
+@pytest.mark.parametrize("drops_kind", [False, True])
+async def test_a_migration_that_raises_far_down_is_a_payload_failure(make_queue, storage, drops_kind):
+    """S16.9: the reason does not depend on which frames the stored traceback keeps, nor on the adapter's columns."""
+    before = make_queue()
+    before.register(Work)
+    task_id = await before.enqueue(Work())
+    queue = make_queue()
+    queue.register(Work, succeed, version=2, migrate=lambda payload, version: nested(45))
+    await run_all(queue)
+    await queue.stop()
+    task = await storage.get(task_id)
+    assert task.last_failure.kind == "payload"
+    if drops_kind:
+        await storage.update(attrs.evolve(task, last_failure=attrs.evolve(task.last_failure, kind=None)))
+
+    assert await page_of(queue) == [(task_id, DeadReason.PAYLOAD)]
+    assert await queue.replay(reason=DeadReason.PAYLOAD) == ReplayResult(replayed=1)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [TaskInterruptedError("reported"), UnknownTaskTypeError("no handler is registered for the type 'work'")],
+)
+async def test_a_reported_error_is_not_taken_for_the_queues_own(make_queue, error):
+    """S16.9: outside work may report any class with any text, and without a traceback."""
+    queue = make_queue(work=lambda task, context: context.hand_off("outside"))
+    task_id = await queue.enqueue(Work())
+    await run_all(queue)
+
+    await queue.fail_hand_off(task_id, error, reference="outside")
+
+    assert await page_of(queue) == [(task_id, DeadReason.ATTEMPTS)]

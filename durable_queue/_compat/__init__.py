@@ -1,0 +1,5 @@
+"""All that is needed only for what earlier releases have stored, and for adapters that were written for them.
+
+Here, and nowhere else, a fact may be guessed from a traceback, a message or an overridden method. New features add
+nothing to these guesses: they store a field, or declare a capability.
+"""

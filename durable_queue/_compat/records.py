@@ -1,0 +1,60 @@
+"""The facts that a record lacks if an earlier release wrote it, or if its adapter drops newer fields.
+
+The names and texts below are stored formats: they stay as they are when the code that they came from changes.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import attrs
+
+from durable_queue.errors import FailureKind
+
+PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
+"""Ends the traceback of a "payload" failure, so that it is recognised on an adapter that drops `kind`."""
+
+_EARLIER_PAYLOAD_TRACE = re.compile(
+    r", in (?:_run|_remember|_collect)\n(?:    .*\n)*"
+    r"  File \".*(?:registry|serialization)\.py\", line \d+, in (?:decode|encode_result)\n"
+)
+
+_KINDS_WITHOUT_TRACE: dict[str, FailureKind] = {
+    "TaskCancelledError": "cancelled",
+    "TaskExpiredError": "expired",
+    "TaskInterruptedError": "interrupted",
+    "TaskStoppedError": "stopped",
+    "TaskParkedError": "parked",
+}
+
+
+def guess_kind(error_type: str, error: str, trace: str | None, cause_task_id: str | None) -> FailureKind:
+    """Return the kind of a failure from its other fields; a handler can raise the same classes as the queue."""
+    if error_type == "DependencyFailedError" and cause_task_id is not None:
+        return "dependency"
+    if error_type == "UnknownTaskTypeError" and error.startswith("no handler is registered for the type "):
+        return "unknown_type"
+    if trace is None:
+        return _KINDS_WITHOUT_TRACE.get(error_type, "error")
+    if error_type == "PayloadError" and (
+        trace.endswith(PAYLOAD_NOTE) or _EARLIER_PAYLOAD_TRACE.search(trace)
+    ):
+        return "payload"
+    return "error"
+
+
+def guess_attempts_reset(task: Any) -> bool:
+    """Whether a `StoredTask` that has failed or was postponed shows that its attempts were set back."""
+    if not task.attempts:
+        # The failure on a planned run is that of its planning.
+        return task.schedule is None
+    if task.last_failure is not None and task.last_failure.attempt > task.attempts:
+        return True
+    return (task.hand_off_reference or "").startswith(f"{task.id}:{task.attempts}:")
+
+
+def unpickle(record: Any, state: dict[str, Any]) -> None:
+    """Fill a record from a pickle; fields that were added since take their defaults."""
+    for field in attrs.fields(type(record)):
+        object.__setattr__(record, field.name, state.get(field.name, field.default))
