@@ -26,7 +26,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue.storage import Change, KnownDependents, Preconditions, WriteConflictError
+from durable_queue.changes import Change, KnownDependents, Preconditions, WriteConflictError
 
 
 def needs_atomic(storage: QueueStorage) -> None:

@@ -10,8 +10,8 @@ import pytest
 
 from contract_tests._base import ContractBase, OpenStorage, fill, ids, make_task
 from durable_queue import QueueInUseError, QueueStorage, Save, TaskNotFoundError, Update
+from durable_queue.changes import Change
 from durable_queue.mailbox import MOST_ARRIVALS, Mailbox, News, Request, answers, is_borrowing
-from durable_queue.storage import Change
 
 POSTED = Request("request", "cancel", '{"task_id": "it\'s 👾"}')
 TAKEN = POSTED._replace(is_taken=True)

@@ -34,7 +34,8 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue.storage import Change, Survey
+from durable_queue.changes import Change
+from durable_queue.storage import Survey
 
 IDS = ("a", "b", "c", "d", "e", "f")
 KEYS = ("k1", "k2")

@@ -5,10 +5,11 @@ Start with `DurableQueue` in asyncio programs and `BlockingQueue` in others. The
 Importing this package loads neither aiosqlite nor pytest.
 """
 
-from durable_queue._engine.context import TaskContext
-from durable_queue._engine.drafts import TaskGraph
+from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.subscriptions import Subscription
+from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad
 from durable_queue.blocking import BlockingQueue, BlockingSubscription
+from durable_queue.changes import Delete, Save, Update
 from durable_queue.clock import FakeQueueClock, QueueClock, SystemQueueClock
 from durable_queue.errors import (
     CorruptRecordError,
@@ -52,32 +53,21 @@ from durable_queue.events import (
     TaskRetryScheduled,
     TaskStarted,
 )
+from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+from durable_queue.gates import ManualGate, PollingGate
+from durable_queue.graph import TaskGraph
 from durable_queue.health import (
     AttemptDurations,
     Consumer,
-    DeadLetter,
-    DeadReason,
     DrainResult,
-    Explanation,
-    ExplanationReason,
-    GroupExplanation,
     Outage,
     ProgressReport,
     QueueHealth,
-    ReasonKind,
     RecoveryReport,
-    ReplayResult,
     RunState,
 )
-from durable_queue.limits import (
-    AdaptiveConcurrency,
-    ConcurrencyDecision,
-    ConcurrencyReason,
-    ManualGate,
-    PollingGate,
-    RateLimit,
-    SystemLoad,
-)
+from durable_queue.letters import DeadLetter, DeadReason, ReplayResult
+from durable_queue.limits import RateLimit
 from durable_queue.memory import MemoryQueueStorage
 from durable_queue.preview import Preview
 from durable_queue.queue import DurableQueue
@@ -85,7 +75,7 @@ from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
 from durable_queue.serialization import Task
 from durable_queue.signals import stop_on_signals
-from durable_queue.storage import Delete, QueueStorage, Save, Update
+from durable_queue.storage import QueueStorage
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskFailure, TaskStatus
 
 __all__ = [

@@ -64,12 +64,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = commands.parse(sys.argv[1:] if arguments is None else arguments)
     # Each command imports only what it needs, to start quickly.
     if options.command == "run":
-        from durable_queue._command.run import run_file
+        from durable_queue._command.jobs.run import run_file
 
         modes = {"plan": options.plan, "retry": options.retry, "again": options.again}
         return run_file(options.file, options.db, options.slots, jobs=tuple(options.jobs), **modes)
     if options.command == "web":
-        from durable_queue._command.web import serve
+        from durable_queue._command.operate.web import serve
 
         return serve(
             options.file,
@@ -357,7 +357,7 @@ def _number(least: int, most: int = 1_000_000_000) -> Callable[[str], int]:
 
 
 def _name(text: str) -> str:
-    from durable_queue._checks import check_name
+    from durable_queue._util.checks import check_name
 
     try:
         return check_name(text, "it")
@@ -370,7 +370,7 @@ def _status(text: str) -> str:
 
 
 def _duration(text: str) -> timedelta:
-    from durable_queue._command.job_values import parse_duration
+    from durable_queue._command.jobs.job_values import parse_duration
 
     seconds = 0 if text == "0" else parse_duration(text)
     if seconds is None:

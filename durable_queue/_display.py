@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 
 from durable_queue.clock import SystemQueueClock
-from durable_queue.health import Consumer, Explanation
+from durable_queue.explanations import Explanation
+from durable_queue.health import Consumer
 from durable_queue.tasks import StoredTask
 
 SHORT_ID_LENGTH = 8

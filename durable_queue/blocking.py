@@ -14,17 +14,17 @@ from functools import partial, wraps
 from threading import RLock
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from durable_queue._checks import check_name, check_optional_delay
-from durable_queue._engine.blocking_events import BlockingSubscription as BlockingSubscription
-from durable_queue._engine.context import TaskContext
-from durable_queue._engine.loop_thread import LoopThread
+from durable_queue._blocking.events import BlockingSubscription as BlockingSubscription
+from durable_queue._blocking.loop_thread import LoopThread
+from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.registry import RegisterOptions, handler_decorator
-from durable_queue._engine.threads import Process
+from durable_queue._util.checks import check_name, check_optional_delay
+from durable_queue._util.fork import Process
+from durable_queue.adaptive import ConcurrencyDecision
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueClosedError
 from durable_queue.events import QueueEvent
 from durable_queue.health import ProgressReport
-from durable_queue.limits import ConcurrencyDecision
 from durable_queue.queue import DurableQueue, RunState
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage

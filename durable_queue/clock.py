@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable, Container
 from datetime import UTC, datetime, timedelta
 from typing import Protocol, TypeVar
 
+from durable_queue._util.loops import running_loop
+
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 LONGEST_WAIT = timedelta(days=365)
 """The longest delay of any kind."""
@@ -289,7 +291,7 @@ class FakeQueueClock(QueueClock):
 
     def _fire(self, timer: _Timer, errors: list[Exception]) -> None:
         del self._timers[timer]
-        if timer.loop is None or timer.loop is _running_loop():
+        if timer.loop is None or timer.loop is running_loop():
             try:
                 timer.callback()
             except Exception as error:  # noqa: BLE001  # re-raised once the other timers have fired
@@ -313,18 +315,11 @@ class _Timer:
         self.callback = callback
         self.when = when
         self.after = after
-        self.loop = _running_loop()
+        self.loop = running_loop()
         self.deferred_in_move = -1
 
     def cancel(self) -> None:
         self._clock._timers.pop(self, None)  # noqa: SLF001  # a timer is a part of its clock
-
-
-def _running_loop() -> asyncio.AbstractEventLoop | None:
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
 
 
 def _raise(errors: list[Exception]) -> None:

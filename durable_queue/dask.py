@@ -18,13 +18,13 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from durable_queue._checks import check_delay
-from durable_queue._engine.cluster import Link, Watch
-from durable_queue._engine.cluster_call import pack, sendable
-from durable_queue._engine.importing import is_being_defined
-from durable_queue._engine.local import LocalBackend
+from durable_queue._engine.attempts.local import LocalBackend
+from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.registry import TaskType
-from durable_queue._engine.runner import Runner
+from durable_queue._runners.dask.call import pack, sendable
+from durable_queue._runners.dask.watch import Link, Watch
+from durable_queue._runners.importing import is_being_defined
+from durable_queue._util.checks import check_delay
 from durable_queue.health import RunState
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask

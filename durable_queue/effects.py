@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import cattrs
 
-from durable_queue._json import JsonText
+from durable_queue._util.json_text import JsonText
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import EffectDoneError, TaskNotFoundError, TaskStateError
 from durable_queue.memory import Marker, MemoryQueueStorage
@@ -21,7 +21,7 @@ from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key
 
 if TYPE_CHECKING:
-    from durable_queue._engine.context import TaskContext
+    from durable_queue._engine.attempts.context import TaskContext
 
 
 class RunningStep:

@@ -7,8 +7,8 @@ from typing import Any
 
 import attrs
 
-from durable_queue import _json
-from durable_queue._json import JsonText, optional_text
+from durable_queue._util import json_text
+from durable_queue._util.json_text import JsonText, optional_text
 from durable_queue.errors import DurableQueueError
 from durable_queue.tasks import TaskFailure, format_instant
 
@@ -126,7 +126,7 @@ class TaskCompleted(TaskEvent):
     @property
     def result(self) -> Any:
         """The result, decoded afresh; None if there is none."""
-        return None if self.result_text is None else _json.decode(self.result_text)
+        return None if self.result_text is None else json_text.decode(self.result_text)
 
 
 @attrs.frozen(kw_only=True)

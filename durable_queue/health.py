@@ -1,4 +1,4 @@
-"""The reports of a queue: run state and health, explanations of tasks, and dead letters."""
+"""The state of a queue as a whole: its run state, its consumer, its load."""
 
 from __future__ import annotations
 
@@ -9,7 +9,14 @@ from typing import Any
 
 import attrs
 
-from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, format_instant
+from durable_queue.explanations import Explanation as Explanation
+from durable_queue.explanations import ExplanationReason as ExplanationReason
+from durable_queue.explanations import GroupExplanation as GroupExplanation
+from durable_queue.explanations import ReasonKind as ReasonKind
+from durable_queue.letters import DeadLetter as DeadLetter
+from durable_queue.letters import DeadReason as DeadReason
+from durable_queue.letters import ReplayResult as ReplayResult
+from durable_queue.tasks import format_instant
 
 
 class RunState(Enum):
@@ -297,169 +304,3 @@ class DrainResult:
     waiting: int
     handed_off: int
     held: int
-
-
-class ReasonKind(Enum):
-    """What a task waits for, or what ended it."""
-
-    # These pass between processes, and an earlier release cannot read an explanation with a kind that it lacks.
-    DEPENDENCY = "dependency"
-    """It waits for other tasks; or one of them has ended it."""
-    HELD = "held"
-    PARKED = "parked"
-    """This program cannot run it, so it waits for one that can."""
-    SCHEDULED = "scheduled"
-    RETRY = "retry"
-    """It waits for its next attempt."""
-    POSTPONED = "postponed"
-    """Its handler has asked to be called again later."""
-    EXPIRED = "expired"
-    """It has not started in time."""
-    NO_HANDLER = "noHandler"
-    """No handler is registered for its type: its attempt would fail."""
-    LIMIT = "limit"
-    """Its type is at its concurrency limit."""
-    RATE = "rate"
-    GATE = "gate"
-    SLOTS = "slots"
-    """It is ready, and all slots are taken."""
-    NEXT = "next"
-    """It is ready and starts at once, provided that the queue is running."""
-    RUNNING = "running"
-    HANDED_OFF = "handedOff"
-    INTERRUPTED = "interrupted"
-    """It is stored as running, but not by this queue: another process runs it, or the next start recovers it."""
-    QUEUE_IDLE = "queueIdle"
-    QUEUE_PAUSED = "queuePaused"
-    QUEUE_STOPPING = "queueStopping"
-    STORAGE = "storage"
-    """Storage operations are failing."""
-
-
-@attrs.frozen(kw_only=True)
-class ExplanationReason:
-    """One thing that a task waits for, or that has ended it.
-
-    Attributes:
-        kind: what it is.
-        name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task.
-        since: when the wait began, if known.
-        until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
-        count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
-            once, for `SLOTS` how many slots there are, for `STORAGE` how often it has failed in a row.
-        ahead: for `SLOTS` how many ready tasks come before this one; None if there are too many to count. For `RATE`,
-            if the task's own key is free: at least how many tasks of other keys it waits behind (S14.4).
-        task_ids: for `DEPENDENCY` the chain of dependencies from this task to the root cause.
-        outage: for `HANDED_OFF` and `GATE` why the task's cluster cannot run it, or None.
-    """
-
-    kind: ReasonKind
-    name: str | None = None
-    since: datetime | None = None
-    until: datetime | None = None
-    count: int | None = None
-    ahead: int | None = None
-    task_ids: tuple[str, ...] = ()
-    outage: str | None = None
-
-
-@attrs.frozen(kw_only=True)
-class Explanation:
-    """Why a task does not run, or what became of it; `str` gives the sentence.
-
-    Attributes:
-        task_id: the task's id.
-        task_type: its type name.
-        status: its status.
-        can_run: whether it can still run without being retried.
-        reasons: everything that it waits for, task-specific reasons first; or the reason why it ended.
-        failure: its last failure, with the text of the error, which the sentence leaves out.
-        cause: the explanation of the root cause, the dependency that blocks or ended this task. None if there is
-            none or it is no longer stored.
-        sentence: the explanation as text, without payload, keys and groups.
-        retries: the ids to `retry` in order, with their dependents, to reopen a task that has ended; else empty.
-        steps: the names of its remembered steps, in the order in which they were stored.
-        is_unanswered: whether another queue consumes the storage and gave no answer, so that reasons may be missing.
-    """
-
-    task_id: str
-    task_type: str
-    status: TaskStatus
-    can_run: bool
-    reasons: tuple[ExplanationReason, ...]
-    failure: TaskFailure | None
-    cause: Explanation | None
-    sentence: str
-    retries: tuple[str, ...] = ()
-    steps: tuple[str, ...] = ()
-    is_unanswered: bool = False
-
-    def __str__(self) -> str:
-        return self.sentence
-
-
-@attrs.frozen(kw_only=True)
-class GroupExplanation:
-    """The progress of a group and what its unfinished tasks wait for; `str` gives the sentences.
-
-    Attributes:
-        statuses: how many members have each status; every status is a key.
-        reasons: the number of unfinished members by their first reason.
-        members: the explanations of the first unfinished members.
-        sentence: the explanation as text.
-    """
-
-    statuses: Mapping[TaskStatus, int]
-    reasons: Mapping[ReasonKind, int]
-    members: tuple[Explanation, ...]
-    sentence: str
-
-    def __str__(self) -> str:
-        return self.sentence
-
-
-class DeadReason(Enum):
-    """Why a task is a dead letter."""
-
-    ATTEMPTS = "attempts"
-    """Its last attempt failed; no more were allowed."""
-    REFUSED = "refused"
-    """An attempt failed with an error that is not retried, though there were attempts left."""
-    PAYLOAD = "payload"
-    """Its payload does not decode or could not be migrated, or its result cannot be stored."""
-    UNKNOWN_TYPE = "unknownType"
-    """No handler was registered for its type."""
-    INTERRUPTED = "interrupted"
-    """Its process ended during its last attempt, or too often."""
-    EXPIRED = "expired"
-    """It had not started by its expiry time."""
-    DEPENDENCY = "dependency"
-    """A dependency did not complete, and its policy is `fail`."""
-
-
-@attrs.frozen
-class DeadLetter:
-    """A task that ended without having done its work.
-
-    Attributes:
-        task: its record.
-        reason: why it is a dead letter.
-    """
-
-    task: StoredTask
-    reason: DeadReason
-
-
-@attrs.frozen(kw_only=True)
-class ReplayResult:
-    """The result of `DurableQueue.replay`.
-
-    Attributes:
-        replayed: the number of tasks that were reset, not counting dependents restored with them.
-        refused: the number that could not be reset.
-        refusals: the reasons for the first 100 of those, by task id.
-    """
-
-    replayed: int = 0
-    refused: int = 0
-    refusals: Mapping[str, str] = attrs.field(factory=dict)

@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from os import urandom
 from typing import Any, NamedTuple
 
-from durable_queue._error_json import error_from_json
+from durable_queue._util.error_json import error_from_json
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueInUseError, StorageError
 from durable_queue.health import Consumer, Outage

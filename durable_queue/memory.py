@@ -18,22 +18,12 @@ from typing import Any, ClassVar, NamedTuple, Self
 
 from sortedcontainers import SortedList
 
-from durable_queue._json import JsonText
 from durable_queue._ordering import can_expire, order_key, ready_since
+from durable_queue._util.json_text import JsonText
+from durable_queue.changes import Change, Delete, Preconditions, Save, WriteConflictError
 from durable_queue.clock import check_instant
 from durable_queue.errors import TaskAlreadyExistsError, TaskNotFoundError
-from durable_queue.storage import (
-    Change,
-    Delete,
-    Preconditions,
-    QueueStorage,
-    ReadyHead,
-    Save,
-    StoredStep,
-    Survey,
-    WriteConflictError,
-    check_limit,
-)
+from durable_queue.storage import QueueStorage, ReadyHead, StoredStep, Survey, check_limit
 from durable_queue.tasks import (
     ACTIVE_STATUSES,
     CLAIMABLE_STATUSES,

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Collection, Mapping
 from datetime import datetime, timedelta
 from typing import TypeVar
 
-from durable_queue._checks import check_id_or_group, check_name, instant_before
-from durable_queue._core import requests
-from durable_queue._core.step import Step
+from durable_queue._core import operations
+from durable_queue._core.transaction import Step
+from durable_queue._util.checks import check_id_or_group, check_name, instant_before
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -32,28 +32,28 @@ class Preview:
 
     async def cancel(self, task_id: str) -> bool:
         """See `DurableQueue.cancel`."""
-        return await self._try(requests.cancel(self._step, check_name(task_id, "task_id")))
+        return await self._try(operations.cancel(self._step, check_name(task_id, "task_id")))
 
     async def cancel_group(self, group: str) -> int:
         """See `DurableQueue.cancel_group`."""
-        return await self._try(requests.cancel_group(self._step, check_name(group, "group")))
+        return await self._try(operations.cancel_group(self._step, check_name(group, "group")))
 
     async def retry(self, task_id: str, *, dependents: bool = False, causes: bool = False) -> str:
         """See `DurableQueue.retry`."""
         check_name(task_id, "task_id")
         return await self._try(
-            requests.reopen(self._step, task_id, retry_policy=None, dependents=dependents, causes=causes)
+            operations.reopen(self._step, task_id, retry_policy=None, dependents=dependents, causes=causes)
         )
 
     async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """See `DurableQueue.hold`."""
         check_id_or_group(task_id, group)
-        return await self._try(requests.hold(self._step, task_id, group))
+        return await self._try(operations.hold(self._step, task_id, group))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """See `DurableQueue.release`."""
         check_id_or_group(task_id, group)
-        return await self._try(requests.release(self._step, task_id, group))
+        return await self._try(operations.release(self._step, task_id, group))
 
     async def purge(
         self,
@@ -63,10 +63,10 @@ class Preview:
     ) -> int:
         """See `DurableQueue.purge`."""
         not_after, total = instant_before(self._step.now, older_than, "older_than"), 0
-        for status in requests.purgeable(statuses):
+        for status in operations.purgeable(statuses):
             after = None
             while True:
-                count, after = await requests.purge_batch(
+                count, after = await operations.purge_batch(
                     self._step, status, not_after=not_after, after=after
                 )
                 total += count

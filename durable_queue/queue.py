@@ -12,7 +12,38 @@ from typing import Any, Literal, Self, TypeVar, Unpack, overload
 import attrs
 import cattrs
 
-from durable_queue._checks import (
+from durable_queue._core import explaining, scheduling
+from durable_queue._core.explaining import Situation
+from durable_queue._core.failures import failure_of
+from durable_queue._core.operations import purgeable
+from durable_queue._core.transaction import Step
+from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.attempts.local import calling_task
+from durable_queue._engine.calls import operations
+from durable_queue._engine.calls.dispatch import Dispatcher
+from durable_queue._engine.calls.enqueue import FIRST, Drafter, chained_nodes, listed_nodes, one_node
+from durable_queue._engine.calls.handoffs import HandOffs
+from durable_queue._engine.calls.options import EnqueueOptions, SharedOptions, label
+from durable_queue._engine.calls.queries import Queries
+from durable_queue._engine.calls.waits import Waits
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.lifecycle import Lifecycle
+from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.migration import Migrate
+from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.registry import (
+    ErrorGates,
+    RegisterOptions,
+    Registry,
+    RunIn,
+    TaskType,
+    handler_decorator,
+)
+from durable_queue._engine.retention import Retention
+from durable_queue._engine.status import Status
+from durable_queue._engine.subscriptions import Subscription
+from durable_queue._util.checks import (
     check_choice,
     check_count,
     check_delay,
@@ -24,45 +55,8 @@ from durable_queue._checks import (
     check_plain,
     instant_before,
 )
-from durable_queue._core import explaining, scheduling
-from durable_queue._core.explaining import Situation
-from durable_queue._core.failures import failure_of
-from durable_queue._core.requests import purgeable
-from durable_queue._core.step import Step
-from durable_queue._engine import verbs
-from durable_queue._engine.context import TaskContext
-from durable_queue._engine.dispatch import Dispatcher
-from durable_queue._engine.drafts import (
-    FIRST,
-    Drafter,
-    EnqueueOptions,
-    SharedOptions,
-    TaskGraph,
-    chained_nodes,
-    graph_nodes,
-    label,
-    listed_nodes,
-    one_node,
-)
-from durable_queue._engine.faults import Faults
-from durable_queue._engine.handoffs import HandOffs
-from durable_queue._engine.ledger import Ledger
-from durable_queue._engine.lifecycle import Lifecycle
-from durable_queue._engine.local import calling_task
-from durable_queue._engine.queries import Queries, Retention, Status
-from durable_queue._engine.registry import (
-    ErrorGates,
-    Migrate,
-    RegisterOptions,
-    Registry,
-    RunIn,
-    TaskType,
-    handler_decorator,
-)
-from durable_queue._engine.subscriptions import Listeners, Subscription
-from durable_queue._engine.threads import call_in
-from durable_queue._engine.waits import Waits
-from durable_queue._engine.worker import Worker
+from durable_queue._util.loops import call_in
+from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 from durable_queue.clock import QueueClock, SystemQueueClock, TimerHandle
 from durable_queue.errors import (
     HandOffError,
@@ -72,19 +66,14 @@ from durable_queue.errors import (
     TaskFailedError,
 )
 from durable_queue.events import QueueEvent
-from durable_queue.health import (
-    Consumer,
-    DeadLetter,
-    DeadReason,
-    Explanation,
-    GroupExplanation,
-    ProgressReport,
-    QueueHealth,
-    ReplayResult,
-)
+from durable_queue.explanations import Explanation, GroupExplanation
+from durable_queue.gates import ManualGate
+from durable_queue.graph import TaskGraph, graph_nodes
+from durable_queue.health import Consumer, ProgressReport, QueueHealth
 from durable_queue.health import DrainResult as DrainResult
 from durable_queue.health import RunState as RunState
-from durable_queue.limits import AdaptiveConcurrency, ConcurrencyDecision, ManualGate, RateLimit
+from durable_queue.letters import DeadLetter, DeadReason, ReplayResult
+from durable_queue.limits import RateLimit
 from durable_queue.preview import Preview
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
@@ -208,7 +197,7 @@ class DurableQueue:
         self._queries = Queries(storage, clock, ledger, worker, faults, status=status)
         self._hand_offs = HandOffs(ledger, worker)
         self._waits = Waits(storage, clock, ledger, worker=worker, listeners=listeners, status=status)
-        engine = verbs.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
+        engine = operations.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
         self._dispatcher = Dispatcher(storage, ledger, faults, engine)
         ledger.on_requests = self._dispatcher.notice_requests
         self._retention = Retention(
@@ -540,7 +529,7 @@ class DurableQueue:
         rule.next_after(self._clock.now())
         factory = self._drafter.factory(task, {"retry_policy": retry_policy, "priority": priority})
         if isinstance(factory, StoredTask):
-            return _schedule_of(await self._call(verbs.SetSchedule(rule, factory, expires_in)), rule)
+            return _schedule_of(await self._call(operations.SetSchedule(rule, factory, expires_in)), rule)
         try:
             run = await self._ledger.change(
                 lambda step: scheduling.set_up(step, rule, factory, expires_in),
@@ -563,7 +552,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(name, "name")
-        return await self._call(verbs.Unschedule(name))
+        return await self._call(operations.Unschedule(name))
 
     async def schedules(self) -> list[Schedule]:
         """Return the schedules, the one that runs next first.
@@ -777,7 +766,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(task_id, "task_id")
-        return await self._call(verbs.Cancel(task_id, bool(force)))
+        return await self._call(operations.Cancel(task_id, bool(force)))
 
     async def cancel_group(self, group: str) -> int:
         """Cancel every active member of a group; dependents outside follow their policy.
@@ -789,7 +778,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(group, "group")
-        return await self._call(verbs.CancelGroup(group))
+        return await self._call(operations.CancelGroup(group))
 
     async def retry(
         self,
@@ -825,7 +814,7 @@ class DurableQueue:
         check_name(task_id, "task_id")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
         return await self._call(
-            verbs.Retry(task_id, retry_policy, bool(dependents), bool(fresh), bool(causes))
+            operations.Retry(task_id, retry_policy, bool(dependents), bool(fresh), bool(causes))
         )
 
     async def retry_group(
@@ -858,7 +847,7 @@ class DurableQueue:
         check_name(group, "group")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
         since = instant_before(self._clock.now(), newer_than, "newer_than")
-        return await self._call(verbs.RetryGroup(group, since, retry_policy))
+        return await self._call(operations.RetryGroup(group, since, retry_policy))
 
     async def replay(
         self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = False
@@ -886,7 +875,7 @@ class DurableQueue:
         check_choice(task_id, reason, "reason")
         if reason is not None:
             check_kind(reason, DeadReason, "reason", "a DeadReason")
-            return await self._call(verbs.Replay(reason, bool(dependents), ReplayResult()))
+            return await self._call(operations.Replay(reason, bool(dependents), ReplayResult()))
         await self.retry(task_id or "", dependents=dependents)
         return ReplayResult(replayed=1)
 
@@ -909,7 +898,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_id_or_group(task_id, group)
-        return await self._call(verbs.Hold(task_id, group))
+        return await self._call(operations.Hold(task_id, group))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """Release a held task, or the held members of a group; they keep their place in the order.
@@ -927,7 +916,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_id_or_group(task_id, group)
-        return await self._call(verbs.Release(task_id, group))
+        return await self._call(operations.Release(task_id, group))
 
     async def delete(self, task_id: str) -> None:
         """Delete a terminal task that no waiting task depends on.
@@ -938,7 +927,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_name(task_id, "task_id")
-        await self._call(verbs.DeleteTask(task_id))
+        await self._call(operations.DeleteTask(task_id))
 
     async def purge(
         self,
@@ -961,7 +950,7 @@ class DurableQueue:
         """
         not_after = instant_before(self._clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
-        return await self._call(verbs.Purge(statuses, not_after)) if statuses else 0
+        return await self._call(operations.Purge(statuses, not_after)) if statuses else 0
 
     def preview(self) -> Preview:
         """Return a dry run: its `cancel`, `retry`, `purge` and the like tell what they would change."""
@@ -990,7 +979,7 @@ class DurableQueue:
         check_name(task_id, "task_id")
         check_name(reference, "reference")
         text = encode_result(self._registry.converter, result)
-        return await self._call(verbs.CompleteHandOff(task_id, reference, text))
+        return await self._call(operations.CompleteHandOff(task_id, reference, text))
 
     async def fail_hand_off(self, task_id: str, error: BaseException | str, *, reference: str) -> bool:
         """Report that outside work has failed; retried by the task's rules.
@@ -1015,7 +1004,7 @@ class DurableQueue:
         if not isinstance(cause, BaseException):
             raise TypeError(f"error must be an exception or a text, not {type(error).__name__}")
         trace = failure_of(cause, at=self._clock.now(), attempt=0).stack_trace
-        return await self._call(verbs.FailHandOff(task_id, reference, cause, trace))
+        return await self._call(operations.FailHandOff(task_id, reference, cause, trace))
 
     async def hand_offs(self) -> list[StoredTask]:
         """Return the tasks that are handed off and not reported yet, oldest first."""
@@ -1183,7 +1172,10 @@ class DurableQueue:
         million unfinished tasks, and other calls wait meanwhile.
         """
         self._lifecycle.bind()
-        (told, consumer), counts = await self._dispatcher.ask(verbs.Health()), await self._queries.survey()
+        (told, consumer), counts = (
+            await self._dispatcher.ask(operations.Health()),
+            await self._queries.survey(),
+        )
         if told is None and consumer is not None:
             counts["outage"] = consumer.outage
             counts["warning"] = (
@@ -1206,7 +1198,7 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored.
             CorruptRecordError: the record cannot be read.
         """
-        return await self._explain(verbs.Explain, explaining.explain, check_name(task_id, "task_id"))
+        return await self._explain(operations.Explain, explaining.explain, check_name(task_id, "task_id"))
 
     async def explain_group(self, group: str) -> GroupExplanation:
         """Return the progress of a group and what its unfinished members wait for.
@@ -1219,7 +1211,9 @@ class DurableQueue:
         Returns:
             Numbers, the explanations of the first unfinished members, and a sentence, which does not name the group.
         """
-        return await self._explain(verbs.ExplainGroup, explaining.explain_group, check_name(group, "group"))
+        return await self._explain(
+            operations.ExplainGroup, explaining.explain_group, check_name(group, "group")
+        )
 
     @property
     def run_state(self) -> RunState:
@@ -1288,12 +1282,12 @@ class DurableQueue:
     def _end_waits(self) -> None:
         self._listeners.close()
 
-    async def _call(self, verb: verbs.Verb[_T]) -> _T:
+    async def _call(self, verb: operations.Verb[_T]) -> _T:
         return await self._dispatcher.call(verb, self._begin_call)
 
     async def _explain(
         self,
-        question: Callable[[str], verbs.Question[_Explained]],
+        question: Callable[[str], operations.Question[_Explained]],
         rule: Callable[[Step, str, Situation], Awaitable[_Explained]],
         subject: str,
     ) -> _Explained:

@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 import attrs
 
-from durable_queue._json import Reader, as_object
+from durable_queue._util.json_text import Reader, as_object
 from durable_queue.clock import LONGEST_WAIT
 from durable_queue.errors import CorruptRecordError
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import attrs
 
-from durable_queue._json import Reader, as_object
+from durable_queue._util.json_text import Reader, as_object
 from durable_queue.clock import check_span
 from durable_queue.errors import CorruptRecordError
 

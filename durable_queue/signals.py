@@ -14,8 +14,8 @@ from datetime import timedelta
 from types import FrameType
 from typing import Any, Self, overload
 
-from durable_queue._checks import check_optional_delay
-from durable_queue._engine.threads import Process
+from durable_queue._util.checks import check_optional_delay
+from durable_queue._util.fork import Process
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import QueueClock, SystemQueueClock, within
 from durable_queue.errors import QueueClosedError, QueueStateError

@@ -16,14 +16,21 @@ from __future__ import annotations
 import operator
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from datetime import datetime
-from typing import Any, ClassVar, NamedTuple, TypeAlias
+from typing import Any, ClassVar, NamedTuple
 
 import attrs
 
-from durable_queue._json import JsonText
 from durable_queue._ordering import counted, is_eligible, order_key, ready_key
+from durable_queue._util.json_text import JsonText
+from durable_queue.changes import Change as Change
+from durable_queue.changes import Delete as Delete
+from durable_queue.changes import KnownDependents as KnownDependents
+from durable_queue.changes import Preconditions as Preconditions
+from durable_queue.changes import Save as Save
+from durable_queue.changes import Update as Update
+from durable_queue.changes import WriteConflictError as WriteConflictError
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageError, TaskAlreadyExistsError
 from durable_queue.health import Survey as Survey
 from durable_queue.mailbox import Mailbox
@@ -33,101 +40,6 @@ PAGE_SIZE = 100
 """How many records the defaults ask for at a time."""
 
 _NO_STEPS = "this storage keeps no steps; use SQLite or memory, or make the steps a chain of tasks"
-
-
-class KnownDependents(NamedTuple):
-    """Says that nothing outside `known` depends on any of `task_ids`; with `only_waiting`, no waiting record."""
-
-    task_ids: Collection[str]
-    known: Collection[str]
-    only_waiting: bool = False
-
-
-@attrs.frozen(kw_only=True, repr=False)
-class Preconditions:
-    """What a queue has read for a write, and another queue may have changed since (C9.8).
-
-    Attributes:
-        holders: by deduplication key, the only ids that may be active with it.
-        statuses: by id, the statuses that it may have; None stands for not stored.
-        dependents: what may depend on the records that the write deletes.
-    """
-
-    holders: Mapping[str, Collection[str]] = attrs.Factory(dict)
-    statuses: Mapping[str, Collection[TaskStatus | None]] = attrs.Factory(dict)
-    dependents: Sequence[KnownDependents] = ()
-
-    def find_conflicts(
-        self,
-        *,
-        holders: Callable[[Collection[str]], Iterable[tuple[str, str]]],
-        statuses: Callable[[Collection[str]], Mapping[str, TaskStatus | None]],
-        dependents: Callable[[Collection[str]], Iterable[str]],
-    ) -> set[str]:
-        """Return the ids that break a precondition, given three lookups in the store.
-
-        Args:
-            holders: returns the key and id of each active record with one of some keys.
-            statuses: returns the status of each stored record among some ids.
-            dependents: returns the ids of the records that depend on any of some ids.
-        """
-        found: set[str] = set()
-        if self.holders:
-            found.update(id_ for key, id_ in holders(self.holders) if id_ not in self.holders[key])
-        if self.statuses:
-            stored = statuses(self.statuses)
-            found.update(id_ for id_, allowed in self.statuses.items() if stored.get(id_) not in allowed)
-        for task_ids, known, only_waiting in self.dependents:
-            others = set(dependents(task_ids)).difference(known)
-            if others and only_waiting:
-                others = {id_ for id_, status in statuses(others).items() if status is TaskStatus.WAITING}
-            found |= others
-        return found
-
-
-class WriteConflictError(StorageError):
-    """The `Preconditions` of a write do not hold, so nothing was stored; the queue reads and decides again.
-
-    Attributes:
-        task_ids: the ids that break them.
-    """
-
-    def __init__(
-        self,
-        message: str = "other programs keep changing the tasks of this call, so nothing was changed; try again",
-        *,
-        task_ids: Iterable[str] = (),
-    ) -> None:
-        super().__init__(message)
-        self.task_ids = sorted(task_ids)
-
-
-@attrs.frozen
-class Save:
-    """Insert a new record. In `QueueStorage.apply` an equal record under its id counts as done."""
-
-    task: StoredTask
-    preconditions: Preconditions | None = attrs.field(default=None, kw_only=True, eq=False, repr=False)
-
-
-@attrs.frozen
-class Update:
-    """Replace the record of an existing id."""
-
-    task: StoredTask
-    preconditions: Preconditions | None = attrs.field(default=None, kw_only=True, eq=False, repr=False)
-
-
-@attrs.frozen
-class Delete:
-    """Remove an id; a no-op when it is gone."""
-
-    task_id: str
-    preconditions: Preconditions | None = attrs.field(default=None, kw_only=True, eq=False, repr=False)
-
-
-Change: TypeAlias = Save | Update | Delete
-"""One change in a call of `QueueStorage.apply`. Its `preconditions` are about the store before the whole call."""
 
 
 @attrs.frozen(kw_only=True)

@@ -11,26 +11,18 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, 
 from operator import itemgetter
 from typing import Any, Generic, Protocol, TypeVar, Unpack, cast
 
-from durable_queue._checks import check_kind
 from durable_queue._core.admission import Overdue, admit
-from durable_queue._core.step import Step
-from durable_queue._engine.drafts import (
-    FIRST,
-    Drafter,
-    Node,
-    TaskGraph,
-    chained_nodes,
-    graph_nodes,
-    listed_nodes,
-    one_node,
-)
-from durable_queue._engine.drafts import EnqueueOptions as EnqueueOptions
-from durable_queue._engine.drafts import SharedOptions as SharedOptions
+from durable_queue._core.transaction import Step
+from durable_queue._engine.calls.enqueue import FIRST, Drafter, Node, chained_nodes, listed_nodes, one_node
+from durable_queue._engine.calls.options import EnqueueOptions as EnqueueOptions
+from durable_queue._engine.calls.options import SharedOptions as SharedOptions
 from durable_queue._engine.registry import RegisterOptions as RegisterOptions
 from durable_queue._engine.registry import Registry
 from durable_queue._ordering import is_expired
+from durable_queue._util.checks import check_kind
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
+from durable_queue.graph import TaskGraph, graph_nodes
 from durable_queue.queue import DurableQueue
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage

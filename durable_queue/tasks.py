@@ -10,9 +10,9 @@ from typing import Any, Literal, get_args
 
 import attrs
 
-from durable_queue import _json
 from durable_queue._compat.records import guess_kind, unpickle
-from durable_queue._json import JsonText, Reader, as_object, optional_text, text_list
+from durable_queue._util import json_text
+from durable_queue._util.json_text import JsonText, Reader, as_object, optional_text, text_list
 from durable_queue.clock import EPOCH, check_instant
 from durable_queue.errors import CorruptRecordError, FailureKind, PayloadError
 from durable_queue.retry import RetryPolicy
@@ -147,7 +147,7 @@ def _object_text(payload: object) -> JsonText:
         return payload
     if not isinstance(payload, Mapping):
         raise TypeError(f"payload must be a JSON object (a dict), not {type(payload).__name__}")
-    return _json.encode(dict(payload))
+    return json_text.encode(dict(payload))
 
 
 def _folded(ids: Iterable[str]) -> tuple[str, ...]:
@@ -282,7 +282,7 @@ class StoredTask:
         Raises:
             PayloadError: the stored text is not a JSON object.
         """
-        value = _json.decode(self.payload_text)
+        value = json_text.decode(self.payload_text)
         if not isinstance(value, dict):
             raise PayloadError(f"the stored payload is no JSON object but {type(value).__name__}")
         return value
@@ -290,7 +290,7 @@ class StoredTask:
     @property
     def result(self) -> Any:
         """The result, decoded afresh; None if there is none."""
-        return None if self.result_text is None else _json.decode(self.result_text)
+        return None if self.result_text is None else json_text.decode(self.result_text)
 
     @property
     def is_postponed(self) -> bool:

@@ -19,8 +19,8 @@ from weakref import WeakSet
 import aiosqlite
 
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
-from durable_queue_sqlite import _opening
 from durable_queue_sqlite._errors import error_for
+from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._session import Session
 
 _Result = TypeVar("_Result")
@@ -271,9 +271,9 @@ def _after_fork_in_child() -> None:
         connection.is_inherited = True
     # Never freed: the destructor would close the inherited connection, which can damage the parent's file.
     _inherited.extend(_opened)
-    _inherited_paths.update(connection.path for connection in _opened if connection.path != _opening.MEMORY)
+    _inherited_paths.update(connection.path for connection in _opened if connection.path != opening.MEMORY)
     _opened.clear()
-    _opening.forget_descriptors_lock()
+    opening.forget_descriptors_lock()
 
 
 class Yielding:

@@ -13,10 +13,10 @@ import attrs
 from durable_queue.clock import SystemQueueClock
 from durable_queue.health import Consumer, Outage
 from durable_queue.mailbox import ABANDONED_AFTER, Mailbox, Request
-from durable_queue_sqlite import _maintenance
-from durable_queue_sqlite import _statements as sql
 from durable_queue_sqlite._connection import Connection
+from durable_queue_sqlite._file import maintenance
 from durable_queue_sqlite._session import Session
+from durable_queue_sqlite._sql import statements as sql
 
 KEPT_ANSWERS: Final = 7 * 24 * 3600
 """After how many seconds an answer that was not collected is taken for that of a killed caller."""
@@ -66,7 +66,7 @@ class SqliteMailbox(Mailbox):
         )
 
     async def compact(self) -> int:
-        return await self._connection().run("compact", _maintenance.compact)
+        return await self._connection().run("compact", maintenance.compact)
 
     async def _write_jointly(
         self, name: str, run: Callable[[sqlite3.Connection], sqlite3.Cursor], timeout: float | None

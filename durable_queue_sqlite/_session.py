@@ -16,12 +16,10 @@ from typing import Any, Final, TypeAlias, TypeVar
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
 from durable_queue.mailbox import MOST_ARRIVALS, News
 from durable_queue.tasks import StoredTask
-from durable_queue_sqlite import _rows
-from durable_queue_sqlite import _statements as sql
-from durable_queue_sqlite._claim import ConsumerClaim
 from durable_queue_sqlite._errors import error_for, kind_of
-from durable_queue_sqlite._locks import LogLock, check_log
-from durable_queue_sqlite._opening import (
+from durable_queue_sqlite._file.consumer_lock import ConsumerClaim
+from durable_queue_sqlite._file.locks import LogLock, check_log
+from durable_queue_sqlite._file.opening import (
     BUSY_SECONDS,
     MEMORY,
     Identity,
@@ -30,10 +28,12 @@ from durable_queue_sqlite._opening import (
     identity,
     open_database,
 )
-from durable_queue_sqlite._row_cache import RowCache
+from durable_queue_sqlite._sql import row_format
+from durable_queue_sqlite._sql import statements as sql
+from durable_queue_sqlite._sql.row_cache import RowCache
 
 _Result = TypeVar("_Result")
-Until: TypeAlias = Callable[[_rows.Row], bool] | None
+Until: TypeAlias = Callable[[row_format.Row], bool] | None
 
 _USUAL_CHECKPOINTS: Final = "PRAGMA wal_autocheckpoint = 1000"
 
@@ -44,7 +44,7 @@ class Session:
     Attributes:
         path: where it is, resolved.
         thread: the connection's thread.
-        boundary: the last `now` of a query, in microseconds (see `_rows.state_columns`).
+        boundary: the last `now` of a query, in microseconds (see `row_format.state_columns`).
         writer: what marks the rows that this session inserts.
         unreadable: the records that queries skipped, by id, until `take_unreadable`.
         seen: the data version and the last row number that `changes_elsewhere` has reported.
@@ -140,7 +140,7 @@ class Session:
 
     def fetch(
         self, statement: str, parameters: Sequence[Any] = (), *, until: Until = None
-    ) -> list[_rows.Row]:
+    ) -> list[row_format.Row]:
         """Return all rows of a query; no cursor is left open, because one would pin the WAL.
 
         Args:
@@ -425,12 +425,12 @@ class Session:
             self.news.append(News(arrivals, count - len(arrivals), bool(has_requests)))
         return int(self.announced)
 
-    def records(self, rows: Iterable[_rows.Row]) -> list[StoredTask]:
+    def records(self, rows: Iterable[row_format.Row]) -> list[StoredTask]:
         """Return the records that can be read, and remember the others."""
         found = []
         for row in rows:
             try:
-                found.append(_rows.read(row))
+                found.append(row_format.read(row))
             except CorruptRecordError as error:
                 self.unreadable[row[1]] = error
         return found
@@ -448,9 +448,9 @@ def set_busy_timeout(database: sqlite3.Connection, seconds: float) -> None:
     database.execute(f"PRAGMA busy_timeout = {int(seconds * 1000):d}").fetchall()
 
 
-def _fetch_until(cursor: sqlite3.Cursor, until: Callable[[_rows.Row], bool]) -> list[_rows.Row]:
+def _fetch_until(cursor: sqlite3.Cursor, until: Callable[[row_format.Row], bool]) -> list[row_format.Row]:
     with closing(cursor):
-        rows: list[_rows.Row] = []
+        rows: list[row_format.Row] = []
         for row in cursor:
             rows.append(row)
             if until(row):

@@ -15,10 +15,10 @@ from durable_queue import QueueClock, SystemQueueClock, TaskContext, TaskNotFoun
 from durable_queue.effects import RunningStep, note_marker, second_marker, step_of, usual_converter
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import to_micros
-from durable_queue_sqlite import _queries, _reading, _steps
-from durable_queue_sqlite import _statements as sql
-from durable_queue_sqlite._guest import ConnectionT_co, Guest
+from durable_queue_sqlite._caller_transaction import ConnectionT_co, Guest
 from durable_queue_sqlite._session import Session
+from durable_queue_sqlite._sql import queries, reading, step_rows
+from durable_queue_sqlite._sql import statements as sql
 
 
 class SqliteEffects(Generic[ConnectionT_co]):
@@ -84,7 +84,7 @@ class SqliteEffects(Generic[ConnectionT_co]):
         def mark(session: Session) -> Any:
             task_id, key = context.task_id, context.idempotency_key
             if not session.database.execute(sql.ADD_MARKER, (key, made_at, text, task_id)).rowcount:
-                found = session.fetch(_queries.GET_MARKER_OF_TASK, (key, task_id))
+                found = session.fetch(queries.GET_MARKER_OF_TASK, (key, task_id))
                 if not found:
                     raise TaskNotFoundError(context.task_id)
                 raise second_marker(context, *found[0])
@@ -92,8 +92,8 @@ class SqliteEffects(Generic[ConnectionT_co]):
             return result
 
         def mark_step(step: RunningStep, session: Session) -> Any:
-            is_new = _steps.insert(session, step.stored(text))
-            if not is_new and _reading.get(session, context.task_id) is None:
+            is_new = step_rows.insert(session, step.stored(text))
+            if not is_new and reading.get(session, context.task_id) is None:
                 raise TaskNotFoundError(context.task_id)
             step.note_marker(is_new=is_new)
             return result

@@ -11,9 +11,9 @@ import aiosqlite
 from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
 from durable_queue.serialization import Task
 from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
-from durable_queue_sqlite import _queries, _reading, _steps, _writing
-from durable_queue_sqlite._guest import ConnectionT_co, Guest
+from durable_queue_sqlite._caller_transaction import ConnectionT_co, Guest
 from durable_queue_sqlite._session import Session
+from durable_queue_sqlite._sql import queries, reading, step_rows, writing
 from durable_queue_sqlite.storage import SqliteQueueStorage
 
 _T = TypeVar("_T")
@@ -124,7 +124,7 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
         def store(session: Session) -> _T:
             tasks, answer = submission.decide(_Lookups(session, submission))
             if tasks:
-                _writing.insert(session, tasks)
+                writing.insert(session, tasks)
             return answer
 
         return self._guest.run("enqueue", store)
@@ -140,21 +140,21 @@ class _Lookups:
         self._submission = submission
 
     async def get(self, task_id: str) -> StoredTask | None:
-        return _reading.get(self._session, task_id)
+        return reading.get(self._session, task_id)
 
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
-        return _reading.get_many(self._session, ids)
+        return reading.get_many(self._session, ids)
 
     async def get_max_sequence(self) -> int:
-        return _reading.get_max_sequence(self._session)
+        return reading.get_max_sequence(self._session)
 
     async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
-        found = self._session.records(self._session.fetch(_queries.GET_ACTIVE_BY_KEY, (key,)))
+        found = self._session.records(self._session.fetch(queries.GET_ACTIVE_BY_KEY, (key,)))
         return next((task for task in found if not self._submission.is_expired(task)), None)
 
     async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
-        rows = self._session.fetch(_queries.GET_WAITING_DEPENDENTS, (_reading.as_json(ids),))
+        rows = self._session.fetch(queries.GET_WAITING_DEPENDENTS, (reading.as_json(ids),))
         return self._session.records(rows)
 
     async def get_step_names(self, task: StoredTask) -> list[str]:
-        return _steps.names(self._session, task)
+        return step_rows.names(self._session, task)

@@ -14,11 +14,11 @@ import attrs
 
 from durable_queue.errors import StorageError
 from durable_queue.storage import Survey
-from durable_queue_sqlite import _opening
-from durable_queue_sqlite import _statements as sql
-from durable_queue_sqlite._integrity import find_damage
-from durable_queue_sqlite._schema import MIGRATIONS, check_identity, is_shared, migrate, with_prefix
+from durable_queue_sqlite._file import opening
+from durable_queue_sqlite._file.integrity import find_damage
 from durable_queue_sqlite._session import Session, set_busy_timeout
+from durable_queue_sqlite._sql import statements as sql
+from durable_queue_sqlite._sql.schema import MIGRATIONS, check_identity, is_shared, migrate, with_prefix
 from durable_queue_sqlite.storage import SqliteQueueStorage
 
 _Result = TypeVar("_Result")
@@ -59,7 +59,7 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
     @property
     def is_asking_safe(self) -> bool:
         """Whether a question to the consumer, which is a write, is out of reach of SQLite's WAL-reset bug."""
-        return _opening.warning() is None or _opening.identity(f"{self.path}-wal") is None
+        return opening.warning() is None or opening.identity(f"{self.path}-wal") is None
 
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[None]:
@@ -83,7 +83,7 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
 
     async def survey(self, now: datetime) -> Survey:
         """Count the unfinished records; the warning is about the SQLite of this process, whoever writes."""
-        return attrs.evolve(await super().survey(now), warning=_opening.warning())
+        return attrs.evolve(await super().survey(now), warning=opening.warning())
 
     async def acquire_consumer(self) -> None:
         """Raise StorageError."""
@@ -103,17 +103,17 @@ class _ReadOnlySession(Session):
             raise StorageError(f"{path}: there is no such file", kind="missing")
         if not os.access(path, os.R_OK):
             raise StorageError(f"{path}: the file cannot be read; run this as its owner", kind="denied")
-        self.is_live = _opening.is_writable(path)
+        self.is_live = opening.is_writable(path)
         if not self.is_live and (
-            _opening.is_in_use(path) or ((holder := self.claim.holder()) and holder.is_confirmed)
+            opening.is_in_use(path) or ((holder := self.claim.holder()) and holder.is_confirmed)
         ):
             raise StorageError(
                 f"{path}: a program has the file open, or was killed with it open; to read it then, SQLite needs write "
                 "permission for the file and its folder; run this as its owner",
                 kind="denied",
             )
-        self._identity = _opening.identity(path)
-        database = self._database = _opening.connect(path, _opening.reading_mode(path))
+        self._identity = opening.identity(path)
+        database = self._database = opening.connect(path, opening.reading_mode(path))
         try:
             version = check_identity(database, path, len(MIGRATIONS), shared=None)
         except StorageError as error:
@@ -158,8 +158,8 @@ class _ReadOnlySession(Session):
         # Inside a snapshot the answer would never be seen.
         if not self.is_live or self.database.in_transaction:
             _refuse(self.path)
-        with closing(_opening.connect(self.path, "rw")) as database:
-            set_busy_timeout(database, timeout or _opening.BUSY_SECONDS)
+        with closing(opening.connect(self.path, "rw")) as database:
+            set_busy_timeout(database, timeout or opening.BUSY_SECONDS)
             # Checkpoints by two connections make SQLite's WAL-reset bug more likely.
             database.execute(sql.NO_CHECKPOINTS).fetchall()
             work(with_prefix(database) if is_shared(database) else database)

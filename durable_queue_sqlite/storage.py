@@ -11,29 +11,20 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, ClassVar, Literal, Self, TypeVar, TypeVarTuple
 
+from durable_queue.changes import Change, Delete, Save, Update
 from durable_queue.clock import check_instant
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageClosedError
 from durable_queue.mailbox import answers, is_borrowing
 from durable_queue.serialization import JsonText
-from durable_queue.storage import (
-    Change,
-    Delete,
-    QueueStorage,
-    ReadyHead,
-    Save,
-    StoredStep,
-    Survey,
-    TaskFilter,
-    Update,
-    check_limit,
-)
+from durable_queue.storage import QueueStorage, ReadyHead, StoredStep, Survey, TaskFilter, check_limit
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key, from_micros, to_micros
-from durable_queue_sqlite import _maintenance, _queries, _reading, _rows, _steps, _writing
 from durable_queue_sqlite._connection import Connection
+from durable_queue_sqlite._file import maintenance
+from durable_queue_sqlite._file.maintenance import Backup, Checkpointer
+from durable_queue_sqlite._file.opening import MEMORY, resolve
 from durable_queue_sqlite._mailbox import SqliteMailbox, ask_to_compact
-from durable_queue_sqlite._maintenance import Backup, Checkpointer
-from durable_queue_sqlite._opening import MEMORY, resolve
 from durable_queue_sqlite._session import Session
+from durable_queue_sqlite._sql import queries, reading, row_format, step_rows, writing
 
 _Result = TypeVar("_Result")
 _Ts = TypeVarTuple("_Ts")
@@ -165,7 +156,7 @@ class SqliteQueueStorage(QueueStorage):
         """
         while True:
             with suppress(QueueInUseError):
-                return await self._consume("compact", _maintenance.compact)
+                return await self._consume("compact", maintenance.compact)
             if (
                 self.consumer_mailbox is not None
                 and (saved := await ask_to_compact(self.consumer_mailbox)) is not None
@@ -200,23 +191,23 @@ class SqliteQueueStorage(QueueStorage):
 
     async def save(self, task: StoredTask) -> None:
         """Insert a new record."""
-        await self._run("save", lambda session: _writing.apply(session, [Save(task)], equal_is_saved=False))
+        await self._run("save", lambda session: writing.apply(session, [Save(task)], equal_is_saved=False))
 
     async def get(self, task_id: str) -> StoredTask | None:
         """Return the current record, or None."""
-        return await self._run("get", _reading.get, task_id)
+        return await self._run("get", reading.get, task_id)
 
     async def update(self, task: StoredTask) -> None:
         """Replace the record of an existing id."""
-        await self._consume("update", _writing.apply, [Update(task)])
+        await self._consume("update", writing.apply, [Update(task)])
 
     async def delete(self, task_id: str) -> None:
         """Remove a record, readable or not; a no-op when it is gone."""
-        await self._consume("delete", _writing.apply, [Delete(task_id)])
+        await self._consume("delete", writing.apply, [Delete(task_id)])
 
     async def apply(self, changes: Sequence[Change]) -> None:
         """Carry out all changes in their order in one transaction, or none."""
-        await self._consume("apply", _writing.apply, list(changes), answers.get())
+        await self._consume("apply", writing.apply, list(changes), answers.get())
 
     async def get_pending(self) -> list[StoredTask]:
         """Return every pending record, in order."""
@@ -227,9 +218,9 @@ class SqliteQueueStorage(QueueStorage):
     ) -> list[StoredTask]:
         """Return the records of one status, in order."""
         check_limit(limit)
-        code = _rows.STATUS_CODES[status]
-        place = None if after is None else _reading.place_of(after)
-        return await self._run("get_by_status", _reading.get_by_status, code, place, limit)
+        code = row_format.STATUS_CODES[status]
+        place = None if after is None else reading.place_of(after)
+        return await self._run("get_by_status", reading.get_by_status, code, place, limit)
 
     async def get_matching(
         self,
@@ -241,9 +232,7 @@ class SqliteQueueStorage(QueueStorage):
     ) -> list[StoredTask]:
         """Return the records that match a filter, in order or in reverse."""
         check_limit(limit)
-        return await self._run(
-            "get_matching", _reading.get_matching, wanted, bool(newest_first), limit, after
-        )
+        return await self._run("get_matching", reading.get_matching, wanted, bool(newest_first), limit, after)
 
     async def get_next_ready(self, now: datetime) -> StoredTask | None:
         """Return the first record in ready order that is eligible at `now`, or None."""
@@ -257,39 +246,39 @@ class SqliteQueueStorage(QueueStorage):
         check_limit(limit)
         instant = to_micros(check_instant(now, "now"))
         wanted = None if types is None else frozenset(types)
-        return await self._until_staged("get_ready", _reading.get_ready, instant, limit, wanted)
+        return await self._until_staged("get_ready", reading.get_ready, instant, limit, wanted)
 
     async def get_ready_types(self, now: datetime) -> Collection[str]:
         """Return the type names of the records that are eligible at `now`."""
         instant = to_micros(check_instant(now, "now"))
-        return await self._until_staged("get_ready_types", _reading.get_ready_types, instant)
+        return await self._until_staged("get_ready_types", reading.get_ready_types, instant)
 
     async def read_ahead(self, now: datetime, limit: int) -> ReadyHead:
         """Return the records of `get_ready`, with the facts that the queue needs to cache them."""
         check_limit(limit)
         instant = to_micros(check_instant(now, "now"))
-        return await self._until_staged("read_ahead", _reading.read_ahead, instant, limit)
+        return await self._until_staged("read_ahead", reading.read_ahead, instant, limit)
 
     async def get_next_wake_at(self) -> datetime | None:
         """Return the earliest `next_attempt_at` among the records that can be claimed, overdue ones included."""
 
         def get(session: Session) -> datetime | None:
-            times = [micros for micros in session.fetch(_queries.NEXT_WAKE)[0] if micros is not None]
+            times = [micros for micros in session.fetch(queries.NEXT_WAKE)[0] if micros is not None]
             return from_micros(min(times)) if times else None
 
         return await self._run("get_next_wake_at", get)
 
     async def get_max_sequence(self) -> int:
         """Return the largest stored `sequence`, or 0."""
-        return await self._run("get_max_sequence", _reading.get_max_sequence)
+        return await self._run("get_max_sequence", reading.get_max_sequence)
 
     async def get_all(self) -> list[StoredTask]:
         """Return every record, in order."""
-        return await self._records("get_all", _queries.GET_ALL)
+        return await self._records("get_all", queries.GET_ALL)
 
     async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
         """Return the first active record, in order, with this key."""
-        found = await self._records("find_active_by_deduplication_key", _queries.GET_ACTIVE_BY_KEY, key)
+        found = await self._records("find_active_by_deduplication_key", queries.GET_ACTIVE_BY_KEY, key)
         return found[0] if found else None
 
     async def get_waiting_dependents(self, task_id: str) -> list[StoredTask]:
@@ -299,66 +288,66 @@ class SqliteQueueStorage(QueueStorage):
     async def get_by_group(self, group: str, *, status: TaskStatus | None = None) -> list[StoredTask]:
         """Return the records of a group, in order, all or those of one status."""
         if status is None:
-            return await self._records("get_by_group", _queries.GET_BY_GROUP, group)
+            return await self._records("get_by_group", queries.GET_BY_GROUP, group)
         return await self._records(
-            "get_by_group", _queries.GET_BY_GROUP_AND_STATUS, group, _rows.STATUS_CODES[status]
+            "get_by_group", queries.GET_BY_GROUP_AND_STATUS, group, row_format.STATUS_CODES[status]
         )
 
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         """Return the stored records among these ids, by id."""
         wanted = frozenset(ids)
-        return await self._run("get_many", _reading.get_many, wanted)
+        return await self._run("get_many", reading.get_many, wanted)
 
     async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
         """Return the waiting records that depend on any of these ids, each once, in order."""
         return await self._records(
-            "get_waiting_dependents", _queries.GET_WAITING_DEPENDENTS, _reading.as_json(ids)
+            "get_waiting_dependents", queries.GET_WAITING_DEPENDENTS, reading.as_json(ids)
         )
 
     async def get_judgeable(self, ids: Collection[str]) -> list[StoredTask]:
         """Return exactly the waiting dependents of these ids that can be judged now."""
-        return await self._records("get_judgeable", _queries.GET_JUDGEABLE, _reading.as_json(frozenset(ids)))
+        return await self._records("get_judgeable", queries.GET_JUDGEABLE, reading.as_json(frozenset(ids)))
 
     async def get_dependents(self, task_id: str) -> list[StoredTask]:
         """Return the records of any status that depend on this id, in order."""
-        return await self._records("get_dependents", _queries.GET_DEPENDENTS, task_id)
+        return await self._records("get_dependents", queries.GET_DEPENDENTS, task_id)
 
     async def get_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
         """Return the ids of the records of any status that depend on any of these ids, each once."""
-        wanted = _reading.as_json(frozenset(ids))
-        rows = await self._run("get_dependent_ids", Session.fetch, _queries.GET_DEPENDENT_IDS, (wanted,))
+        wanted = reading.as_json(frozenset(ids))
+        rows = await self._run("get_dependent_ids", Session.fetch, queries.GET_DEPENDENT_IDS, (wanted,))
         return [row[0] for row in rows]
 
     async def get_expired(self, now: datetime, limit: int) -> list[StoredTask]:
         """Return at most `limit` records that have not started and whose `expires_at` is not after `now`."""
         check_limit(limit)
         instant = to_micros(check_instant(now, "now"))
-        return await self._run("get_expired", _reading.get_expired, instant, limit)
+        return await self._run("get_expired", reading.get_expired, instant, limit)
 
     async def get_next_expiry_at(self) -> datetime | None:
         """Return the earliest `expires_at` of the records that have not started, or None."""
 
         def get(session: Session) -> datetime | None:
-            micros = _reading.scalar(session, _queries.NEXT_EXPIRY)
+            micros = reading.scalar(session, queries.NEXT_EXPIRY)
             return None if micros is None else from_micros(micros)
 
         return await self._run("get_next_expiry_at", get)
 
     async def count_by_status(self) -> dict[TaskStatus, int]:
         """Return how many records there are of each status."""
-        rows = await self._run("count_by_status", Session.fetch, _queries.COUNT_BY_STATUS)
-        return _rows.counts(rows)
+        rows = await self._run("count_by_status", Session.fetch, queries.COUNT_BY_STATUS)
+        return row_format.counts(rows)
 
     async def count_group(self, group: str) -> dict[TaskStatus, int]:
         """Return how many records of a group there are of each status."""
-        return _rows.counts(await self._run("count_group", Session.fetch, _queries.COUNT_GROUP, (group,)))
+        return row_format.counts(await self._run("count_group", Session.fetch, queries.COUNT_GROUP, (group,)))
 
     async def get_ids_ending(self, suffix: str, limit: int) -> Collection[str]:
         """Return up to `limit` of the ids that end with a text; it scans the index of the ids."""
         pattern = "*" + re.sub(r"[*?[]", r"[\g<0>]", suffix)
         return [
             row[0]
-            for row in await self._run("get_ids_ending", Session.fetch, _queries.IDS_LIKE, (pattern, limit))
+            for row in await self._run("get_ids_ending", Session.fetch, queries.IDS_LIKE, (pattern, limit))
         ]
 
     async def survey(self, now: datetime) -> Survey:
@@ -368,7 +357,7 @@ class SqliteQueueStorage(QueueStorage):
         def survey(session: Session) -> Survey:
             # For the warning: only a consumer polls for the writes of others.
             session.data_version()
-            return _reading.survey(session, instant)
+            return reading.survey(session, instant)
 
         return await self._run("survey", survey)
 
@@ -379,8 +368,8 @@ class SqliteQueueStorage(QueueStorage):
 
     async def get_markers(self, tasks: Collection[StoredTask]) -> dict[str, JsonText | None]:
         """Return, by id, those of these tasks whose effect is marked as done, with the result."""
-        wanted = _reading.as_json([(task.id, task.type, effect_key(task)) for task in tasks])
-        rows = await self._run("get_markers", Session.fetch, _queries.GET_MARKERS, (wanted,))
+        wanted = reading.as_json([(task.id, task.type, effect_key(task)) for task in tasks])
+        rows = await self._run("get_markers", Session.fetch, queries.GET_MARKERS, (wanted,))
         return {task_id: None if result is None else JsonText(result) for task_id, result in rows}
 
     @property
@@ -390,24 +379,24 @@ class SqliteQueueStorage(QueueStorage):
 
     async def get_step_names(self, task: StoredTask) -> list[str]:
         """Return the names of the steps of a task, in the order in which they were stored."""
-        return await self._run("get_step_names", _steps.names, task)
+        return await self._run("get_step_names", step_rows.names, task)
 
     async def get_step(self, task: StoredTask, name: str) -> JsonText | None:
         """Return the result of a step, or None."""
-        return await self._run("get_step", _steps.result, task, name)
+        return await self._run("get_step", step_rows.result, task, name)
 
     async def save_steps(self, steps: Sequence[StoredStep]) -> None:
         """Store the steps that are new, of tasks that may still run, in one transaction."""
-        await self._consume("save_steps", _steps.save, list(steps))
+        await self._consume("save_steps", step_rows.save, list(steps))
 
     async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
         """Carry out changes and delete the steps of some tasks in one transaction."""
-        await self._consume("forget_steps", _writing.apply, list(changes), answers.get(), list(task_ids))
+        await self._consume("forget_steps", writing.apply, list(changes), answers.get(), list(task_ids))
 
     async def get_held_ids(self, error_type: str) -> Collection[str]:
         """Return the ids of the active held records with a failure of this type."""
-        piece = _rows.error_piece(error_type)
-        rows = await self._run("get_held_ids", Session.fetch, _queries.HELD_IDS, (piece,))
+        piece = row_format.error_piece(error_type)
+        rows = await self._run("get_held_ids", Session.fetch, queries.HELD_IDS, (piece,))
         return [row[0] for row in rows]
 
     async def take_unreadable(self) -> list[CorruptRecordError]:
@@ -429,7 +418,7 @@ class SqliteQueueStorage(QueueStorage):
             session.claim.renew()
             # The queue asks twice a second, also when it has nothing to write.
             log.poll(session.database)
-            return _reading.changes_elsewhere(session)
+            return reading.changes_elsewhere(session)
 
         return await self._consume("changes_elsewhere", poll)
 

@@ -19,7 +19,7 @@ from durable_queue._core.dependencies import (
     read_facts,
     settle,
 )
-from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, Step, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._ordering import dependencies_first, is_expired
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError

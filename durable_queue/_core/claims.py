@@ -10,7 +10,7 @@ from typing import Protocol
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
-from durable_queue._core.step import Step
+from durable_queue._core.transaction import Step
 from durable_queue._ordering import is_eligible, is_expired, ready_key
 from durable_queue.events import TaskStarted
 from durable_queue.storage import QueueStorage

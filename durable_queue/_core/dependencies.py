@@ -14,7 +14,7 @@ import attrs
 
 from durable_queue._core import transitions
 from durable_queue._core.failures import dependency_failure, is_dependency_failure
-from durable_queue._core.step import CHECKPOINT_EVERY, READ_BATCH, Step, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Step, checkpoint
 from durable_queue._ordering import is_expired, order_key
 from durable_queue.errors import CorruptRecordError
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus

@@ -13,19 +13,13 @@ from durable_queue._core import sentences
 from durable_queue._core.claims import MOST_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import Fact, read_facts
 from durable_queue._core.failures import is_dependency_failure
-from durable_queue._core.requests import REOPENABLE, retries_for
-from durable_queue._core.step import CHECKPOINT_EVERY, Step, checkpoint
+from durable_queue._core.operations import REOPENABLE, retries_for
+from durable_queue._core.transaction import CHECKPOINT_EVERY, Step, checkpoint
 from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
 from durable_queue.clock import EPOCH
 from durable_queue.errors import CorruptRecordError
-from durable_queue.health import (
-    Consumer,
-    Explanation,
-    ExplanationReason,
-    GroupExplanation,
-    ReasonKind,
-    RunState,
-)
+from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+from durable_queue.health import Consumer, RunState
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import traceback
 from datetime import datetime
 
-from durable_queue._checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._compat.records import PAYLOAD_NOTE
-from durable_queue._error_json import text_of
+from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
+from durable_queue._util.error_json import text_of
 from durable_queue.errors import (
     DependencyFailedError,
     FailureKind,
@@ -17,7 +17,7 @@ from durable_queue.errors import (
     TaskParkedError,
     TaskStoppedError,
 )
-from durable_queue.health import DeadReason
+from durable_queue.letters import DeadReason
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
 
 _FRAMES_KEPT = 40

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from durable_queue.storage import KnownDependents, Preconditions
+from durable_queue.changes import KnownDependents, Preconditions
 from durable_queue.tasks import StoredTask, TaskStatus
 
 

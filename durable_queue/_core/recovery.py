@@ -8,13 +8,14 @@ from datetime import timedelta
 import attrs
 
 from durable_queue._core import transitions
+from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import judge_waiting, settle
 from durable_queue._core.failures import stopped_failure
-from durable_queue._core.outcomes import Completed, Interrupted, Outcome, conclude
 from durable_queue._core.scheduling import TaskFactory, replan_runs
-from durable_queue._core.step import Page, Step
+from durable_queue._core.transaction import Page, Step
 from durable_queue._core.transitions import changed
 from durable_queue.clock import later
+from durable_queue.outcomes import Completed, Interrupted, Outcome
 from durable_queue.tasks import StoredTask, TaskStatus
 
 RECOVERY_BATCH = 100

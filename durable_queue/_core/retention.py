@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from datetime import datetime, timedelta
 
-from durable_queue._core.requests import PURGE_BATCH
-from durable_queue._core.step import Step
+from durable_queue._core.operations import PURGE_BATCH
+from durable_queue._core.transaction import Step
 from durable_queue._core.transitions import COMPLETED
 from durable_queue.tasks import StoredTask
 

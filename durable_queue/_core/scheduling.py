@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import settle
 from durable_queue._core.failures import failure_of
-from durable_queue._core.step import Step
+from durable_queue._core.transaction import Step
 from durable_queue._core.transitions import changed
 from durable_queue.clock import later
 from durable_queue.errors import CorruptRecordError

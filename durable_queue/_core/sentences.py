@@ -10,7 +10,8 @@ from datetime import datetime
 from typing import TypeAlias
 
 from durable_queue._ordering import can_expire
-from durable_queue.health import Consumer, Explanation, ExplanationReason, ReasonKind
+from durable_queue.explanations import Explanation, ExplanationReason, ReasonKind
+from durable_queue.health import Consumer
 from durable_queue.tasks import StoredTask, TaskStatus
 
 Cause: TypeAlias = tuple[StoredTask, Sequence[ExplanationReason]]

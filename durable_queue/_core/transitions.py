@@ -11,7 +11,7 @@ from typing import Any
 
 from durable_queue._compat.records import guess_attempts_reset
 from durable_queue._core.failures import cancelled_failure, expired_failure
-from durable_queue._json import JsonText
+from durable_queue._util.json_text import JsonText
 from durable_queue.errors import TaskStateError
 from durable_queue.retry import RetryPolicy
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus

@@ -13,18 +13,20 @@ from datetime import timedelta
 from functools import partial
 
 from durable_queue._core.recovery import note_stopped, recover_batch
-from durable_queue._core.step import Step, checkpoint
-from durable_queue._engine.attempt import LAST_SECOND, Attempt, Stopped
-from durable_queue._engine.dispatch import Dispatcher
+from durable_queue._core.transaction import Step, checkpoint
+from durable_queue._engine.attempts.attempt import LAST_SECOND, Attempt, Stopped
+from durable_queue._engine.attempts.runner import RemoteProcess
+from durable_queue._engine.calls.dispatch import Dispatcher
+from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.faults import Faults
-from durable_queue._engine.ledger import Ledger
-from durable_queue._engine.queries import Retention, Status
-from durable_queue._engine.runner import RemoteProcess
+from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.retention import Retention
 from durable_queue._engine.standby import Standby, outwait_calls
-from durable_queue._engine.subscriptions import Listeners
-from durable_queue._engine.threads import Process, call_in
-from durable_queue._engine.waits import Waits
-from durable_queue._engine.worker import Worker
+from durable_queue._engine.status import Status
+from durable_queue._util.fork import Process
+from durable_queue._util.loops import call_in
 from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RecoveryReport, RunState

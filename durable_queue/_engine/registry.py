@@ -1,4 +1,4 @@
-"""The registered task types with their handlers and options, and the migration of payloads."""
+"""The registered task types, with their handlers and options."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, get_origin
 import attrs
 import cattrs
 
-from durable_queue import _json
-from durable_queue._checks import (
+from durable_queue._core.failures import leaves_of, no_handler
+from durable_queue._engine.attempts.runner import Runner
+from durable_queue._engine.migration import Migrate, migrated
+from durable_queue._util.checks import (
     check_count,
     check_function,
     check_kind,
@@ -21,18 +23,14 @@ from durable_queue._checks import (
     is_coroutine_function,
     is_generator_function,
 )
-from durable_queue._core.failures import leaves_of, no_handler
-from durable_queue._core.outcomes import Interrupted
-from durable_queue._engine.runner import Runner
-from durable_queue._json import JsonText
 from durable_queue.clock import LONGEST_WAIT
 from durable_queue.errors import (
     DuplicateTaskTypeError,
-    PayloadError,
     TaskCancelledError,
     UnknownTaskTypeError,
 )
 from durable_queue.limits import RateLimit
+from durable_queue.outcomes import Interrupted
 from durable_queue.retry import RetryPolicy
 from durable_queue.serialization import PayloadCodec, make_converter, task_type_name
 from durable_queue.tasks import StoredTask
@@ -44,8 +42,6 @@ _Handler = TypeVar("_Handler")
 ErrorGates: TypeAlias = Mapping[type[BaseException], str]
 """Maps exception classes to the gates that they close."""
 
-Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
-"""Takes a payload and its version and returns the payload of the next version."""
 
 RunIn: TypeAlias = Literal["thread", "process"] | Runner
 
@@ -278,7 +274,7 @@ class Registry:
         if run_in == "thread":
             return None
         if run_in == "process":
-            from durable_queue._engine.processes import ProcessRunner  # noqa: PLC0415 - slow to load
+            from durable_queue._runners.process.pool import ProcessRunner  # noqa: PLC0415 - slow to load
 
             return next((one for one in self.runners if isinstance(one, ProcessRunner)), ProcessRunner())
         raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
@@ -390,52 +386,3 @@ def handler_decorator(
         return function
 
     return decorate
-
-
-def migrated(task: StoredTask, newest: int, migrate: Migrate | None) -> JsonText:
-    """Return the payload of a task in the form of another version; the record stays as it is (S16.2).
-
-    Args:
-        task: the record.
-        newest: the version that is wanted.
-        migrate: migrates by one version; None where older payloads decode as they are.
-
-    Raises:
-        PayloadError: the payload is newer or not a JSON object, or `migrate` failed; the message has no values.
-    """
-    if not 1 <= task.payload_version <= newest:
-        raise PayloadError(
-            f"the payload has version {task.payload_version}, the type {task.type!r} has version {newest} here"
-        )
-    if migrate is None:
-        return task.payload_text
-    text = task.payload_text
-    payload = task.payload
-    for version in range(task.payload_version, newest):
-        text = _migrate_once(task.type, payload, version, migrate)
-        # Decode again, so that calls of `migrate` share no objects.
-        payload = _json.decode(text)
-    return text
-
-
-def _migrate_once(name: str, payload: dict[str, Any], version: int, migrate: Migrate) -> JsonText:
-    what = f"the payload of type {name!r} could not be migrated from version {version} to {version + 1}"
-    path = "$"
-    try:
-        changed = migrate(payload, version)
-        if isinstance(changed, dict):
-            return _json.encode(changed)
-    except (KeyboardInterrupt, SystemExit):
-        raise
-    except PayloadError as error:
-        reason, path, trace = error.reason, error.path, error.__traceback__
-    except BaseException as error:  # noqa: BLE001 - whatever the application's function raises
-        # Only the class and traceback: the text of a KeyError would expose payload data.
-        reason, trace = type(error).__name__, error.__traceback__
-    else:
-        reason, trace = f"migrate returned {type(changed).__name__} instead of a dict", None
-    try:
-        raise PayloadError(f"{what}: {reason}", path).with_traceback(trace)
-    finally:
-        # Break the cycle of traceback and frame, which would keep the payload alive.
-        del trace

@@ -1,22 +1,15 @@
-"""Everything that waits for the queue: subscribers to events, callers of `wait`, and `drain` and `stop`."""
+"""The stream of events that `DurableQueue.subscribe` returns."""
 
 from __future__ import annotations
 
 import asyncio
-import weakref
 from collections import deque
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from datetime import datetime, timedelta
+from collections.abc import Callable
+from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Generic, Self, TypeVar, cast
 
-from durable_queue._core.step import Step
-from durable_queue.clock import QueueClock, within
-from durable_queue.errors import QueueClosedError, TaskNotFoundError
-from durable_queue.events import EventsMissed, QueueEvent, TaskEnqueued
-from durable_queue.mailbox import News
-from durable_queue.tasks import TERMINAL_STATUSES, StoredTask
+from durable_queue.events import EventsMissed, QueueEvent
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -105,142 +98,3 @@ class Subscription(Generic[Event_co]):
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
-
-
-class Waiter:
-    """One caller that waits for tasks.
-
-    Attributes:
-        left: the ids of those that have not ended.
-        ended: the records of the others.
-        done: None, or the error to raise. As a result: asyncio would log an exception that comes as the caller leaves.
-        needs_consumer: whether the wait began outside the consumer, and fails when there is none.
-    """
-
-    needs_consumer = False
-
-    def __init__(self, ids: Iterable[str]) -> None:
-        self.left = set(ids)
-        self.ended: dict[str, StoredTask] = {}
-        self.done: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        if not self.left:
-            self.finish(None)
-
-    def finish(self, error: Exception | None) -> None:
-        """End the wait, unless it has ended."""
-        if not self.done.done():
-            self.done.set_result(error)
-
-
-class Listeners:
-    """Tells those who wait about each stored step; the queue itself never waits for them (S11.1).
-
-    Attributes:
-        conditions: what the callers of `until` wait for.
-        waits: who waits for a task, by its id.
-        is_closed: whether the streams have ended.
-        on_stored: called with each stored step, if it is set.
-    """
-
-    def __init__(self, clock: QueueClock) -> None:
-        self.conditions: dict[asyncio.Future[None], Callable[[], bool]] = {}
-        self._clock = clock
-        # Weak, so that a subscriber that never leaves its `with` block can be collected with its buffer.
-        self._subscriptions: set[weakref.ref[Subscription]] = set()
-        self.waits: dict[str, set[Waiter]] = {}
-        self.on_stored: Callable[[Step], None] | None = None
-        self.is_closed = False
-
-    def publish(self, step: Step) -> None:
-        """Deliver the events of a stored step, and end the waits for the tasks that it has ended."""
-        if self._subscriptions:
-            for event in step.events():
-                self.emit(event)
-        if self.on_stored is not None:
-            self.on_stored(step)
-        if self.waits:
-            for task_id, task, _, _ in step.journal:
-                if task is None or task.status in TERMINAL_STATUSES:
-                    self.end_waits(
-                        task_id, task or TaskNotFoundError(task_id, f"task {task_id!r} was deleted")
-                    )
-
-    def end_waits(self, task_id: str, end: StoredTask | Exception) -> None:
-        """Give a terminal record, or an error, to those who wait for a task."""
-        for waiter in self.waits.pop(task_id, ()):
-            waiter.left.remove(task_id)
-            if isinstance(end, Exception):
-                waiter.finish(end)
-            else:
-                waiter.ended[task_id] = end
-                if not waiter.left:
-                    waiter.finish(None)
-
-    def announce(self, news: News) -> None:
-        """Deliver `TaskEnqueued` for the tasks that others have stored (S19.9)."""
-        if self._subscriptions:
-            now = self._clock.now()
-            for task_id, task_type in news.arrivals:
-                self.emit(TaskEnqueued(at=now, task_id=task_id, task_type=task_type))
-            if news.more:
-                self.emit(EventsMissed(at=now, count=news.more), TaskEnqueued)
-
-    def close(self) -> None:
-        """End all event streams and all waits for tasks."""
-        self.is_closed = True
-        for reference in list(self._subscriptions):
-            if subscription := reference():
-                subscription.end()
-        for task_id in list(self.waits):
-            self.end_waits(task_id, QueueClosedError("the queue was closed while a task was waited for"))
-
-    def subscribe(self, wanted: tuple[type[QueueEvent], ...], buffer: int) -> Subscription[Any]:
-        """Open a subscription.
-
-        Raises:
-            QueueClosedError: the streams have ended.
-            TypeError: something wanted is no event class.
-            ValueError: the buffer holds nothing.
-        """
-        if self.is_closed:
-            raise QueueClosedError("the queue is closed; it announces nothing more")
-        for kind in wanted:
-            if not (isinstance(kind, type) and issubclass(kind, QueueEvent)):
-                raise TypeError("subscribe takes event classes, for example TaskCompleted")
-        if buffer < 1:
-            raise ValueError("buffer must be at least 1")
-        subscription = Subscription(wanted, buffer, self._clock.now)
-        self._subscriptions.add(weakref.ref(subscription, self._subscriptions.discard))
-        return subscription
-
-    def emit(self, event: QueueEvent, kind: type[QueueEvent] | None = None) -> None:
-        """Put an event into every buffer that wants its class, or the `kind` that it stands for."""
-        for reference in list(self._subscriptions):
-            subscription = reference()
-            if subscription is None or subscription.has_ended:
-                self._subscriptions.discard(reference)
-            else:
-                subscription.deliver(event, kind)
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        """Return once a condition holds; it is evaluated at each `check_conditions`."""
-        while not condition():
-            future = asyncio.get_running_loop().create_future()
-            self.conditions[future] = condition
-            try:
-                await future
-            finally:
-                del self.conditions[future]
-
-    async def holds_within(self, condition: Callable[[], bool], limit: timedelta | None) -> bool:
-        """Return whether a condition has come to hold within a time."""
-        with suppress(TimeoutError):
-            await within(self._clock, limit, self.until(condition), "")
-        return condition()
-
-    def check_conditions(self) -> None:
-        """Wake the callers of `until` whose condition holds."""
-        # Evaluated here, so that a drain of thousands of tasks is not woken for each of them.
-        for future, condition in self.conditions.items():
-            if not future.done() and condition():
-                future.set_result(None)

@@ -1,4 +1,4 @@
-"""Threads for plain-function handlers, calls from threads into the event loop, and fork detection.
+"""Threads for plain-function handlers.
 
 The threads are daemons. The standard pool joins its threads at exit, so one handler that never returns would keep the
 program from ending.
@@ -9,43 +9,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import os
-import sys
 import threading
-import traceback
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
-from typing import Any, ClassVar, NoReturn
+from typing import Any
 
-from durable_queue.errors import QueueStateError
+from durable_queue._util.fork import Process
 
 IDLE_SECONDS = 10.0
 """How long a thread without work is kept."""
-
-
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    """Return the event loop that the caller runs in, or None."""
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
-
-
-def is_in(loop: asyncio.AbstractEventLoop) -> bool:
-    """Whether the caller runs in this event loop."""
-    return running_loop() is loop
-
-
-def call_in(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> None:
-    """Call a function in an event loop: directly from inside it, else scheduled; a no-op if the loop is closed."""
-    if is_in(loop):
-        callback(*arguments)
-        return
-    with contextlib.suppress(RuntimeError):
-        loop.call_soon_threadsafe(callback, *arguments)
 
 
 class Returned:
@@ -190,62 +165,3 @@ def _set_exception(done: asyncio.Future[Any], error: BaseException) -> None:
 def _set_result(done: asyncio.Future[Returned], returned: Returned) -> None:
     if not done.cancelled():
         done.set_result(returned)
-
-
-class Process:
-    """Identifies the process that created an object, so that its use in a forked child can be detected.
-
-    A child has no copy of the queue's threads, and its event loop shares descriptors with the parent's: running that
-    loop would take the parent's wake-ups away.
-
-    Attributes:
-        current: this process.
-        is_parent: whether the caller is a child that was forked from it.
-    """
-
-    current: ClassVar[Process]
-    is_parent = False
-
-    def check(self) -> None:
-        """Raise QueueStateError in a forked child."""
-        if self.is_parent:
-            raise QueueStateError(
-                "the queue was opened in another process, the one that this was forked from; "
-                "make a queue and open a storage in a process of its own, or enqueue in the parent"
-            )
-
-    def exit_child(self, error: BaseException | None = None) -> None:
-        """Exit a child that was forked inside a handler when the handler ends, as `multiprocessing` does."""
-        if self.is_parent and not _has_reentered_loop():
-            _exit_process(error)
-
-
-def _after_fork() -> None:
-    Process.current.is_parent = True
-    Process.current = Process()
-
-
-Process.current = Process()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
-
-
-def _has_reentered_loop() -> bool:
-    """Whether a child that was forked outside the handler runs its copy of the loop, to shut it down."""
-    # A loop that was running at the fork does not count as running in the child; one that was entered again does.
-    return running_loop() is not None
-
-
-def _exit_process(error: BaseException | None) -> NoReturn:
-    """Exit with the status for the error, without running the clean-up inherited from the parent."""
-    status = 0
-    try:
-        if isinstance(error, SystemExit) and (error.code is None or isinstance(error.code, int)):
-            status = error.code or 0
-        elif error is not None:
-            status = 1
-            traceback.print_exception(error)
-        sys.stdout.flush()
-        sys.stderr.flush()
-    finally:
-        os._exit(status & 0xFF)

@@ -14,7 +14,7 @@ from urllib.parse import urlencode
 import attrs
 from starlette.exceptions import HTTPException
 
-from durable_queue._checks import check_name
+from durable_queue._util.checks import check_name
 from durable_queue.tasks import StoredTask
 from durable_queue.web._selection import STATES, VERBS, Selection, Verb
 

@@ -38,7 +38,7 @@ ADAPTER_MODULES = [name for name in MODULES if name.split(".")[0] != "durable_qu
 
 
 def component(module):
-    """Return the top-level component of a module: `_core` for `durable_queue._core.step`."""
+    """Return the top-level component of a module: `_core` for `durable_queue._core.transaction`."""
     return module.removeprefix("durable_queue").lstrip(".").split(".")[0]
 
 
@@ -131,7 +131,7 @@ def test_what_is_installed_needs_no_test_tool(module):
         ("import durable_queue_sqlite", ["cronsim", "zoneinfo", "filelock"]),
         (
             "import durable_queue_sqlite",
-            ["durable_queue._engine.remembered", "multiprocessing", "distributed", "starlette"],
+            ["durable_queue._engine.attempts.steps", "multiprocessing", "distributed", "starlette"],
         ),
         ("import durable_queue.testing", ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis"]),
         ("import durable_queue_sqlite", ["pytest", "hypothesis", "freezegun", "contract_tests"]),

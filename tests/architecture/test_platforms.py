@@ -11,7 +11,7 @@ IMPORT_WITHOUT_POSIX = """
     import importlib, os, signal, sys, time
     # These choose by the name of the system, which stays what it is.
     import distributed, freezegun, hypothesis, psutil, pytest
-    import durable_queue._command.run, durable_queue_sqlite
+    import durable_queue._command.jobs.run, durable_queue_sqlite
 
     for number in signal.Signals:
         if number.name not in ("SIGABRT", "SIGFPE", "SIGILL", "SIGINT", "SIGSEGV", "SIGTERM"):

@@ -18,11 +18,11 @@ DECODERS_THAT_RUN_CODE = {
     "ruamel",
 }
 PICKLES_CALLS = {
-    "durable_queue._engine.child": "pickle",
-    "durable_queue._engine.cluster_call": "cloudpickle",
-    "durable_queue._engine.importing": "pickle",
-    "durable_queue._engine.processes": "pickle",
-    "durable_queue._engine.remote": "pickle",
+    "durable_queue._runners.process.child": "pickle",
+    "durable_queue._runners.dask.call": "cloudpickle",
+    "durable_queue._runners.importing": "pickle",
+    "durable_queue._runners.process.pool": "pickle",
+    "durable_queue._runners.remote": "pickle",
 }
 """For `run_in`: they unpickle only what the program's own processes or cluster send, never anything stored."""
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}

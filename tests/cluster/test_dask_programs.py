@@ -7,7 +7,7 @@ import sys
 from datetime import timedelta
 
 from durable_queue import ReasonKind, RetryPolicy
-from durable_queue._engine.cluster import AHEAD
+from durable_queue._runners.dask.watch import AHEAD
 from durable_queue.dask import DaskRunner
 from tests.cluster.conftest import cuts_connections, until
 from tests.cluster.jobs import Job, work
@@ -117,8 +117,8 @@ async def test_an_error_of_a_local_class_keeps_it(make, cluster):
 @needs_posix
 async def test_a_scheduler_that_hangs_closes_the_gate(make, cluster, tmp_path, monkeypatch):
     """S21.6: long before the connection is given up."""
-    monkeypatch.setattr("durable_queue._engine.cluster.ANSWER_WITHIN", 600)
-    monkeypatch.setattr("durable_queue._engine.cluster.SILENT_AFTER", 0.2)
+    monkeypatch.setattr("durable_queue._runners.dask.watch.ANSWER_WITHIN", 600)
+    monkeypatch.setattr("durable_queue._runners.dask.watch.SILENT_AFTER", 0.2)
 
     async def is_held_back():
         return ReasonKind.GATE in [reason.kind for reason in (await queue.explain("b")).reasons]
@@ -159,7 +159,7 @@ async def test_a_scheduler_that_hangs_is_lost(make, cluster, tmp_path, block, mo
         await queue.enqueue(Job(str(tmp_path)))
         await until(lambda: queue.progress_of("a") is not None)
         for name in ("SILENT_AFTER", "CONNECT_WITHIN", "STOP_WITHIN"):
-            monkeypatch.setattr(f"durable_queue._engine.cluster.{name}", 0.3)
+            monkeypatch.setattr(f"durable_queue._runners.dask.watch.{name}", 0.3)
         cluster.scheduler.send_signal(signal.SIGSTOP)
         try:
             task = await queue.wait("a", timeout=1.5 * LONG)

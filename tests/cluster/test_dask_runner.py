@@ -20,7 +20,7 @@ from durable_queue import (
     RetryPolicy,
     TaskStatus,
 )
-from durable_queue._engine.cluster import AHEAD
+from durable_queue._runners.dask.watch import AHEAD
 from durable_queue.dask import DaskRunner
 from durable_queue.testing import WRITES, FlakyStorage, crash
 from tests.cluster.conftest import cuts_connections, until

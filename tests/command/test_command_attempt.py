@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from durable_queue._command.attempt import JobFailedError, JobRunner, ShellJob
-from durable_queue._command.jobfile import read_job_file
-from durable_queue._command.process import Processes
+from durable_queue._command.jobs.attempt import JobFailedError, JobRunner, ShellJob
+from durable_queue._command.jobs.jobfile import read_job_file
+from durable_queue._command.jobs.process import Processes
 from tests.command.conftest import job
 from tests.platforms import (
     needs_linux,

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue._command.jobfile import Job, JobFileError, read_job_file
+from durable_queue._command.jobs.jobfile import Job, JobFileError, read_job_file
 from durable_queue.tasks import DependencyFailurePolicy
 from tests.command.conftest import job
 from tests.platforms import IS_WINDOWS

@@ -84,7 +84,7 @@ def test_deleted_logs_fail_no_job(bench):
 
 @removes_open_files
 def test_a_database_deleted_during_the_run_ends_it(bench, monkeypatch):
-    monkeypatch.setattr("durable_queue._command.run._LOST_SECONDS", 0)
+    monkeypatch.setattr("durable_queue._command.jobs.run._LOST_SECONDS", 0)
     bench.write(step("a", then="os.remove('jobs.queue.db')"), step("b", "a"))
     ended = bench.run()
 

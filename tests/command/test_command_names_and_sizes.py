@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue._command import jobfile
-from durable_queue._command.jobfile import JobFileError, read_job_file
+from durable_queue._command.jobs import jobfile
+from durable_queue._command.jobs.jobfile import JobFileError, read_job_file
 
 
 def read(folder, name, needed=None):

@@ -13,10 +13,10 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from durable_queue._command import attempt
-from durable_queue._command.jobfile import Job
-from durable_queue._command.leftovers import TASK_VARIABLE, end_leftovers
-from durable_queue._command.process import NotStartedError, Processes, describe_status
+from durable_queue._command.jobs import attempt
+from durable_queue._command.jobs.jobfile import Job
+from durable_queue._command.jobs.leftovers import TASK_VARIABLE, end_leftovers
+from durable_queue._command.jobs.process import NotStartedError, Processes, describe_status
 from tests.command.conftest import WAIT, job, script
 from tests.platforms import (
     IS_WINDOWS,

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from durable_queue import QueueStorageFailure, TaskEnqueued, TaskFailed, TaskFailure, TaskStarted
-from durable_queue._command.jobfile import Job
-from durable_queue._command.logs import describe_begin, last_output, log_name, open_log, write_mark
-from durable_queue._command.report import Report, stamped
+from durable_queue._command.jobs.jobfile import Job
+from durable_queue._command.jobs.logs import describe_begin, last_output, log_name, open_log, write_mark
+from durable_queue._command.jobs.report import Report, stamped
 from durable_queue._display import describe_duration
 from tests.platforms import IS_WINDOWS
 

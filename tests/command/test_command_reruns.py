@@ -172,7 +172,7 @@ KILL_AT_EACH_WRITE = """
 import itertools, os, shutil, sys
 from durable_queue import DurableQueue
 from durable_queue.__main__ import main
-from durable_queue._command.run import Journal, SqliteQueueStorage
+from durable_queue._command.jobs.run import Journal, SqliteQueueStorage
 
 def count():
     if next(writes) == number:

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from durable_queue._command.jobfile import JobFileError, read_job_file
-from durable_queue._command.toml_lines import KeyLines
+from durable_queue._command.jobs.jobfile import JobFileError, read_job_file
+from durable_queue._command.jobs.toml_lines import KeyLines
 from tests.command.conftest import job
 from tests.platforms import not_on_windows
 

@@ -38,7 +38,7 @@ class TestSqliteQueueStorage(QueueStorageContract):
     @pytest.fixture
     def lose_claim(self, tmp_path, monkeypatch):
         """Delete the file that is locked, which Windows does not allow, on a system that cannot lock the folder."""
-        monkeypatch.setattr("durable_queue_sqlite._ofd.ABI", None)
+        monkeypatch.setattr("durable_queue_sqlite._file.ofd.ABI", None)
 
         async def lose_claim(storage):
             (tmp_path / "queue.db.lock").unlink()

@@ -6,9 +6,10 @@ import attrs
 
 from durable_queue import RetryPolicy, TaskFailure, TaskStarted, TaskStatus
 from durable_queue._core.claims import ReadyCache, claim_next
+from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, judge_waiting, settle
-from durable_queue._core.outcomes import Completed, Failed, conclude
 from durable_queue._core.recovery import review
+from durable_queue.outcomes import Completed, Failed
 from tests.core.world import EARLIER, NOW, RUN, World, new_step, record
 
 RUNNING = TaskStatus.RUNNING

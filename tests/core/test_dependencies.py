@@ -6,8 +6,9 @@ import pytest
 
 from durable_queue import TaskCancelled, TaskFailed, TaskFailure, TaskStatus
 from durable_queue._core import dependencies, transitions
+from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
-from durable_queue._core.outcomes import Completed, Failed, conclude
+from durable_queue.outcomes import Completed, Failed
 from tests.core.world import CANCEL, NOW, POLICIES, World, expected_status, new_step, record, stranded
 
 NAMES = "abcd"

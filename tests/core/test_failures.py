@@ -75,7 +75,7 @@ def test_each_reason_belongs_to_one_status():
 
 
 EARLIER_TRACE = """\
-  File "/lib/durable_queue/_engine/attempt.py", line 158, in _run
+  File "/lib/durable_queue/_engine/attempts/attempt.py", line 158, in _run
     instance = task_type.decode(self.task)
   File "/lib/durable_queue/_engine/registry.py", line 150, in decode
     return self.codec.decode(task.payload_text)

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 from durable_queue import DependencyFailurePolicy, Save, StoredTask, TaskStatus, Update
 from durable_queue._core.dependencies import Fact
-from durable_queue._core.step import Step
+from durable_queue._core.transaction import Step
 from durable_queue.errors import CorruptRecordError
 
 CANCEL, FAIL, RUN = DependencyFailurePolicy.CANCEL, DependencyFailurePolicy.FAIL, DependencyFailurePolicy.RUN

@@ -11,7 +11,8 @@ from threading import Event
 import pytest
 
 from durable_queue import StorageError
-from durable_queue_sqlite import SqliteQueueStorage, _maintenance, _opening
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file import maintenance, opening
 from tests.faults.injectors import DAMAGED
 from tests.sqlite.support import execute, names, task
 
@@ -72,7 +73,7 @@ async def test_a_name_that_the_system_refuses(tmp_path, source, name):
 
 async def test_a_locked_file_is_not_copied(tmp_path, monkeypatch):
     """S2.1: without a log, a writer keeps readers out."""
-    monkeypatch.setattr(_opening, "BUSY_SECONDS", 0)
+    monkeypatch.setattr(opening, "BUSY_SECONDS", 0)
     async with SqliteQueueStorage(tmp_path / "app.db", shared=True) as storage:
         with closing(sqlite3.connect(storage.path)) as other:
             other.execute("BEGIN EXCLUSIVE")
@@ -114,7 +115,7 @@ async def test_a_cancelled_backup_ends_without_a_word(tmp_path, source, monkeypa
         began.set()
         released.wait()
 
-    monkeypatch.setattr(_maintenance, "_begin_snapshot", hold)
+    monkeypatch.setattr(maintenance, "_begin_snapshot", hold)
     copying = asyncio.ensure_future(source.backup(tmp_path / "new.db"))
     await asyncio.to_thread(began.wait)
     for _ in range(times):

@@ -5,8 +5,9 @@ import sys
 import pytest
 
 from durable_queue import StorageError
-from durable_queue_sqlite import SqliteQueueStorage, _opening
-from durable_queue_sqlite._schema import MIGRATIONS
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file import opening
+from durable_queue_sqlite._sql.schema import MIGRATIONS
 from tests.sqlite.support import execute, ids, listing, run_python, start_python, task, with_mount
 
 # SQLite asks it now and then; it ends the process as soon as there is something to be undone.
@@ -84,7 +85,7 @@ DIES = """
     import asyncio, os, sys
     from durable_queue_sqlite import SqliteQueueStorage, _opening
 
-    def migrate(database, path, migrate=_opening.migrate):
+    def migrate(database, path, migrate=opening.migrate):
         commits = []
 
         def trace(statement):
@@ -97,7 +98,7 @@ DIES = """
         migrate(database, path)
         os._exit(0)
 
-    _opening.migrate = migrate
+    opening.migrate = migrate
     asyncio.run(SqliteQueueStorage(sys.argv[1], shared=True).__aenter__())
 """
 
@@ -187,7 +188,7 @@ def test_a_file_that_is_mounted_alone_is_refused(tmp_path):
 async def test_a_mounted_file_is_told_by_its_name(tmp_path, monkeypatch):
     """S2.1: the system's list writes blanks as octal digits; a system without the list refuses nothing."""
     file, mounts = tmp_path / "my queue.db", tmp_path / "mountinfo"
-    monkeypatch.setattr(_opening, "_MOUNTS", mounts)
+    monkeypatch.setattr(opening, "_MOUNTS", mounts)
     async with SqliteQueueStorage(file):
         pass
     place = str(file).replace(" ", r"\040")

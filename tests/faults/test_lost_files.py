@@ -120,7 +120,7 @@ async def test_a_deleted_lock_file_is_made_anew(file, storage, open_queue, clock
 async def unlocked(open_queue, file, monkeypatch):
     """A queue whose lock file was deleted while it runs a task; with the handler and the id of that task."""
     # Other queues stand for an earlier release, which looks only at the lock file.
-    monkeypatch.setattr("durable_queue_sqlite._folder_lock.FolderLock.is_locked", lambda _: False)
+    monkeypatch.setattr("durable_queue_sqlite._file.folder_lock.FolderLock.is_locked", lambda _: False)
     handler = Handler()
     queue = await open_queue(handler)
     task_id = await queue.enqueue(Work(1), retry_policy=RetryPolicy.fixed(max_attempts=2, delay=timedelta(0)))

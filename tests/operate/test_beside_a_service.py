@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from durable_queue import BlockingQueue, TaskStateError
-from durable_queue._command.logs import open_log
+from durable_queue._command.jobs.logs import open_log
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue.mailbox import Request
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._claim import ConsumerClaim
+from durable_queue_sqlite._file.consumer_lock import ConsumerClaim
 from tests.operate.support import execute, states, store, store_earlier_release, task
 
 UNSAFE, SAFE = (3, 40, 1), (3, 51, 3)
@@ -127,7 +127,7 @@ def test_every_process_has_the_same_warning(service, monkeypatch, version):
 @pytest.mark.parametrize(("version", "ask"), [(UNSAFE, False), (UNSAFE, True), (SAFE, False)])
 @pytest.mark.integration
 def test_the_dashboard_writes_only_where_that_is_safe_or_wanted(service, monkeypatch, version, ask):
-    from durable_queue._command import web_source as source  # noqa: PLC0415 - needs the extra `web`
+    from durable_queue._command.operate import web_source as source  # noqa: PLC0415 - needs the extra `web`
 
     async def look(queue):
         return await asyncio.gather(queue.explain("id-a"), queue.health(), queue.progress())

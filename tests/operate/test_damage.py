@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from durable_queue_sqlite import _maintenance
-from durable_queue_sqlite._schema import with_prefix
+from durable_queue_sqlite._file import maintenance
+from durable_queue_sqlite._sql.schema import with_prefix
 from tests.operate.support import FUTURE, nightly, store, store_earlier_release, task
 from tests.platforms import not_on_windows
 
@@ -115,8 +115,8 @@ def test_a_backup_asks_macos_for_a_full_fsync(cli, monkeypatch):
 
     store(*nightly())
     monkeypatch.setattr(sqlite3, "connect", partial(connect, factory=Source))
-    monkeypatch.setattr(_maintenance, "sys", SimpleNamespace(platform="darwin"))
-    monkeypatch.setattr(_maintenance, "fcntl", SimpleNamespace(F_FULLFSYNC="folder", fcntl=fcntl))
+    monkeypatch.setattr(maintenance, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(maintenance, "fcntl", SimpleNamespace(F_FULLFSYNC="folder", fcntl=fcntl))
     cli("backup q.db copy.db")
     assert synced == [("copy", True), ("folder", True)]
 

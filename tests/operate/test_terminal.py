@@ -137,7 +137,8 @@ def test_a_reader_that_left_before_the_first_line():
 
 def test_the_options_of_run(cli, monkeypatch):
     monkeypatch.setattr(
-        "durable_queue._command.run.run_file", lambda *given, **named: (*given, named["jobs"], named["plan"])
+        "durable_queue._command.jobs.run.run_file",
+        lambda *given, **named: (*given, named["jobs"], named["plan"]),
     )
     for option in ("-j4", "--jobs 4", "--job 4", "--jo=4", "--j 4"):
         assert cli(f"run n.toml a {option} --d x b -n").status == (

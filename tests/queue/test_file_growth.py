@@ -6,7 +6,8 @@ from contextlib import closing
 import pytest
 
 from durable_queue import DurableQueue, TaskCompleted
-from durable_queue_sqlite import SqliteQueueStorage, _opening
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file import opening
 from tests.queue.common import SECOND
 from tests.queue.handlers import succeed
 from tests.support import Anything
@@ -40,7 +41,7 @@ async def test_a_log_that_a_reader_kept_long_shrinks_when_the_reader_has_gone(
     """S10.11: idle for a second, the queue has the log within its bound again, without a write; close removes it."""
     file = tmp_path / "queue.db"
     # The real bound, 64 MiB, is one of the settings in `test_the_connection_is_set_up`; this one costs fewer bytes.
-    monkeypatch.setattr(_opening, "WAL_LIMIT", 8 * MIB)
+    monkeypatch.setattr(opening, "WAL_LIMIT", 8 * MIB)
     async with SqliteQueueStorage(file) as storage:
         queue = DurableQueue(storage, clock=clock)
         queue.register(Anything, succeed)

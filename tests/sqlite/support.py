@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import Save, StoredTask, TaskStatus
-from durable_queue_sqlite import _schema
+from durable_queue_sqlite._sql import schema
 
 T0 = datetime(2026, 3, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
@@ -152,7 +152,7 @@ def run_python(code, *arguments, within=()):
 
 
 def undo_migrations(path, version, prefix=""):
-    for statement in reversed([one for step in _schema.MIGRATIONS[version:] for one in step]):
+    for statement in reversed([one for step in schema.MIGRATIONS[version:] for one in step]):
         verb, kind, name, *rest = statement.split()
         undo = (
             f"DROP {kind} {prefix}{name}"

@@ -4,7 +4,8 @@ import attrs
 import pytest
 
 from durable_queue import PayloadError, Save, TaskStatus
-from durable_queue_sqlite import SqliteQueueStorage, _reading
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._sql import reading
 from tests.sqlite.support import HOUR, SECOND, T0, count_steps, execute, ids, save_all, task, waiting
 
 MEBIBYTE = 1024 * 1024
@@ -45,7 +46,7 @@ async def test_large_payloads_end_the_head(path, lengths, count, is_all):
 
 async def test_a_head_after_many_have_come_due(storage, monkeypatch):
     """C5.10, C5.12: however many come due at once, or are due no more, the head and its end are exact."""
-    monkeypatch.setattr(_reading, "STAGING_BATCH", 10)
+    monkeypatch.setattr(reading, "STAGING_BATCH", 10)
     records = [
         task(f"t{number:02}", priority=number, sequence=number, next_attempt_at=T0 + number * SECOND)
         for number in range(35)

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, QueueInUseError, RunState
-from durable_queue_sqlite import SqliteQueueStorage, _ofd
-from durable_queue_sqlite._claim import ConsumerClaim
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file import ofd
+from durable_queue_sqlite._file.consumer_lock import ConsumerClaim
 from tests.platforms import not_on_windows, removes_open_files
 from tests.queue.handlers import Threaded
 from tests.queue.two_programs import until
@@ -58,7 +59,7 @@ def test_a_forked_child_does_not_keep_the_claim_of_its_dead_parent(path):
     path.touch()
     program = """
         import os, sys, time
-        from durable_queue_sqlite._claim import ConsumerClaim
+        from durable_queue_sqlite._file.consumer_lock import ConsumerClaim
 
         claim, parent = ConsumerClaim(sys.argv[1]), os.getpid()
         claim.acquire()
@@ -160,7 +161,7 @@ def test_the_lock_structure_of_macos():
             ("l_whence", ctypes.c_short),
         )
 
-    assert _ofd.ABIS["darwin"].pack(3, 2**40, 510) == bytes(Flock(l_type=3, l_start=2**40, l_len=510))
+    assert ofd.ABIS["darwin"].pack(3, 2**40, 510) == bytes(Flock(l_type=3, l_start=2**40, l_len=510))
 
 
 @removes_open_files

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from durable_queue import StorageError
-from durable_queue.storage import Save, Update
+from durable_queue.changes import Save, Update
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import T0, descriptors, ids, names, other_connection, run_python, task
 
@@ -203,7 +203,7 @@ async def test_no_data_in_the_log(path, caplog):
 
 async def test_a_file_system_without_write_ahead_logging_will_do(path, tmp_path, monkeypatch):
     """S10.10: where write-ahead logging is refused, the storage works in the mode that is left."""
-    monkeypatch.setattr("durable_queue_sqlite._opening._JOURNAL", "PRAGMA journal_mode = DELETE")
+    monkeypatch.setattr("durable_queue_sqlite._file.opening._JOURNAL", "PRAGMA journal_mode = DELETE")
     async with SqliteQueueStorage(path) as storage:
         await storage.apply([Save(task("a"))])
 

@@ -14,8 +14,10 @@ from types import SimpleNamespace
 import pytest
 
 from durable_queue import SchemaTooNewError, StorageError
-from durable_queue_sqlite import SqliteQueueStorage, _opening, _schema
-from durable_queue_sqlite._schema import APPLICATION_ID, MIGRATIONS
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file import opening
+from durable_queue_sqlite._sql import schema
+from durable_queue_sqlite._sql.schema import APPLICATION_ID, MIGRATIONS
 from tests.sqlite.support import descriptors, execute, listing, other_connection, run_python, save_all, task
 
 
@@ -77,7 +79,7 @@ async def test_a_damaged_page_is_found_in_a_small_file(path):
 
 async def test_damage_met_later_is_an_error_of_that_call(path, monkeypatch):
     """S7.3: damage in a file too large to be looked through at open is an error of the call that meets it."""
-    monkeypatch.setattr(_opening, "_CHECKED_WHOLE", 0)
+    monkeypatch.setattr(opening, "_CHECKED_WHOLE", 0)
     await fill(path, 50)
     page = execute(path, "SELECT rootpage FROM sqlite_master WHERE name = 'payloads'")[0][0]
     with path.open("r+b") as file:
@@ -151,7 +153,7 @@ async def test_a_failure_after_the_file_was_opened_closes_it(path, tmp_path, mon
     def fail(*_):
         raise sqlite3.OperationalError("injected")
 
-    monkeypatch.setattr(_opening, "migrate", fail)
+    monkeypatch.setattr(opening, "migrate", fail)
     with pytest.raises(StorageError, match="open failed: injected") as failed:
         await SqliteQueueStorage.open(path)
 
@@ -162,7 +164,7 @@ async def test_a_failure_after_the_file_was_opened_closes_it(path, tmp_path, mon
 async def test_a_writer_delays_the_change_of_the_journal_mode(path, monkeypatch):
     """S7.9: SQLite does not wait where it changes the mode of a file that somebody writes, so the storage does."""
     with closing(sqlite3.connect(path, isolation_level=None, check_same_thread=False)) as writer:
-        _schema.migrate(writer, str(path))
+        schema.migrate(writer, str(path))
         writer.execute("BEGIN IMMEDIATE")
         waits = []
 
@@ -170,7 +172,7 @@ async def test_a_writer_delays_the_change_of_the_journal_mode(path, monkeypatch)
             waits.append(seconds)
             writer.execute("COMMIT")
 
-        monkeypatch.setattr(_opening, "time", SimpleNamespace(**vars(time) | {"sleep": wait}))
+        monkeypatch.setattr(opening, "time", SimpleNamespace(**vars(time) | {"sleep": wait}))
         async with SqliteQueueStorage(path) as storage:
             await storage.save(task("a"))
 

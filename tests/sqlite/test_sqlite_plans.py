@@ -8,13 +8,14 @@ from contextlib import closing
 import pytest
 
 from durable_queue import Save, TaskStatus
-from durable_queue_sqlite import SqliteQueueStorage, _queries, _schema, _statements
-from durable_queue_sqlite._schema import with_prefix
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._sql import queries, schema, statements
+from durable_queue_sqlite._sql.schema import with_prefix
 from tests.sqlite.support import T0, other_connection, task
 
 STATEMENTS = {
     name: value if isinstance(value, str) else value[max(value)]
-    for name, value in (vars(_statements) | vars(_queries)).items()
+    for name, value in (vars(statements) | vars(queries)).items()
     if name.isupper()
     and not name.startswith("_")
     and isinstance(value, (str, dict))
@@ -97,7 +98,7 @@ def _database(file):
 @pytest.fixture(name="shared", scope="module")
 def _shared():
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
-        _schema.migrate(with_prefix(database), ":memory:")
+        schema.migrate(with_prefix(database), ":memory:")
         yield with_prefix(database)
 
 

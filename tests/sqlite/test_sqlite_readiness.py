@@ -4,7 +4,8 @@ import asyncio
 from datetime import timedelta
 
 from durable_queue import Save, TaskStatus
-from durable_queue_sqlite import SqliteQueueStorage, _reading
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._sql import reading
 from tests.sqlite.support import HOUR, SECOND, T0, count_steps, execute, ids, query, save_all, task
 
 
@@ -15,7 +16,7 @@ async def stages(storage):
 
 async def test_more_due_than_a_batch_is_answered_exactly(storage, monkeypatch):
     """S3.1: however many come due at once, the highest priority among all of them is first."""
-    monkeypatch.setattr(_reading, "STAGING_BATCH", 10)
+    monkeypatch.setattr(reading, "STAGING_BATCH", 10)
     records = [
         task(f"t{number:02}", priority=number, sequence=number, next_attempt_at=T0 + number * SECOND)
         for number in range(35)
@@ -30,7 +31,7 @@ async def test_more_due_than_a_batch_is_answered_exactly(storage, monkeypatch):
 
 async def test_a_clock_that_goes_back_takes_readiness_back(storage, monkeypatch):
     """S12.2: what was due is not due any more when the clock is corrected, exactly to the microsecond."""
-    monkeypatch.setattr(_reading, "STAGING_BATCH", 10)
+    monkeypatch.setattr(reading, "STAGING_BATCH", 10)
     micro = timedelta(microseconds=1)
     records = [task(f"t{number:02}", next_attempt_at=T0 + number * SECOND) for number in range(35)]
     await save_all(storage, records)
@@ -63,7 +64,7 @@ async def test_a_past_time_needs_no_promotion(storage):
 
 async def test_a_wave_of_due_tasks_lets_others_in_between(storage, monkeypatch):
     """S3.3: while many come due, other calls get their turn after every batch."""
-    monkeypatch.setattr(_reading, "STAGING_BATCH", 10)
+    monkeypatch.setattr(reading, "STAGING_BATCH", 10)
     records = [task(f"t{number:03}", next_attempt_at=T0) for number in range(200)]
     await save_all(storage, records)
     order = []

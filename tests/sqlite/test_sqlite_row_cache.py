@@ -14,7 +14,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue_sqlite._row_cache import MOST_ROWS, MOST_TEXT
+from durable_queue_sqlite._sql.row_cache import MOST_ROWS, MOST_TEXT
 from tests.sqlite.support import T0, execute, ids, on_connection, query, save_all, task, waiting
 
 pytestmark = pytest.mark.slow

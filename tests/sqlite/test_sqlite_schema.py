@@ -7,7 +7,8 @@ import attrs
 import pytest
 
 from durable_queue import StorageError, TaskStatus
-from durable_queue_sqlite import SqliteQueueStorage, _schema
+from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._sql import schema
 from tests.record_samples import FULL
 from tests.sqlite.support import (
     execute,
@@ -22,7 +23,7 @@ from tests.sqlite.support import (
     undo_migrations,
 )
 
-NEWEST = len(_schema.MIGRATIONS)
+NEWEST = len(schema.MIGRATIONS)
 _NEXT = (
     "ALTER TABLE tasks ADD COLUMN extra INTEGER",
     "CREATE INDEX by_extra ON tasks (extra) WHERE extra = 1",
@@ -99,7 +100,7 @@ def test_an_old_file_is_brought_up_step_by_step(old):
     assert {record.id for record in before} == {record.id for record in RECORDS}
     with other_connection(old) as database:
         for _ in range(2):
-            _schema.migrate(database, str(old), (*_schema.MIGRATIONS, _NEXT, _AFTER))
+            schema.migrate(database, str(old), (*schema.MIGRATIONS, _NEXT, _AFTER))
 
     assert_sound(old, NEWEST + 2)
     assert execute(old, "SELECT id FROM tasks WHERE extra IS NOT sequence") == []
@@ -141,7 +142,7 @@ def test_a_migration_that_fails_changes_nothing(old):
     before, rows = structure(old), content(old)
     with other_connection(old) as database:
         with pytest.raises(sqlite3.OperationalError, match="no such table"):
-            _schema.migrate(database, str(old), (*_schema.MIGRATIONS, (*_NEXT, "DELETE FROM nowhere")))
+            schema.migrate(database, str(old), (*schema.MIGRATIONS, (*_NEXT, "DELETE FROM nowhere")))
 
         assert not database.in_transaction
     assert structure(old) == before
@@ -169,7 +170,7 @@ _KILLED = """
         shutil.copy(sys.argv[1], path)
         child = os.fork()
         if not child:
-            _schema.migrate(sqlite3.connect(path, isolation_level=None, factory=Mortal), path, eval(sys.argv[2]))
+            schema.migrate(sqlite3.connect(path, isolation_level=None, factory=Mortal), path, eval(sys.argv[2]))
             os._exit(0)
         if os.waitpid(child, 0)[1] == 0:
             print(Mortal.left)
@@ -180,7 +181,7 @@ _KILLED = """
 @needs_fork
 def test_a_process_killed_before_any_statement_leaves_a_file_that_opens(old):
     """S10.10: the next start finds either the old version or the new one, whole, and goes on from there."""
-    migrations = (*_schema.MIGRATIONS, _NEXT, _AFTER)
+    migrations = (*schema.MIGRATIONS, _NEXT, _AFTER)
     before, rows = structure(old), content(old)
 
     # Two steps of BEGIN, two statements, two marks and COMMIT; and three looks, each in a transaction of its own.
@@ -194,7 +195,7 @@ def test_a_process_killed_before_any_statement_leaves_a_file_that_opens(old):
         if versions[-1] == NEWEST:
             assert structure(path) == before
         with other_connection(path) as database:
-            _schema.migrate(database, str(path), migrations)
+            schema.migrate(database, str(path), migrations)
         assert content(path) == rows
         assert_sound(path, NEWEST + 2)
     assert versions == sorted(versions)
@@ -206,7 +207,7 @@ _MIGRATE = """
     from durable_queue_sqlite import SqliteQueueStorage, _opening, _schema
 
     _opening.MIGRATIONS = eval(sys.argv[2])
-    _opening.migrate = functools.partial(_schema.migrate, migrations=_opening.MIGRATIONS)
+    _opening.migrate = functools.partial(schema.migrate, migrations=_opening.MIGRATIONS)
 
     async def main():
         print("ready", flush=True)
@@ -222,7 +223,7 @@ def test_two_processes_may_migrate_a_file_at_once(old):
     """S7.9: one brings it up, the other waits and finds it done; each reads all tasks then."""
     rows = content(old)
     ended = all_at_once(
-        [start_python(_MIGRATE, old, repr((*_schema.MIGRATIONS, _NEXT, _AFTER))) for _ in range(2)]
+        [start_python(_MIGRATE, old, repr((*schema.MIGRATIONS, _NEXT, _AFTER))) for _ in range(2)]
     )
 
     assert ended == [(0, "9\n", "")] * 2
@@ -275,7 +276,7 @@ def test_a_file_that_another_program_took_meanwhile_is_refused(path):
     with other_connection(path) as database:
         execute(path, "CREATE TABLE customers (name TEXT)")
         with pytest.raises(StorageError, match="another program"):
-            _schema.migrate(database, str(path))
+            schema.migrate(database, str(path))
 
     assert [name for name, _ in structure(path)] == ["customers"]
 

@@ -7,8 +7,10 @@ from contextlib import closing
 import pytest
 
 from durable_queue import DurableQueue, SchemaTooNewError, StorageError, TaskStatus
-from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage, _maintenance, _schema
-from durable_queue_sqlite._schema import with_prefix
+from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage
+from durable_queue_sqlite._file import maintenance
+from durable_queue_sqlite._sql import schema
+from durable_queue_sqlite._sql.schema import with_prefix
 from tests.platforms import removes_open_files
 from tests.queue.handlers import succeed
 from tests.sqlite.support import execute, ids, listing, other_connection, start_python, task
@@ -122,11 +124,11 @@ async def test_the_version_of_the_tables_is_the_queues_own(app):
     """S10.10: each migration is carried out on the prefixed names, and tables that are newer are refused."""
     async with SqliteQueueStorage(app, shared=True) as storage:
         await storage.save(task("a"))
-    assert execute(app, "SELECT max(version) FROM durable_queue_migrations") == [(len(_schema.MIGRATIONS),)]
+    assert execute(app, "SELECT max(version) FROM durable_queue_migrations") == [(len(schema.MIGRATIONS),)]
 
     later = ("ALTER TABLE tasks ADD COLUMN extra INTEGER", "CREATE INDEX by_extra ON tasks (extra)")
     with other_connection(app) as database:
-        _schema.migrate(with_prefix(database), str(app), (*_schema.MIGRATIONS, later))
+        schema.migrate(with_prefix(database), str(app), (*schema.MIGRATIONS, later))
 
     assert execute(app, "SELECT id, extra FROM durable_queue_tasks") == [("a", None)]
     with pytest.raises(SchemaTooNewError):
@@ -169,7 +171,7 @@ async def test_compact_is_left_to_the_application(app):
 @pytest.mark.slow
 async def test_a_copy_comes_to_its_end_while_others_write(app, monkeypatch):
     """S2.1: without a log a write begins it anew, but only once."""
-    monkeypatch.setattr(_maintenance, "_STEP", 10)
+    monkeypatch.setattr(maintenance, "_STEP", 10)
     copy = app.with_name("copy.db")
     async with SqliteQueueStorage(app, shared=True) as storage:
         await storage.save(task("large", payload={"x": "x" * 12_000_000}))

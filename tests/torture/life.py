@@ -14,8 +14,8 @@ from durable_queue import (
     TaskGraph,
     TaskRetryScheduled,
 )
-from durable_queue._core import recovery, requests
-from durable_queue._engine import wakeups
+from durable_queue._core import operations, recovery
+from durable_queue._engine.loop import timers
 from durable_queue.testing import advance, crash
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.torture.death import Death
@@ -176,7 +176,7 @@ async def live(folder: Path, script: Script, death: Death, *, patient: bool) -> 
     death.last_words = lambda: journal.note("death", writes=death.writes)
     death.watch()
     # Small, so that a process can die between two batches.
-    recovery.RECOVERY_BATCH = requests.PURGE_BATCH = wakeups.CHORE_BATCH = 2
+    recovery.RECOVERY_BATCH = operations.PURGE_BATCH = timers.CHORE_BATCH = 2
     # What is committed outlives the process in either mode; FULL would only add the disk's time to each write.
     async with SqliteQueueStorage(folder / "queue.db", synchronous="NORMAL") as storage:
         life = Life(storage, journal, clock, patient=patient)

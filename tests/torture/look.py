@@ -10,8 +10,8 @@ from pathlib import Path
 import attrs
 
 from durable_queue import CorruptRecordError, StoredTask
-from durable_queue_sqlite import _queries, _rows
-from durable_queue_sqlite._schema import MIGRATIONS
+from durable_queue_sqlite._sql import queries, row_format
+from durable_queue_sqlite._sql.schema import MIGRATIONS
 
 
 @attrs.frozen
@@ -43,9 +43,9 @@ def look(file: Path, copy: Path) -> Look:
             return Look({}, [])
         stored: dict[str, StoredTask] = {}
         unreadable: list[str] = []
-        for row in database.execute(_queries.GET_ALL):
+        for row in database.execute(queries.GET_ALL):
             try:
-                stored[row[1]] = _rows.read(row)
+                stored[row[1]] = row_format.read(row)
             except CorruptRecordError as error:
                 unreadable.append(str(error))
         return Look(stored, [*unreadable, *_faults(database, stored)])

@@ -12,10 +12,10 @@ from functools import partial
 from typing import TypeVar
 
 from durable_queue import DurableQueue, Preview, StoredTask, TaskNotFoundError, TaskStateError, TaskStatus
+from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.causes import held_among
 from durable_queue._command.operate.output import Output, cause_id, name_of, related_ids, state_of, warn
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
-from durable_queue._command.stored_run import job_name
 from durable_queue._display import describe_count
 
 _T = TypeVar("_T")

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Mapping, Sequence
 import attrs
 
 from durable_queue import StoredTask
+from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.output import Output, name_of, some_of, state_of
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
-from durable_queue._command.stored_run import job_name
 from durable_queue._display import visible
 from durable_queue._ordering import order_key
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 from durable_queue import CorruptRecordError, PayloadError, StoredTask, TaskStatus
+from durable_queue._command.jobs.stored_run import job_name, log_path
 from durable_queue._command.operate.output import (
     STATUSES,
     Output,
@@ -24,7 +25,6 @@ from durable_queue._command.operate.output import (
     warn,
 )
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
-from durable_queue._command.stored_run import job_name, log_path
 from durable_queue._display import describe_time, short_id, visible
 from durable_queue._ordering import order_key
 from durable_queue.tasks import format_instant

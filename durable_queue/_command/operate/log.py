@@ -13,10 +13,10 @@ from argparse import Namespace
 from typing import IO
 
 from durable_queue import StoredTask
-from durable_queue._command.logs import decode_line
+from durable_queue._command.jobs.logs import decode_line
+from durable_queue._command.jobs.stored_run import job_name, log_path
 from durable_queue._command.operate.output import Output, name_of
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
-from durable_queue._command.stored_run import job_name, log_path
 from durable_queue._display import visible
 
 _POLL_SECONDS = 0.2

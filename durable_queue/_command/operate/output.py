@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 
 from durable_queue import Consumer, StoredTask, TaskFailure, TaskStatus
-from durable_queue._command.stored_run import job_name
+from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._display import (
     SHORT_ID_LENGTH,

@@ -20,13 +20,14 @@ from durable_queue import (
     StoredTask,
     TaskStatus,
 )
-from durable_queue._command.job_values import quoted
+from durable_queue._command.jobs.job_values import quoted
+from durable_queue._command.jobs.stored_run import current_group, database_of, job_name, stored_place
 from durable_queue._command.operate.output import name_of, state_of, warn
-from durable_queue._command.stored_run import current_group, database_of, job_name, stored_place
 from durable_queue._command.terminal import can_be_pasted, command_line
 from durable_queue._display import describe_time, short_id, visible
 from durable_queue._ordering import order_key
-from durable_queue.storage import Change, TaskFilter
+from durable_queue.changes import Change
+from durable_queue.storage import TaskFilter
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 
 _T = TypeVar("_T")

@@ -20,6 +20,7 @@ from durable_queue import (
     TaskStateError,
     TaskStatus,
 )
+from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.causes import SAMPLE, Search, by_cause, held_among, kind_of
 from durable_queue._command.operate.output import (
     Output,
@@ -32,7 +33,6 @@ from durable_queue._command.operate.output import (
     warn,
 )
 from durable_queue._command.operate.queue_file import QueueFile
-from durable_queue._command.stored_run import job_name
 from durable_queue._display import describe_count, describe_stopped, mentioned_ids, sentence
 from durable_queue.tasks import ACTIVE_STATUSES
 

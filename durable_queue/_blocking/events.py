@@ -1,0 +1,97 @@
+"""Events for threads that block."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Generic, Self
+
+from durable_queue._blocking.loop_thread import LoopThread
+from durable_queue._engine.subscriptions import Event_co, Subscription
+from durable_queue._util.checks import check_optional_delay
+from durable_queue.clock import QueueClock, within
+from durable_queue.errors import QueueClosedError
+from durable_queue.events import EventsMissed
+
+
+class BlockingSubscription(Generic[Event_co]):
+    """The events that one subscriber has not taken yet: a context manager and an iterator.
+
+    Iteration waits for the next event and ends when the queue is closed, after what was delivered before. As with
+    `Subscription`, an `EventsMissed` replaces the events that overflowed the buffer.
+    """
+
+    def __init__(
+        self,
+        events: Subscription[Event_co],
+        clock: QueueClock,
+        open_thread: Callable[[], LoopThread],
+        call_sync: Callable[[Callable[[], None]], None],
+    ) -> None:
+        self._events = events
+        self._clock, self._open, self._call_sync = clock, open_thread, call_sync
+        # Filled in the loop, so that no event is lost when the reader is interrupted before it has the reply.
+        self._taken: deque[Event_co | EventsMissed] = deque()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        with suppress(QueueClosedError):
+            self._call_sync(self._events.end)
+        self._events.take()
+        self._taken.clear()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event_co | EventsMissed:
+        try:
+            return self.get()
+        except QueueClosedError:
+            raise StopIteration from None
+
+    def get(self, *, timeout: timedelta | None = None) -> Event_co | EventsMissed:
+        """Wait for the next event and return it.
+
+        Args:
+            timeout: how long to wait; None for no limit.
+
+        Raises:
+            TimeoutError: `timeout` passed first.
+            QueueClosedError: the queue is closed, or this subscription has been left, and nothing is buffered.
+        """
+        check_optional_delay(timeout, "timeout")
+        while True:
+            with suppress(IndexError):
+                return self._taken.popleft()
+            try:
+                self._open().call(lambda: self._fill(timeout))
+            except QueueClosedError:
+                self._collect()
+                if not self._taken:
+                    raise
+
+    def take(self) -> list[Event_co | EventsMissed]:
+        """Return the buffered events without waiting."""
+        try:
+            self._call_sync(self._collect)
+        except QueueClosedError:
+            self._collect()
+        return [self._taken.popleft() for _ in range(len(self._taken))]
+
+    def _collect(self) -> None:
+        # Runs in the loop, or in any thread once no more events are delivered.
+        self._taken.extend(self._events.take())
+
+    async def _fill(self, timeout: timedelta | None) -> None:
+        try:
+            event = await within(self._clock, timeout, anext(self._events), f"no event came within {timeout}")
+        except StopAsyncIteration:
+            raise QueueClosedError(
+                "no more events come: the queue is closed, or the subscription left"
+            ) from None
+        self._taken.append(event)
+        self._collect()

@@ -1,0 +1,70 @@
+"""``durable-queue web``: the dashboard of a queue file, on the loopback address."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from durable_queue import DurableQueue, DurableQueueError
+from durable_queue._command.operate.output import warn
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._display import visible
+
+_HOST = "127.0.0.1"
+
+
+def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool, ask: bool = False) -> int:
+    """Serve the dashboard of a database or a jobs file until a signal ends it; return the exit status."""
+    try:
+        import uvicorn  # noqa: PLC0415 - an extra
+
+        from durable_queue._command.operate.web_source import FileSource  # noqa: PLC0415
+        from durable_queue.web._app import Dashboard  # noqa: PLC0415
+        from durable_queue.web._token import TokenGuard  # noqa: PLC0415
+    except ImportError:
+        return _fail('web needs an extra; in a clone of durable-queue, run: pip install ".[web]"')
+    queue_file = QueueFile(file)
+    try:
+        queue_file.require()
+    except CommandError as error:
+        return _fail(*error.args)
+    source = FileSource(queue_file.database, ask=ask)
+    app = Dashboard(source, allow_changes=not read_only, show_payloads=show_payloads)
+    try:
+        listener = socket.create_server((_HOST, port))
+    except OSError as error:
+        return _fail(
+            f"cannot listen on port {port}: {os.strerror(error.errno or 0)}; choose another with --port"
+        )
+    guard = TokenGuard(app, *listener.getsockname())
+    # No access log: the first address holds the token.
+    config = uvicorn.Config(
+        guard, log_level="warning", access_log=False, lifespan="off", ws="none", proxy_headers=False
+    )
+
+    async def run() -> None:
+        try:
+            await source.read(DurableQueue.consumer)
+            print(guard.address, flush=True)
+            print(
+                f"Open this address to see {visible(source.title)}. Ctrl-C ends the server.", file=sys.stderr
+            )
+            await uvicorn.Server(config).serve([listener])
+        finally:
+            await source.close()
+
+    try:
+        with listener, suppress(KeyboardInterrupt):
+            asyncio.run(run())
+    except DurableQueueError as error:
+        return _fail(str(error))
+    return 0
+
+
+def _fail(message: str, *lines: str) -> int:
+    warn(message, *lines)
+    return 2

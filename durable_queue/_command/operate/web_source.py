@@ -1,0 +1,91 @@
+"""A queue file as the source of a dashboard. Importing this needs the extra ``web``."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+
+from durable_queue import DurableQueue, PayloadError, StoredTask, TaskFailure
+from durable_queue._command.jobs.stored_run import job_name, log_path
+from durable_queue._command.operate.output import is_job_failure
+from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue.web._source import Source, T, Work
+from durable_queue_sqlite import ReadOnlySqliteStorage
+
+
+class FileSource(Source):
+    """Opens a file for each request, so that it can be replaced between two, and for writing only for a change.
+
+    Args:
+        path: the database.
+        ask: whether to ask the consumer even where that write is exposed to SQLite's WAL-reset bug.
+    """
+
+    payload_option = "--payload"
+
+    def __init__(self, path: Path, *, ask: bool = False) -> None:
+        self._ask = ask
+        self.title = path.name
+        self._path = path
+        self._reading = asyncio.Lock()
+        self._changing = asyncio.Lock()
+        # A storage that is not live may be a copy of the whole file, so it is kept until the file changes.
+        self._copy: tuple[DurableQueue, object] | None = None
+        self._copy_stack = AsyncExitStack()
+        self._keep_until = 0.0
+
+    async def read(self, work: Work[T]) -> T:
+        async with AsyncExitStack() as stack:
+            async with self._reading:
+                version, began = self._version(), time.monotonic()
+                if self._copy and (self._copy[1] == version or began < self._keep_until):
+                    return await work(self._copy[0])
+                await self.close()
+                storage = await stack.enter_async_context(ReadOnlySqliteStorage(self._path))
+                self.asks_consumer = self._ask or storage.is_asking_safe
+                if storage.consumer_mailbox is not None:
+                    storage.consumer_mailbox.allows_questions = self.asks_consumer
+                queue = DurableQueue(storage)
+                stack.push_async_callback(queue.close)
+                if not storage.is_live:
+                    self._copy, self._copy_stack = (queue, version), stack.pop_all()
+                    # Copying a large file that keeps changing takes at most a tenth of the time.
+                    self._keep_until = began + 10 * (time.monotonic() - began)
+                    return await work(queue)
+            return await work(queue)
+
+    async def change(self, work: Work[T]) -> T:
+        file = QueueFile(self._path)
+        try:
+            async with self._changing, file.storage:
+                return await file.change(work)
+        finally:
+            self._keep_until = 0.0
+
+    def name_of(self, task: StoredTask) -> str | None:
+        with suppress(PayloadError):
+            return task.name or job_name(task)
+        return None
+
+    def error_of(self, task: StoredTask, failure: TaskFailure) -> str:
+        return failure.error if self.name_of(task) and is_job_failure(task, failure) else failure.error_type
+
+    def log_of(self, task: StoredTask) -> str | None:
+        has_log = task.attempts and self.name_of(task) and job_name(task)
+        return str(log_path(self._path, task)) if has_log else None
+
+    async def close(self) -> None:
+        """Close the storage that was kept, if any."""
+        self._copy = None
+        await self._copy_stack.aclose()
+
+    def _version(self) -> object:
+        found = []
+        for suffix in ("", "-wal"):
+            with suppress(OSError):
+                status = Path(os.path.realpath(self._path) + suffix).stat()
+                found.append((status.st_ino, status.st_size, status.st_mtime_ns))
+        return found

@@ -1,0 +1,129 @@
+"""What an outcome makes of its task: completed, retried and when, failed, or requeued."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+import attrs
+
+from durable_queue._core import transitions
+from durable_queue._core.failures import interrupted_failure, is_stopped
+from durable_queue._core.transaction import Step
+from durable_queue._core.transitions import changed
+from durable_queue._util.checks import storable
+from durable_queue.clock import LONGEST_WAIT, later
+from durable_queue.events import QueueEvent, TaskHandedOff, TaskPostponed, TaskRetryScheduled
+from durable_queue.outcomes import (
+    Completed,
+    Deferred,
+    Failed,
+    HandedOff,
+    Interrupted,
+    Outcome,
+    Postponed,
+    PutBack,
+)
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+
+TEXT_LIMIT = 1_000
+"""How many characters of an error's text the failure history keeps."""
+
+TRACE_LIMIT = 3_000
+"""The same for a traceback. Far less than in `last_failure`, because every change of a task rewrites its history."""
+
+
+def conclude(
+    step: Step,
+    task: StoredTask,
+    outcome: Outcome,
+    *,
+    at: datetime,
+    jitter: float = 0.5,
+    keep_failures: int = 0,
+) -> StoredTask:
+    """Put the record that an outcome leads to into the step, and return it.
+
+    The same arguments give the same record, so a write that has failed can be repeated (S10.1).
+
+    Args:
+        step: takes the record and its event.
+        task: the running record.
+        outcome: how the attempt has ended.
+        at: when it ended.
+        jitter: a random number in [0, 1) for the delay of a retry.
+        keep_failures: how many failures the record keeps.
+    """
+    if isinstance(outcome, Completed):
+        return step.finish(
+            transitions.complete(task, outcome.result_text, at, skipped=outcome.skipped), outcome.duration
+        )
+    event: type[QueueEvent] | None = TaskRetryScheduled
+    duration: timedelta | None = None
+    match outcome:
+        case Failed(duration=duration):
+            record = _after_failure(task, outcome, at, jitter)
+        case Interrupted():
+            record = _after_interruption(task, outcome, at, jitter)
+        case Deferred(duration=duration):
+            record, keep_failures = _put_back(task, at, outcome.failure, task.expires_at), 0
+        case PutBack(has_started=False) if not task.cancel_requested:
+            record, event = transitions.put_back(task, at, task.expires_at), None
+        case PutBack():
+            record, event = _put_back(task, at, None, None), None
+        case Postponed() if task.cancel_requested:
+            record = transitions.cancel(task, at)
+        case Postponed(duration=duration):
+            record, event = transitions.postpone(task, outcome.until, at), TaskPostponed
+        case HandedOff():
+            record, event = transitions.hand_off(task, outcome.reference, outcome.deadline, at), TaskHandedOff
+            if task.cancel_requested:
+                # The reference stays on the record, so that a late report is recognised (S9.3).
+                record = transitions.cancel(record, at)
+    is_put_back_by_stop = is_stopped(task) and record.status is TaskStatus.PENDING
+    if keep_failures and record.last_failure is not task.last_failure and not is_put_back_by_stop:
+        record = _with_history(record, keep_failures)
+    return step.finish(record, duration) if record.status.is_terminal else step.put(record, event, duration)
+
+
+def _after_failure(task: StoredTask, outcome: Failed, at: datetime, jitter: float) -> StoredTask:
+    """Decide on a retry and its delay: that of the type's `retry_delay`, else that of the task's policy (S5.2)."""
+    if task.cancel_requested or outcome.cancels:
+        return transitions.cancel(task, at, outcome.failure)
+    if not outcome.may_retry or task.attempts >= task.retry_policy.max_attempts:
+        return transitions.fail(task, outcome.failure, at)
+    delay = outcome.delay
+    if delay is None:
+        delay = task.retry_policy.delay_after(task.attempts, lambda: jitter)
+    return transitions.schedule_retry(task, outcome.failure, later(at, min(delay, LONGEST_WAIT)), at)
+
+
+def _after_interruption(task: StoredTask, outcome: Interrupted, at: datetime, jitter: float) -> StoredTask:
+    """Count a crash, unless a stop has left the task running, and retry or fail the task (S7.2)."""
+    failure = interrupted_failure(task, at=at)
+    is_too_often = False
+    if not is_stopped(task):
+        task = transitions.count_interruption(task)
+        is_too_often = outcome.most is not None and task.interruptions > outcome.most
+    if is_too_often or outcome.uses_attempt:
+        return _after_failure(task, Failed(failure=failure, may_retry=not is_too_often), at, jitter)
+    return _put_back(task, at, failure, None)
+
+
+def _put_back(
+    task: StoredTask, at: datetime, failure: TaskFailure | None, expires_at: datetime | None
+) -> StoredTask:
+    if task.cancel_requested:
+        return transitions.cancel(task, at, failure)
+    return transitions.put_back(
+        task, at, expires_at, last_failure=failure or task.last_failure, attempts_reset=True
+    )
+
+
+def _with_history(task: StoredTask, most: int) -> StoredTask:
+    """Append a shortened `last_failure` to the record's `failures` (S16.8)."""
+    failure = task.last_failure
+    if failure is None:
+        return task
+    trace = failure.stack_trace and storable(failure.stack_trace, TRACE_LIMIT)
+    short = attrs.evolve(failure, error=storable(failure.error, TEXT_LIMIT), stack_trace=trace)
+    return changed(task, failures=(*task.failures, short)[-most:])

@@ -1,0 +1,358 @@
+"""A step: the changes that will be stored by one write, and reads that already show them."""
+
+from __future__ import annotations
+
+import types
+from collections.abc import Collection, Generator, Iterable, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any, NamedTuple, TypeAlias
+
+import attrs
+
+from durable_queue._core.reads import Reads
+from durable_queue._core.transitions import changed
+from durable_queue._ordering import dependencies_first, is_expired, order_key
+from durable_queue.changes import Change, Delete, KnownDependents, Save, Update
+from durable_queue.errors import CorruptRecordError, TaskNotFoundError
+from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
+from durable_queue.mailbox import Request
+from durable_queue.schedules import ScheduleRule
+from durable_queue.storage import QueueStorage, pages
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+
+CHECKPOINT_EVERY = 64
+"""How many records a rule works on between two checkpoints."""
+
+READ_BATCH = 500
+"""How many records are read by id at once."""
+
+Entry: TypeAlias = tuple[str, StoredTask | None, type[QueueEvent] | None, timedelta | None]
+"""One change: the id, the new record or None for a deletion, the class of its event, and the attempt's duration."""
+
+_FINAL_EVENTS = {
+    TaskStatus.COMPLETED: TaskCompleted,
+    TaskStatus.FAILED: TaskFailed,
+    TaskStatus.CANCELLED: TaskCancelled,
+}
+
+
+@types.coroutine
+def checkpoint() -> Generator[None, None, None]:
+    """Give the event loop a turn, as `asyncio.sleep(0)` does, so that a long cascade does not block it (S4.9)."""
+    yield
+
+
+class Page(NamedTuple):
+    """Some tasks of a walk through one status.
+
+    Attributes:
+        tasks: in order, as the step has them: their status may have changed.
+        last: the stored record after which the next page begins; None at the end of the walk.
+    """
+
+    tasks: list[StoredTask]
+    last: StoredTask | None
+
+
+class Step:
+    """An overlay of unwritten changes on a storage (S3.6).
+
+    Attributes:
+        storage: what lies under the changes.
+        now: the time of the step, read once.
+        records: the changed records by id; None for a deleted one.
+        new: the ids among them that are not stored yet.
+        journal: every change in causal order; one record may change several times.
+        by_dependency: for an id, the changed records that depend on it.
+        used_runs: the planned runs that the step starts or ends, until `scheduling.plan_next_runs` replaces them.
+        requests: the requests that the step answers or advances, by id.
+        forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
+    """
+
+    __slots__ = (
+        "_by_key",
+        "_reads",
+        "_rivals",
+        "by_dependency",
+        "forgotten",
+        "journal",
+        "new",
+        "now",
+        "records",
+        "requests",
+        "storage",
+        "used_runs",
+    )
+
+    def __init__(self, storage: QueueStorage, now: datetime) -> None:
+        self.storage = storage
+        self.now = now.astimezone(UTC)
+        self.records: dict[str, StoredTask | None] = {}
+        self.new: set[str] = set()
+        self.journal: list[Entry] = []
+        self.used_runs: list[tuple[ScheduleRule, StoredTask]] = []
+        self.requests: dict[str, Request] = {}
+        self.forgotten: tuple[str, ...] = ()
+        # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
+        self.by_dependency: dict[str, list[str]] = {}
+        self._by_key: dict[str, list[str]] = {}
+        self._reads: Reads | None = None
+        self._rivals: dict[str | None, list[StoredTask]] = {}
+
+    @property
+    def reads(self) -> Reads:
+        """What has to be unchanged when the step is written."""
+        if self._reads is None:
+            self._reads = Reads()
+        return self._reads
+
+    async def include_rivals(self, ids: Collection[str]) -> None:
+        """Make `key_holders` see the tasks that an earlier try has conflicted with: a storage finds one for a key."""
+        for task in (await self.get_many(ids)).values():
+            self._rivals.setdefault(task.deduplication_key, []).append(task)
+
+    # Changes
+
+    def put(
+        self, task: StoredTask, event: type[QueueEvent] | None = None, duration: timedelta | None = None
+    ) -> StoredTask:
+        """Change a record and return it; with the event `TaskEnqueued` it is a new one."""
+        task_id = task.id
+        if event is TaskEnqueued:
+            self.new.add(task_id)
+        if self.records.get(task_id) is None:
+            for dependency in task.depends_on:
+                self.by_dependency.setdefault(dependency, []).append(task_id)
+            if task.deduplication_key is not None:
+                self._by_key.setdefault(task.deduplication_key, []).append(task_id)
+        self.records[task_id] = task
+        self.journal.append((task_id, task, event, duration))
+        return task
+
+    def finish(self, task: StoredTask, duration: timedelta | None = None) -> StoredTask:
+        """Put a terminal record with the event of its status, and return it."""
+        if task.schedule is not None:
+            self.used_runs.append((task.schedule, task))
+            task = changed(task, schedule=None)
+        return self.put(task, _FINAL_EVENTS[task.status], duration)
+
+    def remove(self, task_id: str) -> None:
+        """Delete a record."""
+        self.records[task_id] = None
+        self.journal.append((task_id, None, None, None))
+
+    def only(self, entries: Iterable[Entry]) -> Step:
+        """Return a step with a part of the journal."""
+        part = Step(self.storage, self.now)
+        for task_id, task, event, duration in entries:
+            if task is None:
+                part.remove(task_id)
+            else:
+                part.put(task, event, duration)
+        return part
+
+    def undo(self, mark: int) -> None:
+        """Drop the changes of tasks since the journal had this length: those of a call that has raised."""
+        if len(self.journal) > mark:
+            kept = self.only(self.journal[:mark])
+            kept.requests, kept.forgotten = self.requests, self.forgotten
+            kept._reads, kept._rivals = self._reads, self._rivals  # noqa: SLF001 - the same class
+            for name in self.__slots__:
+                setattr(self, name, getattr(kept, name))
+
+    def changes(self) -> list[Change]:
+        """Return the write: inserts in their order, then updates, then deletions.
+
+        A storage that is not atomic gets the updates in an order that recovery can continue wherever it stops (S4.7).
+        """
+        changes: list[Change] = []
+        updates: dict[str, StoredTask] = {}
+        deletes: list[Change] = []
+        for task_id, task in self.records.items():
+            if task is None:
+                deletes.append(Delete(task_id))
+            elif task_id in self.new:
+                changes.append(Save(task))
+            else:
+                updates[task_id] = task
+        if updates:
+            changes += map(Update, updates.values() if self.storage.atomic else _safe_order(updates))
+        changes += deletes
+        if changes and self._reads and (needed := self._reads.preconditions(self.records, self._by_key)):
+            changes[0] = attrs.evolve(changes[0], preconditions=needed)
+        return changes
+
+    def events(self) -> list[QueueEvent]:
+        """Return the events to publish after the write, in causal order."""
+        return [
+            _event(kind, task, duration, self.now)
+            for _, task, kind, duration in self.journal
+            if kind is not None and task is not None
+        ]
+
+    async def stored_ids(self) -> set[str]:
+        """Return the ids whose change the storage has: a write that has raised may have been carried out."""
+        try:
+            stored = await self.storage.get_many(list(self.records))
+        except CorruptRecordError:
+            stored = await QueueStorage.get_many(self.storage, self.records)
+        found = set()
+        for task_id, task in self.records.items():
+            # `get_many` also leaves out an unreadable record, so a deletion needs `get` to be sure.
+            with suppress(CorruptRecordError):
+                if stored.get(task_id) == task and (
+                    task is not None or await self.storage.get(task_id) is None
+                ):
+                    found.add(task_id)
+        return found
+
+    # Reads
+
+    async def get(self, task_id: str) -> StoredTask | None:
+        """Return a task, or None; an unreadable one raises CorruptRecordError."""
+        return self.records[task_id] if task_id in self.records else await self.storage.get(task_id)
+
+    async def require(self, task_id: str) -> StoredTask:
+        """Return a task; a missing one raises TaskNotFoundError."""
+        task = await self.get(task_id)
+        if task is None:
+            raise TaskNotFoundError(task_id)
+        return task
+
+    async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
+        """Return the readable tasks among these ids, by id."""
+        found = {task_id: task for task_id in ids if (task := self.records.get(task_id))}
+        unchanged = [task_id for task_id in ids if task_id not in self.records]
+        for start in range(0, len(unchanged), READ_BATCH):
+            found |= await self.storage.get_many(unchanged[start : start + READ_BATCH])
+        return found
+
+    async def stored_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
+        """Return the ids of the stored dependents of these tasks; a write that deletes one relies on the answer."""
+        found = await self.storage.get_dependent_ids(ids)
+        self.reads.dependents.append(KnownDependents(tuple(ids), found))
+        return found
+
+    async def dependents_of(self, ids: Collection[str], without: Collection[str]) -> list[StoredTask]:
+        """Return the dependents of any of these tasks in order, except some that the caller has already."""
+        # Ids first: a wide join depends on many, and reading it costs by its width each time.
+        found = {*await self.stored_dependent_ids(ids), *self._changed_dependents(ids)}
+        tasks = await self.get_many([task_id for task_id in found if task_id not in without])
+        return sorted(tasks.values(), key=order_key)
+
+    async def waiting_dependents(self, ids: Collection[str], *, judgeable: bool = False) -> list[StoredTask]:
+        """Return the waiting dependents of these tasks.
+
+        With `judgeable` the storage may leave out those that have another dependency which it holds as active.
+        """
+        read = self.storage.get_judgeable if judgeable else self.storage.get_waiting_dependents_of
+        stored = await read(ids)
+        found = self._overlay(stored, self._changed_dependents(ids))
+        if not judgeable:
+            known = [task.id for task in stored]
+            self.reads.dependents.append(KnownDependents(tuple(ids), known, only_waiting=True))
+        return [task for task in found if task.status is TaskStatus.WAITING]
+
+    async def group(self, group: str, status: TaskStatus | None = None) -> list[StoredTask]:
+        """Return the members of a group in order, all or those of one status."""
+        found = self._overlay(await self.storage.get_by_group(group, status=status), self.records)
+        return sorted(
+            (task for task in found if task.group == group and status in (None, task.status)), key=order_key
+        )
+
+    async def page(self, status: TaskStatus, limit: int, after: StoredTask | None) -> Page:
+        """Return the next stored tasks of a status."""
+        stored = await self.storage.get_by_status(status, limit=limit, after=after)
+        return Page(self._overlay(stored), stored[-1] if stored else None)
+
+    async def expired(self, limit: int) -> list[StoredTask]:
+        """Return tasks that have not started by their `expires_at`."""
+        found = self._overlay(await self.storage.get_expired(self.now, limit))
+        return [task for task in found if is_expired(task, self.now)]
+
+    async def key_holders(self, key: str) -> list[StoredTask]:
+        """Return the active tasks with a deduplication key in order, but one that follows another after that one."""
+        first = await self.storage.find_active_by_deduplication_key(key)
+        stored = [] if first is None else [first]
+        # The lookups of an application's transaction need not have this method; see `submission.Lookups`.
+        if (
+            first is not None
+            and (first.attempts or await self.step_names(first))
+            and hasattr(self.storage, "get_waiting_dependents_of")
+        ):
+            stored += await self.storage.get_waiting_dependents_of([first.id])
+        if first is not None and is_expired(first, self.now):
+            stored += await self._hidden_holders(key)
+        stored[:0] = self._rivals.get(key, ())
+        self.reads.expect_holders(key, {task.id for task in stored if not task.status.is_terminal})
+        found = self._overlay(stored, self._by_key.get(key, ()))
+        active = {
+            task.id: task for task in found if task.deduplication_key == key and not task.status.is_terminal
+        }
+        # A follower from another process can have the earlier `created_at`.
+        return sorted(
+            active.values(), key=lambda task: (any(id_ in active for id_ in task.depends_on), order_key(task))
+        )
+
+    async def _hidden_holders(self, key: str) -> list[StoredTask]:
+        """Search for the task that another queue has stored behind an expired holder, which it may not cancel."""
+        # With transactions the write conflicts with that task instead, and `submission.Lookups` skip expired ones.
+        if not isinstance(self.storage, QueueStorage) or self.storage.atomic:
+            return []
+        return [
+            task
+            for status in ACTIVE_STATUSES
+            async for page in pages(self.storage, status)
+            for task in page
+            if task.deduplication_key == key
+        ]
+
+    async def step_names(self, task: StoredTask) -> Sequence[str]:
+        """Return the names under which `context.step` has stored results for a task."""
+        # The lookups of an application's transaction need not know of them.
+        if task.started_at is None or not getattr(self.storage, "has_steps", False):
+            return ()
+        return await self.storage.get_step_names(task)
+
+    def _changed_dependents(self, ids: Iterable[str]) -> list[str]:
+        return [dependent for task_id in ids for dependent in self.by_dependency.get(task_id, ())]
+
+    def _overlay(self, stored: Iterable[StoredTask], changed_ids: Iterable[str] = ()) -> list[StoredTask]:
+        """Return stored records and some changed ones, each once and as the step has it."""
+        found = {task.id: self.records.get(task.id, task) for task in stored}
+        for task_id in changed_ids:
+            found[task_id] = self.records[task_id]
+        return [task for task in found.values() if task is not None]
+
+
+def _safe_order(updates: dict[str, StoredTask]) -> list[StoredTask]:
+    """Order updates: a settled dependent before its dependency, a reopened dependency before what waits for it."""
+    # The dependent alone chooses the direction of its edges, so they cannot form a cycle.
+    before: dict[str, list[str]] = {task_id: [] for task_id in reversed(updates)}
+    for task in updates.values():
+        for dependency in task.depends_on:
+            if dependency in before:
+                if task.status is TaskStatus.WAITING:
+                    before[task.id].append(dependency)
+                else:
+                    before[dependency].append(task.id)
+    return [updates[task_id] for task_id in dependencies_first(before)]
+
+
+def _event(kind: type[QueueEvent], task: StoredTask, duration: timedelta | None, now: datetime) -> QueueEvent:
+    """Make an event from the record that its change has left; each class takes the facts that it has fields for."""
+    # An attempt that does not count has left the task pending, with one attempt less.
+    is_put_back = task.status is TaskStatus.PENDING
+    facts: dict[str, Any] = {
+        "task_id": task.id,
+        "task_type": task.type,
+        "at": now if kind is TaskEnqueued else task.updated_at,
+        "attempt": task.attempts + is_put_back,
+        "failure": task.last_failure,
+        "next_attempt_at": task.next_attempt_at or task.updated_at,
+        "reference": task.hand_off_reference,
+        "duration": duration,
+        "result": task.result_text,
+    }
+    return kind(**{field.alias: facts[field.alias] for field in attrs.fields(kind)})

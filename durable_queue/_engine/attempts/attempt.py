@@ -1,0 +1,379 @@
+"""One attempt: call the handler and turn its result or error into an outcome (S5)."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import weakref
+from collections.abc import Awaitable, Callable
+from datetime import datetime, timedelta
+from enum import Enum
+from functools import partial
+from typing import Any, TypeAlias
+
+from durable_queue._core.failures import no_handler
+from durable_queue._core.transaction import Step
+from durable_queue._core.transitions import changed
+from durable_queue._engine.attempts.backend import current_backend
+from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.attempts.errors import (
+    failed_outcome,
+    handler_outcome,
+    original_of,
+    own_kind,
+    skipped_outcome,
+)
+from durable_queue._engine.attempts.local import LocalBackend, Services
+from durable_queue._engine.attempts.places import place_of
+from durable_queue._engine.attempts.runner import RaisedElsewhere
+from durable_queue._engine.registry import TaskType
+from durable_queue._engine.threads import ThreadedExit
+from durable_queue._util.fork import Process
+from durable_queue.clock import TimerHandle
+from durable_queue.errors import (
+    HandOffError,
+    QueueStateError,
+    TaskStateError,
+    TaskTimeoutError,
+    UnknownTaskTypeError,
+)
+from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed, PutBack
+from durable_queue.serialization import encode_result
+from durable_queue.tasks import StoredTask
+
+Report: TypeAlias = Callable[[Step], Outcome]
+"""Makes the outcome that outside work has reported early, for the step that stores it."""
+
+LAST_SECOND = timedelta(seconds=1)
+"""How long a cancelled handler may clean up before it is cancelled again or abandoned."""
+
+
+class Stopped(Enum):
+    """Why the queue itself cancelled a handler."""
+
+    TIMEOUT = "timeout"
+    FORCE = "force"
+    GRACE = "grace"
+
+
+class _CancelMessage(str):  # noqa: SLOT000 - it has to take weak references
+    """The empty message of a CancelledError, which lives as long as the handler is handling that error.
+
+    asyncio has no other way to tell a handler in its `finally` block from one that has ignored the cancellation.
+    """
+
+
+class Attempt:
+    """A claimed task and its handler.
+
+    Attributes:
+        task: the record as it is stored; kept current by the ledger, so that an outcome needs no read-back.
+        outcome: how it ended; None while it runs, and if the program exits meanwhile.
+        is_being_written: whether the outcome is part of a write under way, so that it cannot change any more.
+        early_report: a hand-off report that came before the handler returned, and the future of its answer.
+        is_late: whether it has taken longer than the `timeout` of its type.
+        raised_at: the file and line where the handler's error was raised; None without one.
+        is_in_thread: whether the handler runs or is about to run in a thread, which cannot be cancelled.
+        is_spared: whether a second cancellation is delayed by `LAST_SECOND`.
+    """
+
+    outcome: Outcome | None = None
+    early_report: tuple[Report, asyncio.Future[bool]] | None = None
+    raised_at: str | None = None
+    is_being_written = is_late = is_in_thread = is_spared = _in_handler = False
+    _stopped: Stopped | None = None
+    _stop_reasons: tuple[Stopped, ...] = ()
+    _timers: tuple[TimerHandle, ...] = ()
+    _ended_at: datetime | None = None
+    _jitter = 0.5
+    _cancellation: weakref.ref[_CancelMessage] | None = None
+
+    def __init__(
+        self,
+        task: StoredTask,
+        task_type: TaskType | None,
+        services: Services,
+        on_end: Callable[[Attempt], None],
+    ) -> None:
+        self._on_end = on_end
+        self.task = task
+        self._backend = LocalBackend(task, services)
+        self._type = task_type
+        self._services = services
+        self._clock = services.clock
+        self._start = services.flow.expect(task) if services.flow.is_limited or task.expires_at else None
+        self._began = self._clock.monotonic()
+        self._runner = asyncio.Task(self._main(), name=f"durable_queue {task.type} {task.id}")
+        self._runner.add_done_callback(self._on_runner_done)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the handler has not ended yet."""
+        return not (self._backend.has_ended or self._runner.done())
+
+    @property
+    def has_threads(self) -> bool:
+        """Whether the handler or one of its steps runs in a thread."""
+        return self.is_in_thread or (self._backend.steps is not None and self._backend.steps.threads > 0)
+
+    @property
+    def hand_off(self) -> tuple[str, datetime | None] | None:
+        """The reference and deadline that the handler has set, or None."""
+        return self._backend.handed_off
+
+    @property
+    def hands_off(self) -> bool:
+        """Whether it is handed off, or will be unless its handler raises."""
+        return self.hand_off is not None and (self.outcome is None or isinstance(self.outcome, HandedOff))
+
+    async def _main(self) -> None:
+        """Run the attempt and end it in the same turn; `_on_runner_done` ends one that is cancelled or exits."""
+        backend, process = self._backend, Process.current
+        current_backend.set(backend)
+        try:
+            outcome = None
+            try:
+                outcome = await self._run()
+            finally:
+                if (backend.steps is not None or backend.new_steps) and not process.is_parent:
+                    await self._finish_steps(has_returned=outcome is not None)
+            self.outcome = outcome
+        except BaseException as error:
+            process.exit_child(error)
+            if not isinstance(error, Exception):
+                raise
+            self._end(error.error if isinstance(error, ThreadedExit) else error)
+        else:
+            process.exit_child()
+            self._end(None)
+
+    async def _run(self) -> Outcome:
+        backend, task_type = self._backend, self._type
+        if self._services.storage.has_markers:
+            await self._services.raise_if_marked(self.task)
+        if task_type is None or task_type.handler is None:
+            raise UnknownTaskTypeError(no_handler(self.task.type))
+        instance = task_type.decode(self.task)
+        if self._start is not None and self._start.is_late:
+            return PutBack(has_started=False)
+        self._in_handler = True
+        if task_type.runner is not None:
+            value = await task_type.runner.run(
+                task_type, self.task, instance, backend, self._on_handler_start
+            )
+        elif task_type.is_plain:
+            self.is_in_thread = True
+            call = partial(task_type.handler, instance, TaskContext(backend))
+            value = await self._services.threads.run(call, self._on_handler_start)
+            self.is_in_thread = False
+        else:
+            self._on_handler_start()
+            value = await task_type.handler(instance, TaskContext(backend))
+        while value is not None and inspect.isawaitable(value):
+            # The handler is a plain wrapper around a coroutine function.
+            value = await self._await_unless_stopped(value)
+        if backend.handed_off is not None:
+            return HandedOff(reference=backend.handed_off[0], deadline=backend.handed_off[1])
+        if backend.postponed_until is not None:
+            return Postponed(until=backend.postponed_until, duration=self._elapsed())
+        if value is None and task_type.is_plain:
+            backend.check_finished()
+        self._in_handler = False
+        return Completed(result_text=encode_result(task_type.converter, value), duration=self._elapsed())
+
+    async def _finish_steps(self, *, has_returned: bool) -> None:
+        """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
+        backend, stopped = self._backend, self._stopped
+        self.is_in_thread = False
+        if (steps := backend.steps) is not None:
+            # A plain handler that has returned after a stop has dealt with the steps that it cut short.
+            steps.is_cut_short = False
+            if stopped is not None:
+                steps.stop()
+            await steps.finish()
+        unawaited = backend.drop_new_steps()
+        if steps is not None and steps.unstorable is not None:
+            self._in_handler, self._stopped = False, None
+            raise steps.unstorable
+        if not has_returned:
+            # The handler's own error counts, not a time-out during this wait.
+            self._stopped = stopped
+            return
+        self._in_handler = True
+        if steps is not None and steps.is_cut_short:
+            raise asyncio.CancelledError
+        # A postponed task comes back to it.
+        if unawaited and backend.postponed_until is None:
+            raise TaskStateError(
+                f"the step {unawaited[0]!r} was never awaited, so it has not run; "
+                "write await context.step(...), or in a plain function context.call(context.step(...))"
+            )
+
+    def _on_runner_done(self, runner: asyncio.Task[None]) -> None:
+        if runner.cancelled():
+            # A cancellation from outside the queue means that the program is exiting (S5.12).
+            is_exiting = self._stopped is None and runner.cancelling() > 0
+            self._end(None if is_exiting else _cancellation_of(runner))
+        else:
+            error = runner.exception()
+            self._end(None if isinstance(error, (KeyboardInterrupt, SystemExit)) else error)
+
+    def _end(self, error: BaseException | None) -> None:
+        self._runner.remove_done_callback(self._on_runner_done)
+        self._backend.has_ended = True
+        if self._start is not None:
+            self._start.end()
+        for timer in self._timers:
+            timer.cancel()
+        try:
+            if error is not None:
+                self.outcome = self._outcome_of(error)
+        finally:
+            # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
+            self._on_end(self)
+
+    async def _await_unless_stopped(self, value: Awaitable[Any]) -> Any:
+        if self._stopped is not None:
+            # Stopped while the wrapper ran in its thread: do not start the coroutine.
+            if inspect.iscoroutine(value):
+                value.close()
+            raise asyncio.CancelledError
+        return await value
+
+    def _on_handler_start(self) -> None:
+        if self._start is not None:
+            self._start.called()
+        # Counted from the first line of the handler, which for a thread may be a while after the claim.
+        if self._type is not None and self._type.timeout is not None and self.is_running:
+            self._timers += (self._clock.call_later(self._type.timeout, self._time_out),)
+
+    def _time_out(self) -> None:
+        self.is_late = self.is_running
+        if self.is_running and self._stopped is None:
+            self.stop(Stopped.TIMEOUT)
+
+    def _elapsed(self) -> timedelta:
+        return timedelta(0, max(0.0, self._clock.monotonic() - self._began))
+
+    def _outcome_of(self, error: BaseException) -> Outcome:
+        task_type = self._type
+        if isinstance(error, RaisedElsewhere):
+            self.raised_at = error.place
+        elif self._in_handler and task_type is not None and task_type.runner is None:
+            self.raised_at = place_of(error, task_type.handler)
+        if skipped := skipped_outcome(error):
+            return skipped
+        if self._stopped is Stopped.GRACE:
+            return PutBack()
+        if self._stopped is Stopped.TIMEOUT and self._in_handler:
+            limit = task_type.timeout if task_type is not None else None
+            timeout = TaskTimeoutError(f"the attempt took longer than {limit}").with_traceback(
+                error.__traceback__
+            )
+            if not isinstance(error, asyncio.CancelledError):
+                timeout.__cause__ = original_of(error)
+            error = timeout
+        at, duration = self._clock.now(), self._elapsed()
+        if self._in_handler and task_type is not None:
+            return handler_outcome(self.task, task_type, error, self._services.flow, at=at, duration=duration)
+        kind = own_kind(error)
+        # A bad payload, an unencodable result or a missing handler: a retry would fail the same way.
+        return failed_outcome(
+            self.task, task_type, error, at=at, kind=kind, may_retry=kind == "error", duration=duration
+        )
+
+    def request_cancellation(self, *, force: bool = False) -> None:
+        """Ask the handler to stop; with `force` also cancel its coroutine."""
+        self._backend.ask_to_end()
+        if force:
+            self.stop(Stopped.FORCE)
+
+    def stop(self, why: Stopped) -> None:
+        """Cancel the handler's coroutine, once for each reason; a thread cannot be stopped and sees the flag (S5.7).
+
+        While the handler cleans up after an earlier cancellation, a further one waits for `LAST_SECOND`.
+        """
+        self._backend.ask_to_end()
+        if why in self._stop_reasons:
+            return
+        self._stop_reasons += (why,)
+        if self._stopped is None or why is Stopped.GRACE:
+            self._stopped = why
+        if self._cancellation is None or self._cancellation() is None:
+            self._cancel()
+        elif self.is_running and not self.is_in_thread:
+            self.is_spared = True
+            self._timers += (self._clock.call_later(LAST_SECOND, self._cancel),)
+
+    def _cancel(self) -> None:
+        if self.is_in_thread:
+            self._backend.stop_steps()
+        else:
+            message = _CancelMessage()
+            self._cancellation = weakref.ref(message)
+            self._runner.cancel(message)
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        """Call a function once the handler has ended."""
+        self._runner.add_done_callback(lambda _: callback())
+
+    def abort(self) -> None:
+        """Cancel the handler unconditionally, as the exit of the program would."""
+        if self._backend.steps is not None:
+            self._backend.steps.abort()
+        self._runner.cancel()
+
+    def conclusion(
+        self, step: Step, draw_jitter: Callable[[], float]
+    ) -> tuple[StoredTask, Outcome, datetime, float]:
+        """Return the running record, the outcome, its time and its jitter, for a write that begins now.
+
+        Time and jitter are fixed by the first call, so that a repeated write stores the same record.
+        """
+        task, outcome = self.task, self.outcome
+        assert outcome is not None
+        self.is_being_written = True
+        if self._ended_at is None:
+            self._ended_at = step.now
+            if not isinstance(outcome, Completed):
+                self._jitter = draw_jitter()
+        if self.early_report is not None and isinstance(outcome, HandedOff) and not task.cancel_requested:
+            # The reference stays on the record, so that a repeated report is recognised.
+            task = changed(task, hand_off_reference=outcome.reference, hand_off_deadline=outcome.deadline)
+            outcome = self.early_report[0](step)
+        return task, outcome, self._ended_at, self._jitter
+
+    def on_written(self) -> None:
+        """Do what has waited for the write of the outcome."""
+        if self.early_report is not None:
+            self.answer_early_report(written=True)
+        if self._backend.steps is not None:
+            self._backend.steps.save_refused()
+
+    def answer_early_report(self, *, written: bool) -> None:
+        """Resolve the future of an early report; `written` is false if the outcome was abandoned."""
+        if self.early_report is None or self.early_report[1].done():
+            return
+        answer = self.early_report[1]
+        if not isinstance(self.outcome, HandedOff):
+            answer.set_exception(
+                HandOffError(f"the handler of task {self.task.id!r} did not return; its hand-off is void")
+            )
+        elif not written:
+            answer.set_exception(
+                QueueStateError(
+                    f"the queue was stopped before the hand-off of task {self.task.id!r} could be stored"
+                )
+            )
+        else:
+            answer.set_result(not self.task.cancel_requested)
+
+
+def _cancellation_of(handler: asyncio.Task[Any]) -> BaseException:
+    """Return the CancelledError of a handler; its traceback shows where the handler was waiting."""
+    try:
+        handler.result()
+    except asyncio.CancelledError as error:
+        # Without the frame of this function, which holds the handler.
+        return error.with_traceback(error.__traceback__ and error.__traceback__.tb_next)
+    raise AssertionError("the handler was not cancelled")

@@ -1,0 +1,130 @@
+"""What a `TaskContext` needs from the place where its handler runs, and the rules that hold in every such place."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from concurrent.futures import Future
+from contextvars import ContextVar
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+from durable_queue._engine.threads import Returned
+from durable_queue._util.fork import Process
+from durable_queue._util.loops import is_in
+from durable_queue.effects import RunningStep, running_step
+from durable_queue.errors import QueueStateError, TaskCancelledError
+from durable_queue.tasks import StoredTask
+
+T = TypeVar("T")
+
+current_backend: ContextVar[Backend | None] = ContextVar("durable_queue_current", default=None)
+"""The backend of the handler that runs here, or that has started this task or thread (S7.7)."""
+
+
+class Backend(ABC):
+    """One attempt, on the side of its handler.
+
+    Attributes:
+        task: the record as it was claimed.
+        process: the process that the handler was called in.
+        is_asked_to_end: whether cancellation was requested; reading this does not count as seeing it.
+        has_seen_request: whether the handler has seen that.
+        has_marked: whether it has marked its effect.
+        has_ended: whether the attempt is over.
+    """
+
+    has_seen_request = has_marked = has_ended = False
+
+    def __init__(self, task: StoredTask) -> None:
+        self.task = task
+        self.process = Process.current
+        self.is_asked_to_end = task.cancel_requested
+
+    @property
+    def running_steps(self) -> Collection[RunningStep]:
+        """The steps whose functions are being called."""
+        return ()
+
+    def see_request(self, *, only_caller: bool = False) -> bool:
+        """Return whether cancellation was requested, and note who may give up because of it (S5.10, S20.1).
+
+        Args:
+            only_caller: whether to leave the steps alone if the caller is not known to be in one.
+        """
+        if not self.is_asked_to_end:
+            return False
+        self.has_seen_request = True
+        step, running = running_step.get(), self.running_steps
+        if step is not None and step in running:
+            running = (step, *step.outer)
+        elif only_caller or (step is None and current_backend.get() is self):
+            # The handler itself. Taking its steps for given up would repeat their effects.
+            running = ()
+        # Otherwise it is a thread of a pool, which may work for any of them.
+        for witness in running:
+            witness.has_seen_request = True
+        return True
+
+    def check_finished(self) -> None:
+        """Raise if a plain handler that has returned None has given up (S5.10)."""
+        if self.has_seen_request and not self.has_marked:
+            raise TaskCancelledError(
+                "the handler returned without a result after it had seen that it is to end"
+            )
+
+    def submit(
+        self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop
+    ) -> Future[Returned]:
+        """Start a coroutine of `call` in an event loop, or close it and raise."""
+
+        async def carry() -> Returned:
+            return Returned(await coroutine)
+
+        carried = carry()
+        try:
+            self.process.check()
+            if is_in(loop):
+                raise QueueStateError("context.call is for plain-function handlers; await the coroutine here")
+            return asyncio.run_coroutine_threadsafe(carried, loop)
+        except (QueueStateError, RuntimeError):
+            carried.close()
+            coroutine.close()
+            raise
+
+    @abstractmethod
+    async def wait_asked_to_end(self) -> None:
+        """Wait until cancellation is requested."""
+
+    @abstractmethod
+    def report_progress(self, fraction: float, message: str | None) -> None:
+        """Pass a checked report on to the queue."""
+
+    @abstractmethod
+    async def read_dependencies(self) -> Mapping[str, StoredTask]:
+        """Return the dependencies that are stored, by id."""
+
+    @abstractmethod
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """See `TaskContext.call`."""
+
+    @abstractmethod
+    def step(
+        self, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Coroutine[Any, Any, Any]:
+        """See `TaskContext.step`."""
+
+    @abstractmethod
+    def postpone(self, delay: timedelta | None, until: datetime | None) -> None:
+        """See `TaskContext.postpone`."""
+
+    @abstractmethod
+    def hand_off(self, reference: str | None, deadline: datetime | None = None) -> str:
+        """See `TaskContext.hand_off`."""
+
+
+def calling_backend() -> Backend | None:
+    """Return the backend of the running handler that is the caller, or None."""
+    backend = current_backend.get()
+    return None if backend is None or backend.has_ended else backend

@@ -1,0 +1,118 @@
+"""From an error to the outcome of its attempt, wherever the handler ran."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+import attrs
+
+from durable_queue._core.failures import failure_of, is_all, leaves_of
+from durable_queue._engine.attempts.runner import RaisedElsewhere
+from durable_queue._engine.limits.limiter import Flow
+from durable_queue._engine.registry import TaskType
+from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
+from durable_queue._util.json_text import JsonText
+from durable_queue.errors import (
+    EffectDoneError,
+    FailureKind,
+    PayloadError,
+    TaskCancelledError,
+    UnknownTaskTypeError,
+)
+from durable_queue.outcomes import Completed, Deferred, Failed, Outcome
+from durable_queue.tasks import StoredTask
+
+
+def handler_outcome(
+    task: StoredTask,
+    task_type: TaskType,
+    error: BaseException,
+    flow: Flow,
+    *,
+    at: datetime,
+    duration: timedelta | None,
+) -> Outcome:
+    """Return the outcome of a handler's error, wherever it ran, and close the gates that `defer_on` names for it."""
+    if skipped := skipped_outcome(error):
+        return skipped
+    original = original_of(error)
+    outcome: Deferred | Failed
+    if gates := task_type.gates_for(original):
+        for gate in gates:
+            # Close it now, so that no task that requires it starts before this outcome is written.
+            flow.close_gate(gate)
+        outcome = Deferred(failure=failure_of(original, at=at, attempt=task.attempts), duration=duration)
+    else:
+        outcome = failed_outcome(task, task_type, original, at=at, duration=duration)
+    if isinstance(error, RaisedElsewhere):
+        failure = attrs.evolve(outcome.failure, stack_trace=storable(error.trace, STACK_TRACE_LIMIT))
+        return attrs.evolve(outcome, failure=failure)
+    return outcome
+
+
+def failed_outcome(
+    task: StoredTask,
+    task_type: TaskType | None,
+    error: BaseException,
+    *,
+    at: datetime,
+    kind: FailureKind = "error",
+    may_retry: bool = True,
+    duration: timedelta | None = None,
+) -> Failed:
+    """Return the outcome of an error, consulting the type's `retry_if` and `retry_delay`.
+
+    Args:
+        task: the running record.
+        task_type: its type; None when it is not registered.
+        error: what was raised or reported.
+        at: when the attempt ended.
+        kind: where the error comes from.
+        may_retry: False where the cause rules a retry out.
+        duration: how long the attempt took; None where it was not measured.
+    """
+    cancels = is_all(error, TaskCancelledError)
+    # Describe a group by its first error that is neither a cancellation nor mapped to a gate.
+    leaf = next(
+        (
+            leaf
+            for leaf in leaves_of(error)
+            if not isinstance(leaf, TaskCancelledError) and not (task_type and task_type.gates_for(leaf))
+        ),
+        None,
+    )
+    delay = None
+    if cancels or task.attempts >= task.retry_policy.max_attempts:
+        may_retry = False
+    if may_retry and task_type is not None:
+        may_retry = task_type.may_retry(error)
+        delay = task_type.delay_for(error) if may_retry else None
+    return Failed(
+        failure=failure_of(error, at=at, attempt=task.attempts, leaf=leaf, kind=kind),
+        may_retry=may_retry,
+        delay=delay,
+        cancels=cancels,
+        duration=duration,
+    )
+
+
+def own_kind(error: BaseException) -> FailureKind:
+    """Return the kind of an error that the queue has raised before or after the call of a handler."""
+    if isinstance(error, PayloadError):
+        return "payload"
+    return "unknown_type" if isinstance(error, UnknownTaskTypeError) else "error"
+
+
+def original_of(error: BaseException) -> BaseException:
+    return error.error if isinstance(error, RaisedElsewhere) else error
+
+
+def skipped_outcome(error: BaseException) -> Completed | None:
+    """Return the outcome of an error that says that the effect is done (S17.4); None for any other."""
+    error = original_of(error)
+    leaf = leaves_of(error)[0]
+    if not (isinstance(leaf, EffectDoneError) and is_all(error, EffectDoneError)):
+        return None
+    return Completed(
+        result_text=None if leaf.result_text is None else JsonText(leaf.result_text), skipped=True
+    )

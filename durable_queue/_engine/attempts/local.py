@@ -1,0 +1,237 @@
+"""The backend of an attempt in the queue's own process."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Collection, Coroutine, Mapping
+from concurrent.futures import CancelledError
+from datetime import UTC, datetime, timedelta
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import attrs
+import cattrs
+
+from durable_queue._engine.attempts.backend import Backend, calling_backend
+from durable_queue._engine.attempts.progress import ProgressBoard, Subject
+from durable_queue._engine.attempts.references import default_reference
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
+from durable_queue._util.checks import check_delay, check_name, is_generator_function
+from durable_queue._util.loops import is_in, running_loop
+from durable_queue.clock import QueueClock, check_instant, later
+from durable_queue.effects import RunningStep
+from durable_queue.errors import (
+    EffectDoneError,
+    HandOffError,
+    QueueStateError,
+    TaskCancelledError,
+    TaskStateError,
+)
+from durable_queue.health import ProgressReport
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._engine.attempts.step_store import StepStore
+    from durable_queue._engine.attempts.steps import Steps
+    from durable_queue._engine.limits.limiter import Flow
+
+T = TypeVar("T")
+
+SHORTEST_POSTPONEMENT = timedelta(seconds=1)
+"""A postponement uses up no attempt, so only this keeps it from being a busy loop."""
+
+
+@attrs.define
+class Services:
+    """What all attempts of one worker share."""
+
+    storage: QueueStorage
+    clock: QueueClock
+    faults: Faults
+    flow: Flow
+    progress: ProgressBoard
+    converter: cattrs.Converter
+    is_started: Callable[[], bool]
+    threads: HandlerThreads = attrs.Factory(HandlerThreads)
+    _step_store: StepStore | None = None
+
+    def steps_of(self, task: StoredTask, asked_to_end: asyncio.Event) -> Steps:
+        """Return the steps of a new attempt."""
+        from durable_queue._engine.attempts.step_store import StepStore  # noqa: PLC0415 - as above
+        from durable_queue._engine.attempts.steps import Steps  # noqa: PLC0415 - most programs have no steps
+
+        self._step_store = self._step_store or StepStore(self.storage, self.faults, self.is_started)
+        return Steps(task, asked_to_end, self._step_store, self.converter)
+
+    async def raise_if_marked(self, task: StoredTask) -> None:
+        """Raise EffectDoneError, which completes an attempt, if the task's effect is marked as done (S17.2)."""
+        read = partial(self.storage.get_markers, [task])
+        markers = await self.faults.retry("get_markers", read, while_=self.is_started)
+        if task.id in markers:
+            raise EffectDoneError(task.id, markers[task.id])
+
+
+@attrs.define
+class _NewStep:
+    """A step that has not been awaited yet, and where its function runs if that is a plain one."""
+
+    name: str
+    threads: Threads
+
+
+class LocalBackend(Backend):
+    """Serves a coroutine, a thread, or the runner that stands in for a handler elsewhere.
+
+    Attributes:
+        steps: None until the first one begins.
+        new_steps: those that have not begun, by their coroutines.
+        handed_off: the reference and deadline that the handler has set, or None.
+        postponed_until: the time that it has set, or None.
+    """
+
+    steps: Steps | None = None
+    handed_off: tuple[str, datetime | None] | None = None
+    postponed_until: datetime | None = None
+    _are_steps_stopped = False
+
+    def __init__(self, task: StoredTask, services: Services) -> None:
+        super().__init__(task)
+        self.services = services
+        self.new_steps: dict[Coroutine[Any, Any, Any], _NewStep] = {}
+        self._loop = asyncio.get_running_loop()
+
+    @cached_property
+    def _asked_to_end(self) -> asyncio.Event:
+        return asyncio.Event()
+
+    def ask_to_end(self) -> None:
+        """Request cancellation."""
+        self.is_asked_to_end = True
+        self._asked_to_end.set()
+
+    async def wait_asked_to_end(self) -> None:
+        if self.is_asked_to_end:
+            return
+        await self._in_loop(self._asked_to_end.wait())
+
+    def report_progress(self, fraction: float, message: str | None) -> None:
+        task = self.task
+        latest = ProgressReport(fraction=fraction, message=message, at=self.services.clock.now())
+        self.services.progress.report(Subject(task.id, task.type, task.attempts), latest, loop=self._loop)
+
+    async def read_dependencies(self) -> Mapping[str, StoredTask]:
+        ids = self.task.depends_on
+        return await self._in_loop(self.services.storage.get_many(ids)) if ids else {}
+
+    async def _in_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Await a coroutine in the queue's event loop, also for a plain handler that runs a loop of its own."""
+        if is_in(self._loop):
+            return await coroutine
+        value: T = (await asyncio.wrap_future(self.submit(coroutine, self._loop))).value
+        return value
+
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        thread = WaitingThread()
+        # Its function may use what is bound to this thread, such as a connection; or start a loop, which cannot nest.
+        if (step := self.new_steps.get(coroutine)) and running_loop() is None:
+            step.threads = thread
+        try:
+            value: T = thread.serve_until(self.submit(coroutine, self._loop)).value
+        except CancelledError:
+            if self._are_steps_stopped:
+                self.see_request(only_caller=True)
+                raise TaskCancelledError("the handler ended because it was asked to") from None
+            raise
+        return value
+
+    def hand_off(self, reference: str | None, deadline: datetime | None = None) -> str:
+        task = self.task
+        if self.has_ended:
+            raise HandOffError(f"the attempt of task {task.id!r} has ended; it cannot be handed off any more")
+        if self.handed_off is not None:
+            raise HandOffError(f"task {task.id!r} is handed off already")
+        if self.postponed_until is not None:
+            raise HandOffError(f"task {task.id!r} is postponed; an attempt postpones or hands off, not both")
+        reference = default_reference(task) if reference is None else check_name(reference, "reference")
+        self.handed_off = (reference, None if deadline is None else check_instant(deadline, "deadline"))
+        return reference
+
+    def postpone(self, delay: timedelta | None, until: datetime | None) -> None:
+        self._check_running("be postponed")
+        if self.handed_off is not None:
+            raise HandOffError(
+                f"task {self.task.id!r} is handed off; an attempt postpones or hands off, not both"
+            )
+        if (delay is None) is (until is None):
+            raise ValueError("give delay= or until=, one of them")
+        if delay is not None and check_delay(delay, "delay") < SHORTEST_POSTPONEMENT:
+            raise ValueError("delay must be at least a second; for less, wait in the handler")
+        earliest = later(self.services.clock.now().astimezone(UTC), delay or SHORTEST_POSTPONEMENT)
+        self.postponed_until = earliest if until is None else max(earliest, check_instant(until, "until"))
+
+    @property
+    def running_steps(self) -> Collection[RunningStep]:
+        # A copy, because other threads ask.
+        return () if self.steps is None else self.steps.running.copy()
+
+    def step(
+        self, name: str, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Coroutine[Any, Any, Any]:
+        async def step() -> Any:
+            self.new_steps.pop(coroutine, None)
+            check_name(name, "the name of a step")
+            if not callable(function) or is_generator_function(function):
+                raise TypeError(
+                    "a step takes a function that returns, and its arguments: step(name, send, mail)"
+                )
+            self._check_running("have a step")
+            if not is_in(self._loop):
+                raise QueueStateError(
+                    "a step runs in the queue's event loop; write context.call(context.step(...))"
+                )
+            return await self._make_steps().run(name, partial(function, *args, **kwargs), new.threads)
+
+        coroutine = step()
+        new = self.new_steps[coroutine] = _NewStep(name, self.services.threads)
+        return coroutine
+
+    def _make_steps(self) -> Steps:
+        if self.steps is None:
+            self.steps = self.services.steps_of(self.task, self._asked_to_end)
+            if self._are_steps_stopped:
+                self.steps.stop()
+        return self.steps
+
+    def drop_new_steps(self) -> list[str]:
+        """Close the steps that were neither awaited nor cancelled, and return their names."""
+        names = []
+        while self.new_steps:
+            coroutine, step = self.new_steps.popitem()
+            if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+                coroutine.close()
+                names.append(step.name)
+        return names[::-1]
+
+    def stop_steps(self) -> None:
+        """Cancel the running steps, and refuse new ones."""
+        self._are_steps_stopped = True
+        if self.steps is not None:
+            self.steps.stop()
+
+    def _check_running(self, what: str) -> None:
+        self.process.check()
+        if self.has_ended:
+            raise TaskStateError(f"the attempt of task {self.task.id!r} has ended; it cannot {what} any more")
+
+
+def calling_task(progress: ProgressBoard) -> str | None:
+    """Return the id of the task whose running handler is the caller, if it belongs to the queue with this board."""
+    backend = calling_backend()
+    return (
+        backend.task.id
+        if isinstance(backend, LocalBackend) and backend.services.progress is progress
+        else None
+    )

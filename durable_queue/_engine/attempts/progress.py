@@ -1,0 +1,205 @@
+"""The progress reports of running tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Collection
+from datetime import timedelta
+from functools import partial
+from typing import NamedTuple
+
+from durable_queue._core.transaction import Step
+from durable_queue._util.checks import storable
+from durable_queue._util.loops import call_in
+from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.events import QueueEvent, TaskProgress
+from durable_queue.health import ProgressReport
+from durable_queue.tasks import TaskStatus
+
+PROGRESS_INTERVAL = 0.25
+"""The minimum number of seconds between two progress events of one attempt."""
+
+
+MESSAGE_LIMIT = 1_000
+"""How many characters of a progress message are kept."""
+
+
+class Subject(NamedTuple):
+    """The attempt that a report is about."""
+
+    task_id: str
+    task_type: str
+    attempt: int
+
+
+class ProgressBoard:
+    """Keeps the latest progress of each running task, and publishes it as throttled events (S15.1).
+
+    Args:
+        clock: the time.
+        emit: publishes an event.
+        running: returns the ids of the tasks that hold a slot.
+    """
+
+    def __init__(
+        self,
+        clock: QueueClock,
+        emit: Callable[[QueueEvent], object],
+        running: Callable[[], Collection[str]],
+    ) -> None:
+        # Handler threads insert entries, so iterate only over a copy.
+        self.entries: dict[str, _Entry] = {}
+        self._clock = clock
+        self._emit = emit
+        self._running = running
+
+    def find(self, task_id: str) -> ProgressReport | None:
+        """Return the last report about a task, or None."""
+        entry = self.entries.get(task_id)
+        return None if entry is None else entry.latest
+
+    def latest(self) -> dict[str, ProgressReport]:
+        """Return the last report about each task."""
+        return {task_id: entry.latest for task_id, entry in self.entries.copy().items()}
+
+    def find_hand_off(self, task_id: str) -> tuple[Subject, str] | None:
+        """Return the attempt and reference of a hand-off that has reported progress before, or None."""
+        entry = self.entries.get(task_id)
+        return None if entry is None or entry.reference is None else (entry.subject, entry.reference)
+
+    def make_report(self, fraction: float, message: str | None) -> ProgressReport:
+        """Return a validated report with the current time.
+
+        Raises:
+            TypeError: an argument has the wrong type.
+            ValueError: `fraction` is not from 0 to 1.
+        """
+        return ProgressReport(
+            fraction=check_fraction(fraction), message=check_message(message), at=self._clock.now()
+        )
+
+    def report(
+        self,
+        subject: Subject,
+        latest: ProgressReport,
+        *,
+        loop: asyncio.AbstractEventLoop,
+        reference: str | None = None,
+    ) -> None:
+        """Record a report; safe to call from any thread.
+
+        Args:
+            subject: the attempt.
+            latest: the result of `make_report`.
+            loop: the queue's event loop.
+            reference: the reference of the hand-off, when outside work reports.
+        """
+        entry = self.entries.get(subject.task_id)
+        if entry is None or entry.subject.attempt < subject.attempt:
+            entry = self.entries[subject.task_id] = _Entry(subject, latest)
+        elif entry.subject.attempt > subject.attempt:
+            return
+        entry.latest = latest
+        entry.reference = reference or entry.reference
+        # Checked after `latest` is set, so that a concurrent `_publish` cannot lose the report.
+        if entry.is_pending:
+            return
+        entry.is_pending = True
+        call_in(loop, self._publish_when_due, entry)
+
+    def observe(self, step: Step) -> None:
+        """Publish the pending reports of the tasks in a stored step, and drop the attempts that have ended."""
+        for task_id, task in step.records.items():
+            entry = self.entries.get(task_id)
+            if entry is None:
+                continue
+            if entry.is_pending:
+                self._publish(entry)
+            if (
+                task is None
+                or task.status is not TaskStatus.RUNNING
+                or task.attempts != entry.subject.attempt
+            ):
+                self._drop(entry)
+
+    def clear(self) -> None:
+        """Drop all reports when the queue stops."""
+        for entry in list(self.entries.values()):
+            self._drop(entry)
+
+    def _publish_when_due(self, entry: _Entry) -> None:
+        if entry.reference is None and entry.subject.task_id not in self._running():
+            # A thread that outlived its handler reported after the attempt had ended.
+            self._drop(entry)
+            return
+        wait = entry.published_at + PROGRESS_INTERVAL - self._clock.monotonic()
+        if wait > 0:
+            entry.timer = self._clock.call_later(timedelta(seconds=wait), partial(self._publish, entry))
+        else:
+            self._publish(entry)
+
+    def _publish(self, entry: _Entry) -> None:
+        entry.disarm()
+        entry.published_at = self._clock.monotonic()
+        entry.is_pending = False
+        latest = entry.latest
+        self._emit(
+            TaskProgress(
+                task_id=entry.subject.task_id,
+                task_type=entry.subject.task_type,
+                at=latest.at,
+                fraction=latest.fraction,
+                message=latest.message,
+            )
+        )
+
+    def _drop(self, entry: _Entry) -> None:
+        entry.disarm()
+        if self.entries.get(entry.subject.task_id) is entry:
+            del self.entries[entry.subject.task_id]
+
+
+class _Entry:
+    """The progress of one attempt.
+
+    Attributes:
+        subject: the attempt.
+        latest: the last report.
+        reference: that of its hand-off, once outside work has reported.
+        is_pending: whether the last report has not been published yet.
+        published_at: when the last event was sent, on the monotonic clock.
+        timer: publishes the pending report.
+    """
+
+    def __init__(self, subject: Subject, latest: ProgressReport) -> None:
+        self.subject = subject
+        self.latest = latest
+        self.reference: str | None = None
+        self.is_pending = False
+        self.published_at = -math.inf
+        self.timer: TimerHandle | None = None
+
+    def disarm(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+
+
+def check_fraction(value: float) -> float:
+    """Return the fraction of a report; TypeError or ValueError unless it is a number from 0 to 1."""
+    if isinstance(value, bool) or not isinstance(value, (int, float)):
+        raise TypeError(f"fraction must be a number from 0 to 1, not {type(value).__name__}")
+    if not 0 <= value <= 1:
+        raise ValueError(f"fraction must be from 0 to 1, not {value}")
+    return float(value)
+
+
+def check_message(text: str | None) -> str | None:
+    """Return the message of a report, shortened if need be; TypeError unless it is a string or None."""
+    if text is None:
+        return None
+    if not isinstance(text, str):
+        raise TypeError(f"message must be a string, not {type(text).__name__}")
+    # Often the output of another program: a strange or long line must not fail the task.
+    return storable(text, MESSAGE_LIMIT)

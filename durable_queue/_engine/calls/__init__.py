@@ -1,0 +1,1 @@
+"""What the methods of `DurableQueue` do after they have checked their arguments."""

@@ -1,0 +1,322 @@
+"""Where a verb is carried out: here if the consumer claim is to be had, else by a request to its holder (S19.3)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import cache, partial
+from typing import Any, TypeVar, cast, get_args
+
+import cattrs
+
+from durable_queue._core.transaction import Step
+from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
+from durable_queue._engine.calls.operations import VERBS, Engine, Progress, Question, Verb
+from durable_queue._engine.faults import Faults, is_locked
+from durable_queue._engine.loop.writer import Caller, Ledger
+from durable_queue._util.error_json import error_from_json, error_to_json
+from durable_queue.errors import (
+    QueueClosedError,
+    QueueInUseError,
+    QueueStateError,
+    StorageError,
+)
+from durable_queue.health import Consumer, ProgressReport
+from durable_queue.mailbox import Mailbox, Request, Stopwatch
+from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
+from durable_queue.schedules import ScheduleRule
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask, TaskFailure
+
+T = TypeVar("T")
+
+QUESTION_SECONDS = 1.0
+"""How long the consumer has to answer a question."""
+
+PROGRESS_SECONDS = 5.0
+"""How long the consumer's answer about progress stays valid."""
+
+
+class Dispatcher:
+    """Sends this queue's verbs, and carries out the requests of others."""
+
+    def __init__(self, storage: QueueStorage, ledger: Ledger, faults: Faults, engine: Engine) -> None:
+        self._storage = storage
+        self._ledger = ledger
+        self._faults = faults
+        self._engine = engine
+        self._worker = engine.worker
+        self._local = Caller(ledger)
+        self._jobs: dict[str, asyncio.Task[None]] = {}
+        self._calls: set[asyncio.Future[None]] = set()
+        self._failure: Exception | None = None
+        self._has_untaken = self._is_closed = False
+        self._progress: tuple[dict[str, ProgressReport], Stopwatch] | None = None
+
+    # The caller's side
+
+    async def call(self, verb: Verb[T], check_open: Callable[[], None]) -> T:
+        """Return the answer of a verb that changes stored tasks."""
+        check_open()
+        ended = asyncio.get_running_loop().create_future()
+        if self._storage.consumer_mailbox is not None and not self._worker.is_started:
+            self._calls.add(ended)
+        try:
+            return await self._call(verb, check_open)
+        finally:
+            self._calls.discard(ended)
+            ended.set_result(None)
+
+    async def _call(self, verb: Verb[T], check_open: Callable[[], None]) -> T:
+        try:
+            while isinstance(answer := await verb.run(self._engine, self._local), Verb):
+                verb = answer
+                check_open()
+        except QueueInUseError:
+            if self._storage.consumer_mailbox is None:
+                raise
+        else:
+            return answer
+        await verb.prepare_request(self._engine, self._storage)
+        return await self._send(verb, self._serve_if_possible)
+
+    async def close(self) -> None:
+        """Give the waiting callers a moment for their answers, then one to withdraw before the storage is closed."""
+        for _ in range(2):
+            if self._calls:
+                await asyncio.wait(self._calls, timeout=QUESTION_SECONDS)
+            self._is_closed = True
+        self.stop()
+
+    async def ask(self, question: Question[T]) -> tuple[T | None, Consumer | None]:
+        """Return the answer of another queue that consumes the store, None if there is none in time, and who it is."""
+        mailbox, consumer = self._storage.consumer_mailbox, None
+        if mailbox is None or self._ledger.has_consumer:
+            return None, None
+        waited, is_late = Stopwatch(self._engine.clock), False
+
+        async def meanwhile() -> None:
+            nonlocal is_late
+            if is_late:
+                raise TimeoutError
+            is_late = waited.seconds >= QUESTION_SECONDS
+            self._wake_neighbour()
+
+        try:
+            consumer = await mailbox.consumer()
+            if consumer is None or consumer.is_borrowed:
+                return None, None
+            if not mailbox.allows_questions:
+                return None, consumer
+            return await self._send(question, meanwhile), consumer
+        except (TimeoutError, QueueInUseError, StorageError):
+            return None, consumer
+
+    @property
+    def silence(self) -> str:
+        """Why `ask` has no answer from a consumer, as the end of a sentence about that."""
+        return "did not answer" if self._mailbox.allows_questions else "was not asked"
+
+    async def progress(self) -> dict[str, ProgressReport]:
+        """Return the latest report about each running task, wherever it runs."""
+        reports, _ = await self.ask(Progress())
+        self._progress = reports or {}, Stopwatch(self._engine.clock)
+        return self._worker.progress.latest() if reports is None else dict(reports)
+
+    def progress_of(self, task_id: str) -> ProgressReport | None:
+        """Return what the consumer said last about a task, and ask it again for the next call."""
+
+        async def refresh() -> None:
+            with suppress(QueueClosedError):
+                await self.progress()
+
+        if self._progress is None or self._progress[1].seconds >= PROGRESS_INTERVAL:
+            # There may be no event loop.
+            with suppress(RuntimeError):
+                self._spawn("progress", refresh)
+        if self._progress is None or self._progress[1].seconds > PROGRESS_SECONDS:
+            return None
+        return self._progress[0].get(task_id)
+
+    async def _send(self, verb: Verb[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
+        asking = self._mailbox.ask(
+            verb.name,
+            _converter().unstructure(verb),
+            clock=self._engine.clock,
+            meanwhile=meanwhile,
+            is_repeatable=isinstance(verb, Question),
+        )
+        answer = await self._ledger.read(asking)
+        [kind] = get_args(vars(type(verb))["__orig_bases__"][0])
+        return cast(T, None if answer is None else _converter().structure(answer, kind))
+
+    async def _serve_if_possible(self) -> None:
+        """Carry out the open requests here if their consumer has gone (S19.6)."""
+        if self._is_closed:
+            raise QueueClosedError("the queue was closed before its request was answered")
+        if not self._wake_neighbour() and await self._mailbox.consumer() is None:
+            await self.serve()
+            failure, self._failure = self._failure, None
+            if failure is not None and not isinstance(failure, QueueInUseError):
+                raise failure
+
+    def _wake_neighbour(self) -> bool:
+        # A storage does not report a request that came through the same object.
+        consumer = claim() if (claim := self._storage.consumed_by) else None
+        if consumer is not None:
+            consumer.dispatcher.notice_requests()
+        return consumer is not None
+
+    # The consumer's side
+
+    def notice_requests(self) -> None:
+        """Begin to carry out the open requests."""
+        self._has_untaken = True
+        self._spawn("take", self._take)
+
+    async def serve(self) -> None:
+        """Carry out the open requests; long ones go on after the return."""
+        self._failure = None
+        self.notice_requests()
+        # The first round takes them, and the second carries them out.
+        for _ in range(2):
+            if self._jobs:
+                await asyncio.wait(self._jobs.values(), timeout=QUESTION_SECONDS / 2)
+
+    def stop(self) -> None:
+        """Leave the unanswered requests to the next holder of the claim."""
+        jobs, self._jobs = self._jobs, {}
+        for job in jobs.values():
+            job.cancel()
+
+    def _spawn(self, key: str, work: Callable[[], Awaitable[None]]) -> None:
+        """Run work in the background, unless that with the same key is under way."""
+        jobs, loop = self._jobs, asyncio.get_running_loop()
+        if key not in jobs or jobs[key].done():
+            job = jobs[key] = asyncio.Task(
+                self._persist(work),
+                loop=loop,
+                name="durable_queue request",
+                context=self._ledger.context.copy(),
+            )
+            job.add_done_callback(lambda _: jobs.get(key) is job and jobs.pop(key))
+
+    async def _persist(self, work: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            try:
+                return await work()
+            except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+                if not self._worker.is_started:
+                    # The claim was borrowed or is lost; the callers that wait try for it again.
+                    self._failure = error
+                    return None
+                self._faults.report("request", error, is_write=True)
+                self._has_untaken = True
+                await self._faults.wait()
+
+    async def _take(self) -> None:
+        while self._has_untaken:
+            self._has_untaken = False
+            for request in await self._ledger.change(lambda _: self._mailbox.take()):
+                if self._worker.is_started or not issubclass(VERBS.get(request.verb, Verb), Question):
+                    self._spawn(request.id, partial(self._carry_out, request.id))
+
+    async def _carry_out(self, request_id: str) -> None:
+        while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
+            caller = _Requester(self._ledger, self._mailbox, request)
+            with suppress(_OutdatedError):
+                try:
+                    answer = await _verb_of(request).run(self._engine, caller)
+                except (_OutdatedError, QueueInUseError, QueueClosedError):
+                    raise
+                except Exception as error:
+                    if is_locked(error):
+                        raise
+                    await caller.answer(error)
+                else:
+                    if not caller.has_recorded:
+                        await caller.answer(answer)
+
+    @property
+    def _mailbox(self) -> Mailbox:
+        assert self._storage.consumer_mailbox is not None
+        return self._storage.consumer_mailbox
+
+
+class _OutdatedError(Exception):
+    """The stored request is no longer the one that was read."""
+
+
+class _Requester(Caller):
+    """A caller in another process, whose answer is part of the step.
+
+    The step first checks, under the claim, that the request is unchanged. So it takes effect once, whoever has held the
+    claim in between, and also if a write has raised although it was stored (S19.5).
+    """
+
+    has_recorded = False
+
+    def __init__(self, ledger: Ledger, mailbox: Mailbox, request: Request) -> None:
+        super().__init__(ledger)
+        self._mailbox = mailbox
+        self._request = request
+
+    async def change(
+        self, decide: Callable[[Step], Awaitable[T]], on_written: Callable[[T], object] | None = None
+    ) -> T:
+        async def decide_once(step: Step) -> T:
+            if (
+                self._request.id in step.requests
+                or await self._mailbox.get(self._request.id) != self._request
+            ):
+                raise _OutdatedError
+            answer = await decide(step)
+            self.record(step, answer)
+            return answer
+
+        return await super().change(decide_once, on_written)
+
+    def record(self, step: Step, answer: object) -> None:
+        body = _converter().unstructure(answer)
+        if is_final := not isinstance(answer, Verb):
+            body = {"error" if isinstance(answer, BaseException) else "value": body}
+        step.requests[self._request.id] = self._request._replace(body=json.dumps(body), is_answered=is_final)
+        self.has_recorded = True
+
+    async def answer(self, answer: object) -> None:
+        """Store an answer that has no effect to go with."""
+        await self.change(lambda _: asyncio.sleep(0, answer))
+
+
+def _verb_of(request: Request) -> Verb[Any]:
+    with suppress(Exception):
+        kind, arguments = VERBS[request.verb], json.loads(request.body)
+        if arguments.keys() <= kind.__annotations__.keys():
+            return _converter().structure(arguments, kind)
+    raise QueueStateError(
+        f"the consumer cannot read this request to {request.verb}, so nothing was changed; "
+        "give both programs the same version of durable-queue"
+    )
+
+
+@cache
+def _converter() -> cattrs.Converter:
+    # Without defaults, so that a new option reaches an older consumer only when it is used.
+    converter = cattrs.Converter(omit_if_default=True)
+    microsecond = timedelta(microseconds=1)
+    forms: list[tuple[type, Callable[[Any], Any], Callable[[Any], Any]]] = [
+        (datetime, datetime.isoformat, datetime.fromisoformat),
+        (timedelta, lambda span: span // microsecond, lambda count: count * microsecond),
+        (BaseException, error_to_json, error_from_json),
+        (RetryPolicy, policy_to_json, policy_from_json),
+        (ScheduleRule, ScheduleRule.to_json, ScheduleRule.from_json),
+        (StoredTask, StoredTask.to_json, StoredTask.from_json),
+        (TaskFailure, TaskFailure.to_json, TaskFailure.from_json),
+    ]
+    for kind, write, read in forms:
+        converter.register_unstructure_hook(kind, write)
+        converter.register_structure_hook(kind, partial(lambda read, data, _: read(data), read))
+    return converter

@@ -1,0 +1,146 @@
+"""Reports about handed-off tasks, including those that arrive before the handler has returned (S9.2)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from durable_queue._core.concluding import conclude
+from durable_queue._core.dependencies import settle
+from durable_queue._core.operations import find_reported
+from durable_queue._core.transaction import Step
+from durable_queue._engine.attempts.attempt import Attempt
+from durable_queue._engine.attempts.local import calling_task
+from durable_queue._engine.attempts.progress import Subject
+from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.writer import Caller, Ledger
+from durable_queue._util.checks import check_name
+from durable_queue.errors import HandOffError, TaskNotFoundError
+from durable_queue.outcomes import Outcome
+from durable_queue.tasks import StoredTask
+
+
+class HandOffs:
+    """Turns a report into the outcome of the task that it is about."""
+
+    def __init__(self, ledger: Ledger, worker: Worker) -> None:
+        self._ledger = ledger
+        self._worker = worker
+
+    async def progress(
+        self, task_id: str, fraction: float, message: str | None, reference: str | None
+    ) -> None:
+        """Report progress; see `DurableQueue.report_progress`."""
+        check_name(task_id, "task_id")
+        if reference is not None:
+            check_name(reference, "reference")
+        board = self._worker.progress
+        latest = board.make_report(fraction, message)
+        loop = asyncio.get_running_loop()
+        known = board.find_hand_off(task_id)
+        attempt = self._worker.attempts.get(task_id)
+        if known is not None and reference in (None, known[1]):
+            # The storage is asked once for each hand-off, however many reports follow.
+            board.report(known[0], latest, loop=loop, reference=known[1])
+            return
+        if attempt is not None:
+            current = _early_reference(attempt, reference)
+            board.report(_subject(attempt.task), latest, loop=loop, reference=current)
+            return
+
+        def record(task: StoredTask | None) -> None:
+            # As part of the step, so that the task cannot have ended since.
+            if task is not None:
+                board.report(_subject(task), latest, loop=loop, reference=task.hand_off_reference)
+
+        if (
+            await self._ledger.submit(lambda step: find_reported(step, task_id, reference), on_written=record)
+            is None
+        ):
+            raise HandOffError(f"the hand-off of task {task_id!r} has ended")
+
+    async def report(
+        self, task_id: str, reference: str, outcome_of: Callable[[StoredTask], Outcome], caller: Caller
+    ) -> bool:
+        """Store the outcome of a hand-off; see `DurableQueue.complete_hand_off`."""
+        while True:
+            attempt = self._worker.attempts.get(task_id)
+            if attempt is not None and attempt.is_running and attempt.hand_off is None:
+                raise HandOffError(f"task {task_id!r} is running and not handed off")
+            if attempt is not None and attempt.hands_off:
+                _early_reference(attempt, reference)
+                if not attempt.is_being_written:
+                    return await self._report_early(attempt, outcome_of, caller)
+            try:
+                return await caller.change(lambda step: self._decide(step, task_id, reference, outcome_of))
+            except HandOffError:
+                if (
+                    attempt is None
+                    or self._worker.attempts.get(task_id) is not attempt
+                    or not attempt.hands_off
+                ):
+                    raise
+                # The report arrived during the write of the hand-off, and that write failed. Try again: the report
+                # is now early, or follows the repeated write.
+
+    async def end(self, task_id: str, reference: str, outcome: Outcome, raised_at: str | None) -> None:
+        """Store what a runner has learned about a stored hand-off, unless that has ended or the queue has stopped."""
+
+        async def decide(step: Step) -> None:
+            if self._worker.is_started:
+                await self._decide(step, task_id, reference, lambda _: outcome)
+
+        self._worker.raised_elsewhere[task_id] = raised_at
+        try:
+            with suppress(HandOffError, TaskNotFoundError):
+                await self._ledger.submit(decide, needs_consumer=True)
+        finally:
+            self._worker.raised_elsewhere.pop(task_id, None)
+
+    async def _report_early(
+        self, attempt: Attempt, outcome_of: Callable[[StoredTask], Outcome], caller: Caller
+    ) -> bool:
+        """Keep a report until the handler has returned and its outcome is stored (S9.5)."""
+        if attempt.early_report is not None:
+            return False
+        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+        def outcome_in(step: Step) -> Outcome:
+            caller.record(step, True)
+            return outcome_of(attempt.task)
+
+        attempt.early_report = (outcome_in, answer)
+        if calling_task(self._worker.progress) == attempt.task.id:
+            # The handler cannot wait for its own return; retrieve a later error so that asyncio does not log it.
+            answer.add_done_callback(lambda done: done.cancelled() or done.exception())
+            return True
+        return await answer
+
+    async def _decide(
+        self, step: Step, task_id: str, reference: str, outcome_of: Callable[[StoredTask], Outcome]
+    ) -> bool:
+        task = await find_reported(step, task_id, reference)
+        if task is None:
+            return False
+        jitter, keep = self._worker.draw_jitter(), self._worker.keep_failures
+        task = conclude(step, task, outcome_of(task), at=step.now, jitter=jitter, keep_failures=keep)
+        if task.status.is_terminal:
+            await settle(step, [task])
+        return True
+
+
+def _early_reference(attempt: Attempt, reference: str | None) -> str:
+    """Return the reference of a hand-off that is not stored yet; HandOffError if it does not match."""
+    task_id = attempt.task.id
+    if attempt.hand_off is None:
+        raise HandOffError(
+            f"task {task_id!r} is running and not handed off; its handler calls context.report_progress"
+        )
+    if reference not in (None, attempt.hand_off[0]):
+        raise HandOffError(f"task {task_id!r} is handed off under another reference")
+    return attempt.hand_off[0]
+
+
+def _subject(task: StoredTask) -> Subject:
+    return Subject(task.id, task.type, task.attempts)

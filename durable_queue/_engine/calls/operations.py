@@ -1,0 +1,294 @@
+"""The calls that only the consumer can carry out, as values: the same code serves a local call and a request.
+
+A verb that needs several steps returns its own remainder from each. For a request the remainder is stored with the
+step, so that the next consumer goes on there after a crash. Names and fields are a stored format.
+"""
+
+# ruff: noqa: ARG002 - the verbs share one signature
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any, ClassVar, Generic, TypeVar, dataclass_transform
+
+import attrs
+
+from durable_queue._core import explaining, operations, scheduling
+from durable_queue._core.transaction import Step
+from durable_queue._engine.attempts.errors import failed_outcome
+from durable_queue._engine.calls.handoffs import HandOffs
+from durable_queue._engine.calls.queries import Queries
+from durable_queue._engine.calls.waits import Waits
+from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.writer import Caller
+from durable_queue._util.json_text import JsonText
+from durable_queue.clock import QueueClock
+from durable_queue.errors import TaskNotFoundError
+from durable_queue.explanations import Explanation, GroupExplanation
+from durable_queue.health import ProgressReport, QueueHealth
+from durable_queue.letters import DeadReason, ReplayResult
+from durable_queue.outcomes import Completed, Outcome
+from durable_queue.retry import RetryPolicy
+from durable_queue.schedules import ScheduleRule
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask, TaskStatus
+
+T = TypeVar("T")
+
+VERBS: dict[str, type[Verb[Any]]] = {}
+"""The verbs that a request may name."""
+
+
+@attrs.frozen
+class Engine:
+    """The parts of a queue that verbs use."""
+
+    clock: QueueClock
+    worker: Worker
+    queries: Queries
+    hand_offs: HandOffs
+    waits: Waits
+
+
+@dataclass_transform()
+class Verb(Generic[T]):
+    """A checked call with the answer `T`; the annotations of a subclass are its fields."""
+
+    name: ClassVar[str]
+
+    def __init_subclass__(cls, name: str | None = None) -> None:
+        super().__init_subclass__()
+        if name is not None:
+            cls.name = name
+            VERBS[name] = attrs.define(cls, slots=False, repr=False, eq=False)
+
+    async def run(self, engine: Engine, caller: Caller) -> T | Verb[T]:
+        """Make at most one step, and return the answer or what remains to be done."""
+        return await caller.change(self.decide, lambda _: self.written(engine.worker))
+
+    async def decide(self, step: Step) -> T | Verb[T]:
+        """Put the changes into the step, for a verb that does not override `run`."""
+        raise NotImplementedError
+
+    def written(self, worker: Worker) -> None:
+        """Update what is in memory, once the step is stored."""
+
+    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+        """Do what only the caller's process can, before the verb is sent."""
+
+
+class Question(Verb[T]):
+    """A verb that reads what a started queue has in memory."""
+
+
+class Cancel(Verb[bool], name="cancel"):
+    task_id: str
+    force: bool
+
+    async def decide(self, step: Step) -> bool:
+        return await operations.cancel(step, self.task_id)
+
+    def written(self, worker: Worker) -> None:
+        worker.notify_cancelled([self.task_id], force=self.force)
+
+
+class CancelGroup(Verb[int], name="cancel_group"):
+    group: str
+
+    async def decide(self, step: Step) -> int:
+        return await operations.cancel_group(step, self.group)
+
+    def written(self, worker: Worker) -> None:
+        worker.notify_cancelled(worker.attempts)
+
+
+class Retry(Verb[str], name="retry"):
+    task_id: str
+    policy: RetryPolicy | None
+    dependents: bool
+    fresh: bool = False
+    causes: bool = False
+
+    async def decide(self, step: Step) -> str:
+        await operations.reopen(
+            step, self.task_id, retry_policy=self.policy, dependents=self.dependents, causes=self.causes
+        )
+        if self.fresh and step.storage.has_steps:
+            step.forgotten += (self.task_id,)
+        return self.task_id
+
+
+class RetryGroup(Verb[int], name="retry_group"):
+    group: str
+    since: datetime | None
+    policy: RetryPolicy | None
+    ending: tuple[str, ...] = ()
+
+    async def run(self, engine: Engine, caller: Caller) -> int | Verb[int]:
+        with suppress(TaskNotFoundError):
+            await engine.waits.wait_all(self.ending, None)
+        return await super().run(engine, caller)
+
+    async def decide(self, step: Step) -> int | Verb[int]:
+        count, ending = await operations.reopen_group(
+            step, self.group, newer_than=self.since, retry_policy=self.policy
+        )
+        return RetryGroup(self.group, self.since, self.policy, tuple(ending)) if ending else count
+
+
+class Replay(Verb[ReplayResult], name="replay"):
+    reason: DeadReason
+    dependents: bool
+    so_far: ReplayResult
+    after: StoredTask | None = None
+
+    async def decide(self, step: Step) -> ReplayResult | Verb[ReplayResult]:
+        result, last = await operations.replay_batch(
+            step, self.reason, self.so_far, dependents=self.dependents, after=self.after
+        )
+        return result if last is None else Replay(self.reason, self.dependents, result, _cursor(last))
+
+
+class Hold(Verb[int], name="hold"):
+    task_id: str | None
+    group: str | None
+
+    async def decide(self, step: Step) -> int:
+        return await operations.hold(step, self.task_id, self.group)
+
+
+class Release(Verb[int], name="release"):
+    task_id: str | None
+    group: str | None
+
+    async def decide(self, step: Step) -> int:
+        return await operations.release(step, self.task_id, self.group)
+
+
+class DeleteTask(Verb[None], name="delete"):
+    task_id: str
+
+    async def decide(self, step: Step) -> None:
+        await operations.delete(step, self.task_id)
+
+
+class Purge(Verb[int], name="purge"):
+    statuses: list[TaskStatus]
+    not_after: datetime | None
+    so_far: int = 0
+    after: StoredTask | None = None
+    is_request: bool = False
+
+    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+        self.is_request = True
+
+    async def decide(self, step: Step) -> int | Verb[int]:
+        status, *others = self.statuses
+        # A request may go on long after a crash, and must not delete what has ended since.
+        bound = self.not_after or (step.now if self.is_request else None)
+        count, last = await operations.purge_batch(step, status, not_after=bound, after=self.after)
+        count += self.so_far
+        if last is not None:
+            return Purge(self.statuses, bound, count, _cursor(last))
+        return Purge(others, bound, count) if others else count
+
+
+class SetSchedule(Verb[StoredTask], name="schedule"):
+    rule: ScheduleRule
+    task: StoredTask
+    expires_in: timedelta | None
+
+    async def decide(self, step: Step) -> StoredTask:
+        return await scheduling.set_up(step, self.rule, lambda _: self.task, self.expires_in)
+
+    def written(self, worker: Worker) -> None:
+        worker.chores.factories.pop(self.rule.name, None)
+
+
+class Unschedule(Verb[bool], name="unschedule"):
+    schedule: str
+
+    async def decide(self, step: Step) -> bool:
+        return await scheduling.remove(step, self.schedule)
+
+    def written(self, worker: Worker) -> None:
+        worker.chores.factories.pop(self.schedule, None)
+
+
+class CompleteHandOff(Verb[bool], name="complete_hand_off"):
+    task_id: str
+    reference: str
+    result: JsonText | None
+
+    async def run(self, engine: Engine, caller: Caller) -> bool:
+        outcome = Completed(result_text=self.result)
+        return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller)
+
+
+class FailHandOff(Verb[bool], name="fail_hand_off"):
+    task_id: str
+    reference: str
+    error: BaseException
+    trace: str | None
+    may_retry: bool | None = None
+    delay: timedelta | None = None
+
+    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+        # Only here is the error whole, with its cause and the attributes that are no JSON.
+        task = await storage.get(self.task_id)
+        if task is not None and (task_type := engine.worker.registry.types.get(task.type)):
+            self.may_retry = None if task_type.retry_if is None else task_type.may_retry(self.error)
+            self.delay = task_type.delay_for(self.error)
+
+    async def run(self, engine: Engine, caller: Caller) -> bool:
+        def outcome_of(task: StoredTask) -> Outcome:
+            task_type = engine.worker.registry.types.get(task.type)
+            outcome = failed_outcome(task, task_type, self.error, at=engine.clock.now())
+            # An error from another process has no frames.
+            return attrs.evolve(
+                outcome,
+                failure=attrs.evolve(outcome.failure, stack_trace=self.trace),
+                may_retry=outcome.may_retry if self.may_retry is None else self.may_retry,
+                delay=outcome.delay if self.delay is None else self.delay,
+            )
+
+        return await engine.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
+
+
+class Compact(Verb[int], name="compact"):
+    async def decide(self, step: Step) -> int:
+        assert step.storage.consumer_mailbox is not None
+        return await step.storage.consumer_mailbox.compact()
+
+
+class Explain(Question[Explanation], name="explain"):
+    task_id: str
+
+    async def run(self, engine: Engine, caller: Caller) -> Explanation:
+        return await engine.queries.explain(explaining.explain, self.task_id)
+
+
+class ExplainGroup(Question[GroupExplanation], name="explain_group"):
+    group: str
+
+    async def run(self, engine: Engine, caller: Caller) -> GroupExplanation:
+        return await engine.queries.explain(explaining.explain_group, self.group)
+
+
+class Health(Question[QueueHealth], name="health"):
+    async def run(self, engine: Engine, caller: Caller) -> QueueHealth:
+        # The caller counts the tasks itself, which would hold up the consumer's writes.
+        return engine.queries.health()
+
+
+class Progress(Question[dict[str, ProgressReport]], name="progress"):
+    async def run(self, engine: Engine, caller: Caller) -> dict[str, ProgressReport]:
+        return engine.worker.progress.latest()
+
+
+def _cursor(task: StoredTask) -> StoredTask:
+    """Return the place of a task in the order, without its data."""
+    return StoredTask(
+        id=task.id, type=task.type, status=task.status, created_at=task.created_at, sequence=task.sequence
+    )

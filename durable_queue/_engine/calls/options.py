@@ -1,0 +1,125 @@
+"""The options of `enqueue`, and the fields of the record that they set.
+
+An option is declared in one of the bases of `EnqueueOptions`, and `fields_of` checks it. `DurableQueue.enqueue`
+documents it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
+from typing import Any, TypedDict
+
+from durable_queue._util.checks import AUTOMATIC, check_delay, check_kind, check_name, storable
+from durable_queue.clock import check_instant, later
+from durable_queue.errors import (
+    TaskNotFoundError,
+)
+from durable_queue.retry import RetryPolicy
+from durable_queue.tasks import DependencyFailurePolicy
+
+PRIORITY_BOUND = 2**31
+
+LABEL_LIMIT = 200
+"""How many characters of a task's `name` are kept."""
+
+
+class _CommonOptions(TypedDict, total=False):
+    retry_policy: RetryPolicy | None
+    priority: int
+    depends_on: Iterable[str]
+    on_dependency_failure: DependencyFailurePolicy
+    group: str | None
+    run_at: datetime | None
+    delay: timedelta | None
+    expires_at: datetime | None
+    expires_in: timedelta | None
+
+
+class SharedOptions(_CommonOptions, total=False):
+    """The options of `enqueue` that also make sense for several tasks at once."""
+
+    name: str | None
+
+
+class NodeOptions(_CommonOptions, total=False):
+    """The options of `enqueue` but the name, which is an argument of its own for a node."""
+
+    deduplication_key: str | None
+    deduplicate_running: bool
+    idempotency_key: str | None
+
+
+class EnqueueOptions(SharedOptions, NodeOptions, total=False):
+    """Every option of `enqueue`."""
+
+
+def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
+    """Check the options of a task, and return the fields of the record that they set."""
+    check_kind(options.get("retry_policy"), RetryPolicy, "retry_policy", "a RetryPolicy")
+    on_failure = options.get("on_dependency_failure", DependencyFailurePolicy.CANCEL)
+    if not isinstance(on_failure, DependencyFailurePolicy):
+        raise TypeError("on_dependency_failure must be a DependencyFailurePolicy")
+    return {
+        "deduplication_key": _optional_name(options, "deduplication_key"),
+        "idempotency_key": _optional_name(options, "idempotency_key"),
+        "priority": _check_priority(options.get("priority", 0)),
+        "depends_on": options.get("depends_on", ()),
+        "on_dependency_failure": on_failure,
+        "group": _optional_name(options, "group"),
+        "name": label(options.get("name")),
+        "next_attempt_at": _instant(options, "run_at", "delay", now, past_is_none=True),
+        "expires_at": _instant(options, "expires_at", "expires_in", now, past_is_none=False),
+    }
+
+
+def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: bool = False) -> dict[str, Any]:
+    """Return a copy of the options, checked by name against a TypedDict."""
+    if unknown := options.keys() - allowed.__annotations__.keys():
+        raise TypeError(
+            f"unexpected option {min(unknown)!r}; known are {', '.join(sorted(allowed.__annotations__))}"
+        )
+    if "depends_on" not in options:
+        return dict(options)
+    if isinstance(options["depends_on"], str) or not isinstance(options["depends_on"], Iterable):
+        raise TypeError("depends_on must be a list of task ids or node names")
+    # Read now: it may be an iterator, and the options may serve several tasks.
+    depends_on = tuple(dict.fromkeys(check_name(item, "a dependency") for item in options["depends_on"]))
+    for name in depends_on:
+        if name.startswith(AUTOMATIC) and not is_in_graph:
+            raise TaskNotFoundError(name, f"{name!r} is no task id: ids never start with {AUTOMATIC!r}")
+    return {**options, "depends_on": depends_on}
+
+
+def label(name: str | None) -> str | None:
+    """Return the `name` of a task as it is stored. Any text will do: it is often the name of a file."""
+    check_kind(name, str, "name", "a string")
+    return storable(name[:LABEL_LIMIT], LABEL_LIMIT)[:LABEL_LIMIT] if name else None
+
+
+def _optional_name(options: Mapping[str, Any], name: str) -> str | None:
+    value = options.get(name)
+    return None if value is None else check_name(value, name)
+
+
+def _check_priority(value: object) -> int:
+    if type(value) is not int:
+        raise ValueError(f"priority must be an int, not {type(value).__name__}")
+    if not -PRIORITY_BOUND <= value < PRIORITY_BOUND:
+        raise ValueError("priority must fit a signed 32-bit integer")
+    return value
+
+
+def _instant(
+    options: Mapping[str, Any], absolute: str, relative: str, now: datetime, *, past_is_none: bool
+) -> datetime | None:
+    instant, span = options.get(absolute), options.get(relative)
+    if instant is not None and span is not None:
+        raise ValueError(f"give {absolute} or {relative}, not both")
+    if span is not None:
+        result = later(now, check_delay(span, relative))
+    elif instant is not None:
+        result = check_instant(instant, absolute)
+    else:
+        return None
+    return None if past_is_none and result <= now else result

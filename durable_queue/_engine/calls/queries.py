@@ -1,0 +1,214 @@
+"""The methods that read many tasks or describe the queue: lists, dead letters, health and explanations."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+import attrs
+
+from durable_queue._core.explaining import Situation
+from durable_queue._core.failures import parked_failure, reason_of, status_of
+from durable_queue._core.transaction import Step
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.limits.limiter import Obstacle
+from durable_queue._engine.limits.rates import microseconds
+from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.status import Status
+from durable_queue._ordering import order_key
+from durable_queue.clock import QueueClock, later
+from durable_queue.explanations import ExplanationReason
+from durable_queue.health import QueueHealth
+from durable_queue.letters import DeadLetter, DeadReason
+from durable_queue.storage import PAGE_SIZE, QueueStorage, TaskFilter
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+
+T = TypeVar("T")
+
+
+class Queries:
+    """Reads for the application; see the verbs of the same names in `DurableQueue`."""
+
+    def __init__(
+        self,
+        storage: QueueStorage,
+        clock: QueueClock,
+        ledger: Ledger,
+        worker: Worker,
+        faults: Faults,
+        *,
+        status: Status,
+    ) -> None:
+        self._status = status
+        self._storage = storage
+        self._clock = clock
+        self._ledger = ledger
+        self._worker = worker
+        self._faults = faults
+
+    async def get_tasks(
+        self,
+        wanted: TaskFilter,
+        *,
+        newest_first: bool = False,
+        limit: int | None,
+        after: StoredTask | None,
+    ) -> list[StoredTask]:
+        """Return tasks in order; an unreadable one among them raises (S7.3)."""
+
+        async def read() -> list[StoredTask]:
+            await self._faults.report_unreadable(self._storage)
+            tasks = await _list(self._storage, wanted, newest_first=newest_first, limit=limit, after=after)
+            for error in await self._faults.report_unreadable(self._storage):
+                raise error
+            return tasks
+
+        # Between two steps, so that unreadable records met by the worker are not attributed to this list.
+        return await self._ledger.exclusive(read)
+
+    async def records_of(self, ids: Awaitable[Collection[str]], limit: int | None) -> list[StoredTask]:
+        """Return, in order, the readable records of the first ids that a query finds."""
+        first = sorted(await self._ledger.read(ids))[:limit]
+        return sorted((await self._ledger.read(self._storage.get_many(first))).values(), key=order_key)
+
+    async def dead_letters(
+        self, limit: int, after: DeadLetter | None, reason: DeadReason | None
+    ) -> list[DeadLetter]:
+        """Return a page of failed and expired tasks (S16.9)."""
+        cursor = None if after is None else after.task
+        statuses = (TaskStatus.FAILED, TaskStatus.CANCELLED) if reason is None else (status_of(reason),)
+        found: list[DeadLetter] = []
+        for status in statuses:
+            # With a full page of the other status, later records cannot be part of the result.
+            end = found[-1].task if len(found) == limit else None
+            found += await self._dead_letters_of(status, limit, cursor, end, reason)
+            found.sort(key=lambda letter: order_key(letter.task))
+            del found[limit:]
+        return found
+
+    async def _dead_letters_of(
+        self,
+        status: TaskStatus,
+        limit: int,
+        after: StoredTask | None,
+        end: StoredTask | None,
+        reason: DeadReason | None,
+    ) -> list[DeadLetter]:
+        found: list[DeadLetter] = []
+        size = min(limit, PAGE_SIZE)
+        while len(found) < limit and (end is None or after is None or order_key(after) < order_key(end)):
+            page = await self.get_tasks(TaskFilter(frozenset({status})), limit=size, after=after)
+            for task in page:
+                why = reason_of(task)
+                if why is not None and reason in (None, why):
+                    found.append(DeadLetter(task, why))
+            if not page:
+                break
+            after = page[-1]
+            # The first page is often enough; a reason that is rare takes a walk.
+            size = min(2 * size, PAGE_SIZE)
+        return found
+
+    async def explain(
+        self,
+        rule: Callable[[Step, str, Situation], Awaitable[T]],
+        subject: str,
+        *,
+        is_elsewhere: bool = False,
+    ) -> T:
+        """Explain a task or a group; `is_elsewhere` if another program runs it, so the types here say nothing."""
+        situation = self._situation()
+        if is_elsewhere:
+            situation = attrs.evolve(
+                situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
+            )
+        return await self._ledger.read(rule(Step(self._storage, situation.now), subject, situation))
+
+    def _situation(self) -> Situation:
+        worker, now = self._worker, self._clock.now()
+        limits = worker.limits()
+
+        def obstacles(task: StoredTask) -> list[ExplanationReason]:
+            return [_reason(obstacle, now, microseconds(self._clock)) for obstacle in limits.obstacles(task)]
+
+        def failure_if_parked(task: StoredTask) -> TaskFailure | None:
+            reason = worker.registry.reason_to_park(task)
+            return None if reason is None else parked_failure(task, reason, at=now)
+
+        return Situation(
+            now=now,
+            run_state=self._status.state,
+            slots=worker.slots,
+            free_slots=worker.slots - worker.slots_used,
+            running=worker.attempts.keys(),
+            storage_failures=self._faults.consecutive,
+            has_handler=worker.registry.has_handler,
+            parked_failure=failure_if_parked,
+            obstacles=obstacles,
+            has_keyed_rate=worker.flow.has_keyed_rate,
+            outage=worker.outages.reason_for,
+            refused_writes=worker.refused_writes,
+        )
+
+    def health(self) -> QueueHealth:
+        """Return the state of the queue as far as it is in memory."""
+        worker = self._worker
+        return QueueHealth(
+            at=self._clock.now(),
+            run_state=self._status.state,
+            slots_used=worker.slots_used,
+            slots_allowed=worker.slots,
+            throughput=worker.meter.throughput(),
+            durations=worker.meter.durations(),
+            storage_failures=max([self._faults.consecutive, *worker.refused_writes.values()]),
+            recovery=self._status.recovery,
+            outage=worker.outages.oldest(),
+        )
+
+    async def survey(self) -> dict[str, Any]:
+        """Return the fields of `QueueHealth` that come from the storage; none while that fails (S15.4)."""
+        now = self._clock.now()
+        with suppress(Exception):
+            found = attrs.asdict(await self._storage.survey(now))
+            since, _ = found.pop("ready_since"), found.pop("running")
+            return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}
+        return {}
+
+
+def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationReason:
+    until = (
+        None if obstacle.until == math.inf else later(now, timedelta(microseconds=obstacle.until - monotonic))
+    )
+    return ExplanationReason(kind=obstacle.kind, name=obstacle.name, count=obstacle.most, until=until)
+
+
+async def _list(
+    storage: QueueStorage,
+    wanted: TaskFilter,
+    *,
+    newest_first: bool,
+    limit: int | None,
+    after: StoredTask | None,
+) -> list[StoredTask]:
+    """Return tasks in order; by the abstract methods where they suffice, because every adapter has those indexed."""
+    is_plain = wanted == TaskFilter(wanted.statuses, group=wanted.group) and len(wanted.statuses) in (
+        1,
+        len(TaskStatus),
+    )
+    if newest_first or not is_plain or (wanted.group and (limit or after)):
+        return await storage.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
+    status = next(iter(wanted.statuses)) if len(wanted.statuses) == 1 else None
+    if wanted.group is not None:
+        return await storage.get_by_group(wanted.group, status=status)
+    if status is not None:
+        return await storage.get_by_status(status, limit=limit, after=after)
+    if limit is None and after is None:
+        return await storage.get_all()
+    found: list[StoredTask] = []
+    for one in TaskStatus:
+        found.extend(await storage.get_by_status(one, limit=limit, after=after))
+    return sorted(found, key=order_key)[:limit]

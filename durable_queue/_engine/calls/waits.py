@@ -1,0 +1,222 @@
+"""Waiting for tasks to end. The consumer learns it from its own steps; other queues poll (S19.8)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from datetime import timedelta
+
+from durable_queue._core.transaction import READ_BATCH
+from durable_queue._engine.attempts.backend import calling_backend
+from durable_queue._engine.faults import is_locked
+from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.notifier import Listeners, Waiter
+from durable_queue._engine.status import Status
+from durable_queue.clock import QueueClock, within
+from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
+from durable_queue.explanations import ReasonKind
+from durable_queue.health import DrainResult, RunState
+from durable_queue.mailbox import PATIENCE, Stopwatch
+from durable_queue.storage import QueueStorage, pages
+from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
+
+_NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
+
+
+class Waits:
+    """The callers of `wait`, `wait_all`, `result` and `drain`."""
+
+    def __init__(
+        self,
+        storage: QueueStorage,
+        clock: QueueClock,
+        ledger: Ledger,
+        *,
+        worker: Worker,
+        listeners: Listeners,
+        status: Status,
+    ) -> None:
+        self._worker = worker
+        self._storage = storage
+        self._clock = clock
+        self._ledger = ledger
+        self._listeners = listeners
+        self._status = status
+        self._poller: asyncio.Task[None] | None = None
+
+    async def drain(self, horizon: timedelta, timeout: timedelta | None, *, retries: bool) -> DrainResult:
+        """Return what remains once nothing runs and nothing becomes ready within the horizon (S7.8)."""
+        status, ledger, worker, began = self._status, self._ledger, self._worker, self._clock.monotonic()
+        if status.state is not RunState.RUNNING:
+            raise QueueStateError(f"the queue is {status.state.value}; only a started one can be drained")
+        more_seen_at: int | None = None
+
+        def is_over() -> bool:
+            if status.state is not RunState.RUNNING:
+                return True
+            if worker.attempts or not (ledger.is_idle and worker.is_idle) or more_seen_at == ledger.steps:
+                return False
+            # A postponed task is never waited for, and only the records tell it from others.
+            due = None if worker.wakeups.has_postponed else worker.wakeups.next_due
+            waits = (
+                worker.flow.seconds_left(),
+                None if due is None else (due - self._clock.now()).total_seconds(),
+            )
+            left = horizon.total_seconds() - (self._clock.monotonic() - began)
+            return all(wait is None or wait > left for wait in waits)
+
+        async def has_more() -> bool:
+            nonlocal more_seen_at
+            left = self._left_of(horizon, began) if worker.wakeups.has_postponed else None
+            more_seen_at = ledger.steps if await self._has_scheduled(retries=retries, horizon=left) else None
+            return more_seen_at is not None or not worker.is_idle
+
+        while True:
+            ledger.wake()
+            if not await self._listeners.holds_within(is_over, self._left_of(timeout, began)):
+                raise TimeoutError(f"the queue was not drained within {timeout}")
+            if status.state is not RunState.RUNNING:
+                raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
+            if not (
+                (retries or (horizon and worker.wakeups.has_postponed)) and await ledger.exclusive(has_more)
+            ):
+                break
+        survey = await ledger.exclusive(lambda: self._storage.survey(self._clock.now()))
+        # A task that is ready and has not started waits for a gate or a rate.
+        scheduled = survey.ready + survey.scheduled
+        return DrainResult(
+            scheduled=scheduled, waiting=survey.waiting, handed_off=survey.handed_off, held=survey.held
+        )
+
+    async def _has_scheduled(self, *, retries: bool, horizon: timedelta | None) -> bool:
+        """Whether a task that is not postponed will start within a horizon, or with `retries` a failed one ever."""
+        limits, now = self._worker.limits(), self._clock.now()
+        for status in CLAIMABLE_STATUSES if horizon else [TaskStatus.RETRY_SCHEDULED]:
+            async for page in pages(self._storage, status):
+                for task in page:
+                    if task.held or task.is_postponed:
+                        continue
+                    if horizon and now < (task.next_attempt_at or now) <= now + horizon:
+                        return True
+                    if (
+                        retries
+                        and task.attempts
+                        and all(one.kind is not ReasonKind.GATE for one in limits.obstacles(task))
+                    ):
+                        return True
+        return False
+
+    def _left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:
+        return timeout and max(timedelta(0), timeout - timedelta(seconds=self._clock.monotonic() - began))
+
+    async def wait_for_caller(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
+        """Return `wait_all`, unless the caller is a handler of this store, which could wait for its own slot (S7.7)."""
+        if (backend := calling_backend()) is not None:
+            # Another process has its own queue and storage objects, so only the record tells.
+            task = backend.task
+            stored = await self._storage.get_many({task.id, *ids})
+            own = stored.get(task.id)
+            is_own_store = own is not None and (own.type, own.created_at) == (task.type, task.created_at)
+            if is_own_store and any(not stored[one].status.is_terminal for one in ids if one in stored):
+                raise QueueStateError(
+                    "a task was waited for from inside a handler of the same queue, which may hold the slot that "
+                    "it needs; enqueue a task that depends on the other one, or wait from outside"
+                )
+        return await self.wait_all(ids, timeout)
+
+    async def wait_all(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
+        """Return the first terminal record that is seen of each task."""
+        waits, waiter = self._listeners.waits, Waiter(ids)
+        waiter.needs_consumer = self._status.state in _NOT_CONSUMING
+        # Before the read, because a step may end a task in between.
+        for task_id in ids:
+            waits.setdefault(task_id, set()).add(waiter)
+        began = 0.0 if timeout is None else self._clock.monotonic()
+        try:
+            if waiter.needs_consumer:
+                # Before the read too: this queue may take over during it.
+                self.poll_if_needed()
+            await self._look(ids)
+            if not waiter.done.done():
+                self._check_can_end()
+                try:
+                    await within(self._clock, self._left_of(timeout, began), waiter.done, "")
+                except TimeoutError:
+                    late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])
+                    raise TimeoutError(f"task {late!r} had not ended within {timeout}") from None
+            if (error := waiter.done.result()) is not None:
+                raise error
+            return [waiter.ended[task_id] for task_id in ids]
+        finally:
+            for task_id in waiter.left:
+                waits[task_id].discard(waiter)
+                if not waits[task_id]:
+                    del waits[task_id]
+            if not waits and self._poller is not None:
+                self._poller.cancel()
+                self._poller = None
+
+    def poll_if_needed(self) -> None:
+        """Begin to poll, if tasks are waited for that another queue may end."""
+        if self._listeners.waits and (self._poller is None or self._poller.done()) and self._relies_on_others:
+            self._poller = asyncio.Task(self._poll(), name="durable_queue wait")
+
+    @property
+    def _relies_on_others(self) -> bool:
+        state = self._status.state
+        return state is RunState.STANDBY or (
+            state is RunState.IDLE and self._storage.consumer_mailbox is not None
+        )
+
+    def _check_can_end(self) -> None:
+        if self._listeners.is_closed:
+            raise QueueClosedError("the queue is being closed, so the task will not end here")
+        if self._status.state is RunState.IDLE and not (self._relies_on_others or self._ledger.is_closing):
+            raise QueueStateError(
+                "this queue runs no tasks, so the wait would never end; start it first, or poll get_task "
+                "if another program runs the task"
+            )
+
+    async def _look(self, ids: Sequence[str]) -> None:
+        for start in range(0, len(ids), READ_BATCH):
+            batch = ids[start : start + READ_BATCH]
+            found = await self._storage.get_many(batch) if len(batch) > 1 else {}
+            for task_id in batch:
+                try:
+                    task = found.get(task_id) or await self._storage.get(task_id)
+                except CorruptRecordError as error:
+                    self._listeners.end_waits(task_id, error)
+                else:
+                    if task is None or task.status.is_terminal:
+                        self._listeners.end_waits(task_id, task or TaskNotFoundError(task_id))
+
+    async def _poll(self) -> None:
+        waits, mailbox, unconsumed = (
+            self._listeners.waits,
+            self._storage.consumer_mailbox,
+            Stopwatch(self._clock),
+        )
+        is_last = False
+        while not is_last or self._relies_on_others:
+            await asyncio.sleep(min(0.5, 0.1 + len(waits) / 10_000))
+            # After a take-over one more look finds what the former consumer has ended.
+            is_last = not self._relies_on_others
+            try:
+                await self._look(list(waits))
+                if (
+                    is_last
+                    or mailbox is None
+                    or ((consumer := await mailbox.consumer()) and not consumer.is_borrowed)
+                ):
+                    unconsumed = Stopwatch(self._clock)
+                elif unconsumed.seconds >= PATIENCE:
+                    raise QueueStateError(
+                        f"no process has run the tasks of this queue for {PATIENCE:.0f} s, so the wait might never "
+                        "end; start it first, here or in another program"
+                    )
+            except Exception as error:  # noqa: BLE001 - handed to the callers
+                is_last = False
+                for waiter in set().union(*waits.values()):
+                    if waiter.needs_consumer and not is_locked(error):
+                        waiter.finish(error)

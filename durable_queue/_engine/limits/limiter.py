@@ -1,0 +1,315 @@
+"""Limits of a type, rates and gates: what keeps a ready task from starting.
+
+A task that has to wait stays as it is in the storage. The worker tries again when a slot of its type becomes free, a
+rate allows the next start, or a gate opens. The claims of a queue without limits skip these checks.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
+from datetime import timedelta
+from typing import Any, NamedTuple
+
+from durable_queue._engine.limits.rates import Rate, RateKeys, keys_of, microseconds
+from durable_queue._engine.registry import Registry, TaskType
+from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.explanations import ReasonKind
+from durable_queue.gates import ManualGate
+from durable_queue.limits import RateLimit
+from durable_queue.tasks import StoredTask
+
+
+class Obstacle(NamedTuple):
+    """One limit, gate or rate that keeps a task from starting.
+
+    Attributes:
+        kind: which of them.
+        name: the name of the gate, the rate or a shared limit.
+        most: how many tasks of the type may run at once, for a limit.
+        until: when it ends, in `microseconds`; infinity if that does not depend on time.
+    """
+
+    kind: ReasonKind
+    name: str | None
+    most: int | None
+    until: float
+
+
+class StepLimits:
+    """The rules for the starts of one step; see `durable_queue._core.claims.StartLimits`.
+
+    Attributes:
+        holds_back: whether ready tasks were met that may not start yet.
+        free_at: when the first of those that a rate holds back may start, in `microseconds`, or None.
+    """
+
+    def __init__(
+        self,
+        registry: Registry,
+        rates: Collection[Rate],
+        gates: Mapping[str, ManualGate],
+        running: Iterable[str],
+        now: int,
+        *,
+        shared: Mapping[str, tuple[int, Collection[str]]],
+    ) -> None:
+        self._shared = shared
+        self.holds_back = False
+        self.free_at: float | None = None
+        self._registry = registry
+        self._rates = rates
+        self._gates = gates
+        self._running = Counter(running)
+        self._now = now
+        self._taken: Counter[tuple[str, Hashable]] = Counter()
+
+    @property
+    def has_closed_types(self) -> bool:
+        """Whether there is a type of which no task may start now."""
+        return any(self._closed_until(name) is not None for name in self._registry.types)
+
+    def is_closed(self, task_type: str) -> bool:
+        """Whether no task of a type, of which there are ready ones, may start now."""
+        until = self._closed_until(task_type)
+        if until is None:
+            return False
+        self._hold_back(until)
+        return True
+
+    def admits(self, task: StoredTask) -> bool:
+        """Return whether a task may start now, and count the start if so."""
+        keys = keys_of(task, self._registry.types.get(task.type), self._rates)
+        until = max((obstacle.until for obstacle in self._obstacles(task.type, keys)), default=None)
+        if until is not None:
+            self._hold_back(until)
+            return False
+        self._running[task.type] += 1
+        for rate, key in keys:
+            self._taken[rate.name, key] += 1
+        return True
+
+    def obstacles(self, task: StoredTask) -> list[Obstacle]:
+        """Return the limits, gates and rates that keep a ready task from starting now."""
+        keys = keys_of(task, self._registry.types.get(task.type), self._rates)
+        return list(self._obstacles(task.type, keys))
+
+    def _hold_back(self, until: float) -> None:
+        self.holds_back = True
+        if until < math.inf:
+            self.free_at = until if self.free_at is None else min(until, self.free_at)
+
+    def _closed_until(self, name: str) -> float | None:
+        """Return until when no task of a type may start, as in `Obstacle.until`; None if one may start now."""
+        for_all = [(rate, None) for rate in self._rates if not rate.is_keyed and rate.applies_to(name)]
+        return max((obstacle.until for obstacle in self._obstacles(name, for_all)), default=None)
+
+    def _obstacles(self, name: str, keys: Iterable[tuple[Rate, Hashable]]) -> Iterator[Obstacle]:
+        task_type = self._registry.types.get(name)
+        if task_type is not None:
+            for gate in sorted(task_type.gates):
+                if not self._gates[gate].is_open:
+                    yield Obstacle(ReasonKind.GATE, gate, None, math.inf)
+            most = task_type.max_concurrent
+            if most is not None and self._running[name] >= most:
+                yield Obstacle(ReasonKind.LIMIT, None, most, math.inf)
+        for limit, (most, types) in self._shared.items():
+            if name in types and sum(self._running[one] for one in types) >= most:
+                yield Obstacle(ReasonKind.LIMIT, limit, most, math.inf)
+        for rate, key in keys:
+            until = rate.free_at(key, self._taken[rate.name, key], self._now)
+            if until > self._now:
+                yield Obstacle(ReasonKind.RATE, rate.name, None, until)
+
+
+class Start:
+    """A stored claim whose handler has not been called yet.
+
+    A slow write or a busy event loop may delay the call. So gates and expiry are checked again, and the start is
+    reserved in each rate until the call, from which it counts for a whole period.
+    """
+
+    __slots__ = ("_clock", "_gates", "_keys", "_task")
+
+    def __init__(
+        self, clock: QueueClock, task: StoredTask, gates: Collection[ManualGate], keys: RateKeys
+    ) -> None:
+        self._clock = clock
+        self._task = task
+        self._gates = gates
+        self._keys = keys
+        for rate, key in keys:
+            rate.reserve(key, self)
+
+    @property
+    def is_late(self) -> bool:
+        """Whether a gate has closed or the task has expired since the claim."""
+        expires_at = self._task.expires_at if self._task.attempts == 1 else None
+        return (expires_at is not None and expires_at <= self._clock.now()) or not all(
+            gate.is_open for gate in self._gates
+        )
+
+    def called(self) -> None:
+        """Turn the reservations into starts: the handler is being called."""
+        for rate, key in self._keys:
+            rate.started(key, self, microseconds(self._clock))
+        self._keys = ()
+
+    def end(self) -> None:
+        """Drop the reservations if the handler was never called."""
+        for rate, key in self._keys:
+            rate.unreserve(key, self)
+
+
+class Flow:
+    """The limits, rates and gates of one queue.
+
+    Args:
+        clock: what the rates are measured by.
+        registry: the types, with their limits.
+        claim_again: wakes the worker to claim tasks; safe to call from any thread.
+
+    Attributes:
+        holds_back: whether the last step has left ready tasks that may not start yet.
+        handed_off: by type, the open hand-offs of runners, which count for the concurrency limits.
+        rates: the rate limits.
+        is_limited: whether any limit, rate or gate has been set.
+    """
+
+    def __init__(self, clock: QueueClock, registry: Registry, claim_again: Callable[[], object]) -> None:
+        self.holds_back = False
+        self.is_limited = False
+        self.handed_off: Counter[str] = Counter()
+        self._clock = clock
+        self._registry = registry
+        self._claim_again = claim_again
+        self.rates: list[Rate] = []
+        self._shared: dict[str, tuple[int, Collection[str]]] = {}
+        self._own_rates: dict[str, Rate] = {}
+        self._gates: dict[str, ManualGate] = {}
+        self._watches: list[Callable[[], None]] = []
+        self._is_watching = False
+        self._free_at: float | None = None
+        self._timer: TimerHandle | None = None
+
+    def add_rate(
+        self,
+        name: str,
+        limit: RateLimit,
+        types: Collection[str] | None,
+        key_of: Callable[[Any], Hashable] | None = None,
+    ) -> None:
+        """Add a rate limit.
+
+        Raises:
+            ValueError: the name is taken.
+        """
+        if any(rate.name == name for rate in self.rates):
+            raise ValueError(f"there is a rate limit {name!r} already")
+        self.rates.append(Rate(name, limit, types, key_of))
+        self.is_limited = True
+
+    def has_keyed_rate(self, task_type: str) -> bool:
+        """Whether a rate limit with keys applies to a type."""
+        return any(rate.is_keyed and rate.applies_to(task_type) for rate in self.rates)
+
+    def add_limit(self, name: str, most: int, types: Collection[str]) -> None:
+        """Add a concurrency limit that several types share; ValueError if the name is taken."""
+        if name in self._shared:
+            raise ValueError(f"there is a concurrency limit {name!r} already")
+        self.set_limit(name, most, types)
+
+    def set_limit(self, name: str, most: int, types: Collection[str]) -> None:
+        """Add or replace a concurrency limit that several types share."""
+        self._shared[name] = most, frozenset(types)
+        self.is_limited = True
+
+    def add_type(self, task_type: TaskType) -> None:
+        """Add the limits of a type; its rate replaces that of an earlier type with the same name.
+
+        Raises:
+            ValueError: it names an unknown gate, or a rate limit of several types has its name.
+        """
+        for gate in task_type.gates - self._gates.keys():
+            raise ValueError(f"there is no gate {gate!r}; call queue.add_gate({gate!r}, ...) first")
+        name, limit = task_type.name, task_type.rate_limit
+        own = self._own_rates.get(name)
+        if own is not None and limit is not None:
+            own.change(limit)
+        elif own is not None:
+            self.rates.remove(self._own_rates.pop(name))
+        elif limit is not None:
+            self.add_rate(name, limit, [name])
+            self._own_rates[name] = self.rates[-1]
+        self.is_limited |= task_type.max_concurrent is not None or bool(task_type.gates)
+
+    def add_gate(self, name: str, gate: ManualGate) -> None:
+        """Add a gate.
+
+        Raises:
+            ValueError: the name is taken.
+        """
+        if name in self._gates:
+            raise ValueError(f"there is a gate {name!r} already")
+        self._gates[name] = gate
+        if self._is_watching:
+            self._watches.append(gate.watch(self._clock, self._claim_again))
+
+    def close_gate(self, name: str) -> None:
+        """Close a gate after an error that `defer_on` maps to it."""
+        self._gates[name].close()
+
+    def start(self) -> None:
+        """Start watching the gates."""
+        for rate in self.rates:
+            rate.clear_reservations()
+        self._is_watching = True
+        self._watches = [gate.watch(self._clock, self._claim_again) for gate in self._gates.values()]
+
+    def stop(self) -> None:
+        """Stop watching the gates, and cancel the timer."""
+        self._is_watching = False
+        self.handed_off.clear()
+        while self._watches:
+            self._watches.pop()()
+        self._disarm()
+        self.holds_back = False
+
+    def limits(self, running: Iterable[str]) -> StepLimits:
+        """Return the limits for the claims of one step, given the type name of each attempt that keeps its slot."""
+        if self.handed_off:
+            running = Counter(running) + self.handed_off
+        return StepLimits(
+            self._registry, self.rates, self._gates, running, microseconds(self._clock), shared=self._shared
+        )
+
+    def remember(self, limits: StepLimits) -> None:
+        """Remember whether tasks were held back, and wake the worker when the next rate allows a start."""
+        self.holds_back = limits.holds_back
+        self._disarm()
+        if limits.free_at is not None:
+            self._free_at = limits.free_at
+            delay = timedelta(microseconds=max(0, limits.free_at - microseconds(self._clock)))
+            self._timer = self._clock.call_later(delay, self._on_timer)
+
+    def expect(self, task: StoredTask) -> Start:
+        """Reserve the rates for a stored claim whose handler is about to be called."""
+        task_type = self._registry.types.get(task.type)
+        gates = () if task_type is None else [self._gates[name] for name in task_type.gates]
+        return Start(self._clock, task, gates, keys_of(task, task_type, self.rates))
+
+    def seconds_left(self) -> float | None:
+        """Return in how many seconds a task that a rate holds back may start; None where there is none."""
+        if self._free_at is None:
+            return None
+        return max(0, self._free_at - microseconds(self._clock)) / 1_000_000
+
+    def _disarm(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._free_at = None
+
+    def _on_timer(self) -> None:
+        self._timer = self._free_at = None
+        self._claim_again()

@@ -1,0 +1,135 @@
+"""Rate limits: a sliding window of starts for each key."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Hashable
+from datetime import timedelta
+from operator import eq
+from typing import Any, TypeAlias
+
+from durable_queue._engine.registry import TaskType
+from durable_queue.clock import QueueClock
+from durable_queue.limits import RateLimit
+from durable_queue.tasks import StoredTask
+
+PRUNE_THRESHOLD = 1000
+"""Keys without a recent start are pruned at this number of keys, and whenever the number has doubled since."""
+
+
+def microseconds(clock: QueueClock) -> int:
+    """Return the monotonic time in whole microseconds, the unit of rates.
+
+    With floats, rounding could put a deadline just after its timer, which would then fire forever without reaching it.
+    """
+    return round(clock.monotonic() * 1_000_000)
+
+
+class Rate:
+    """One rate limit with a sliding window of starts for each key (S14.3).
+
+    Args:
+        name: its name in explanations.
+        limit: how many starts.
+        types: the type names that it is for; None for every type.
+        key_of: returns the key of a task; None for one shared count.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        limit: RateLimit,
+        types: Collection[str] | None,
+        key_of: Callable[[Any], Hashable] | None,
+    ) -> None:
+        self.name = name
+        self.change(limit)
+        self.is_keyed = key_of is not None
+        self._types = None if types is None else frozenset(types)
+        self._key_of = key_of
+        self._starts: defaultdict[Hashable, deque[int]] = defaultdict(deque)
+        # Claims whose handlers have not been called yet; see `Start`.
+        self._reserved: defaultdict[Hashable, set[object]] = defaultdict(set)
+        self._prune_at = PRUNE_THRESHOLD
+
+    def change(self, limit: RateLimit) -> None:
+        """Replace the limit; earlier starts still count."""
+        self.limit = limit
+        self._period = limit.per // timedelta(microseconds=1)
+
+    def applies_to(self, task_type: str) -> bool:
+        """Whether the limit applies to a type."""
+        return self._types is None or task_type in self._types
+
+    def key_of(self, task: StoredTask, task_type: TaskType | None) -> Hashable:
+        """Return the key that a task counts under.
+
+        Tasks without a usable key share the key None, so that a bug in `key_of` does not lift the limit.
+        """
+        if self._key_of is None or task_type is None:
+            return None
+        try:
+            key = self._key_of(task_type.decode(task))
+            hash(key)
+            # A key that is not equal to itself, such as NaN, would get a new count each time.
+            return key if eq(key, key) else None
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException:  # noqa: BLE001 - a bad payload, or any error of the application's function
+            return None
+
+    def free_at(self, key: Hashable, taken: int, now: int) -> int:
+        """Return when one more start is allowed, in `microseconds`; not after `now` when it is allowed now.
+
+        Args:
+            key: the key.
+            taken: how many starts the current step has admitted and not yet reserved.
+            now: the time, in `microseconds`.
+        """
+        starts = self._recent(key, now)
+        excess = len(starts) + len(self._reserved.get(key, ())) + taken - self.limit.starts
+        if excess < 0:
+            return now
+        return starts[excess] + self._period if excess < len(starts) else now + self._period
+
+    def reserve(self, key: Hashable, start: object) -> None:
+        """Reserve a start until `started` or `unreserve` is called for it."""
+        self._reserved[key].add(start)
+
+    def unreserve(self, key: Hashable, start: object) -> None:
+        """Drop a reservation."""
+        reserved = self._reserved.get(key)
+        if reserved is not None:
+            reserved.discard(start)
+            if not reserved:
+                del self._reserved[key]
+
+    def clear_reservations(self) -> None:
+        """Drop all reservations; the event loop of their attempts may have been closed."""
+        self._reserved.clear()
+
+    def started(self, key: Hashable, start: object, now: int) -> None:
+        """Turn a reservation into a start."""
+        self.unreserve(key, start)
+        self._starts[key].append(now)
+        if len(self._starts) > self._prune_at:
+            for old in list(self._starts):
+                self._recent(old, now)
+            self._prune_at = max(PRUNE_THRESHOLD, 2 * len(self._starts))
+
+    def _recent(self, key: Hashable, now: int) -> deque[int]:
+        starts = self._starts.get(key, deque())
+        while starts and starts[0] + self._period <= now:
+            starts.popleft()
+        if not starts:
+            self._starts.pop(key, None)
+        return starts
+
+
+RateKeys: TypeAlias = Collection[tuple[Rate, Hashable]]
+"""The rates that a task counts against, each with its key there."""
+
+
+def keys_of(task: StoredTask, task_type: TaskType | None, rates: Collection[Rate]) -> RateKeys:
+    """Return which rates a task counts against, and under which keys."""
+    return [(rate, rate.key_of(task, task_type)) for rate in rates if rate.applies_to(task.type)]

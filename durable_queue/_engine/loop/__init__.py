@@ -1,0 +1,1 @@
+"""The consumer's loop: write outcomes, claim the next tasks, and wake up when something is due."""

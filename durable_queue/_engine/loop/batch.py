@@ -1,0 +1,27 @@
+"""The worker's part of one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+
+from durable_queue._engine.attempts.attempt import Attempt
+from durable_queue.tasks import StoredTask
+
+
+@attrs.define(eq=False, repr=False)
+class Batch:
+    """The worker's part of one step.
+
+    Attributes:
+        attempts: the ended attempts whose outcomes it writes.
+        claimed: the running records of the tasks that it claims.
+        is_part: whether it is one outcome or one claim of a batch whose write has failed.
+        failures: how often its write has failed in a row.
+    """
+
+    attempts: list[Attempt]
+    claimed: Sequence[StoredTask] = ()
+    is_part: bool = False
+    failures: int = 0

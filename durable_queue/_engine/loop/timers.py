@@ -1,0 +1,263 @@
+"""When the worker has to act without being asked.
+
+No table is polled (S3.4). The next due time and the next expiry are lower bounds in memory. A write may move one
+forward; one that may be wrong is marked unknown and read again. A check too many costs a read, one too few a start.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable
+from datetime import datetime, timedelta
+
+from durable_queue._core.transaction import Step
+from durable_queue._ordering import can_expire
+from durable_queue.clock import EPOCH, QueueClock, TimerHandle
+from durable_queue.errors import CorruptRecordError
+from durable_queue.storage import QueueStorage, pages
+from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
+
+RECHECK_EVERY = timedelta(seconds=1)
+"""How often to check while the storage names a past time but has nothing ready: an unreadable record does that."""
+
+POLL_EVERY = timedelta(milliseconds=500)
+"""How often the storage is asked for commits of other processes (S7.9)."""
+
+QUICK_POLLS, QUICK_POLL_EVERY = 30, timedelta(milliseconds=50)
+"""The polls after a request: a caller often has several, and each would wait for a whole `POLL_EVERY`."""
+
+
+CHORE_BATCH = 100
+"""How many expired, inserted or parked tasks one step handles."""
+
+
+class Wakeups:
+    """Knows when something is due, and arms one timer for the earliest.
+
+    Attributes:
+        may_be_ready: whether there may be a task to claim.
+        has_chores: whether `Chores.run` may have something to do.
+        has_changed: whether the timer has to be armed anew.
+        is_poll_due: whether to ask for commits of other processes.
+        has_postponed: whether `next_due` may be the time of a postponed task.
+        generation: counts the events after which a read that was under way is out of date.
+        next_due: the earliest later start, or None.
+        next_expiry: the earliest expiry, or None.
+        deadlines: a heap of the deadlines of hand-offs, with the tasks' ids.
+        poll_timer: the timer for the next poll, if one is armed.
+    """
+
+    def __init__(self, storage: QueueStorage, clock: QueueClock, wake: Callable[[], object]) -> None:
+        self.may_be_ready = self.has_chores = self.has_changed = self.is_poll_due = self.has_postponed = False
+        self.generation = 0
+        self.next_due: datetime | None = None
+        self.next_expiry: datetime | None = None
+        self.deadlines: list[tuple[datetime, str]] = []
+        self.poll_timer: TimerHandle | None = None
+        self._storage = storage
+        self._clock = clock
+        self._wake = wake
+        self._polls = type(storage).changes_elsewhere is not QueueStorage.changes_elsewhere
+        self._quick_polls = 0
+        self._is_due_known = self._is_expiry_known = False
+        self._nothing_ready_at: datetime | None = None
+        self._nothing_expired_at: datetime | None = None
+        # Tasks that were due by then and could not start are in no bound.
+        self._due_until = EPOCH
+        self._timer: TimerHandle | None = None
+        self._armed_for: datetime | timedelta | None = None
+
+    def reset(self) -> None:
+        """Mark everything unknown: the queue has just started, or another one has written."""
+        self.has_chores = self.has_changed = True
+        self._is_due_known = self._is_expiry_known = False
+        self._nothing_ready_at = self._nothing_expired_at = None
+        self.arm_poll()
+        self.expect_ready()
+
+    def stop(self) -> None:
+        """Cancel the timers."""
+        for timer in filter(None, (self._timer, self.poll_timer)):
+            timer.cancel()
+        self._timer = self.poll_timer = self._armed_for = None
+        self.deadlines.clear()
+        self.may_be_ready = self.has_chores = self.has_changed = self.is_poll_due = False
+
+    def expect_ready(self) -> None:
+        """Make the worker try to claim."""
+        self.generation += 1
+        self.may_be_ready = True
+        self._wake()
+
+    def nothing_is_ready(self, now: datetime) -> None:
+        """Remember that no task could be claimed at an instant."""
+        self.may_be_ready = False
+        self._nothing_ready_at = now
+        if now < self._due_until:
+            # The clock has gone back, so some tasks are due later again.
+            self._is_due_known = False
+        self._due_until = now
+
+    def observe(self, step: Step) -> None:
+        """Move the bounds by a stored step."""
+        for task in step.records.values():
+            if task is None or task.status is TaskStatus.CANCELLED:
+                if self.next_due is not None:
+                    # `next_due` may have been the time of this task.
+                    self._is_due_known, self.has_changed = False, True
+                continue
+            if task.status in CLAIMABLE_STATUSES and not task.held:
+                due = task.next_attempt_at
+                if due is not None and task.status is TaskStatus.RETRY_SCHEDULED and not task.attempts:
+                    self.has_postponed = True
+                if due is None:
+                    self.may_be_ready = True
+                elif due <= self._clock.now():
+                    self.may_be_ready, self._due_until = True, max(self._due_until, due)
+                elif self.next_due is None or due < self.next_due:
+                    self.next_due, self._nothing_ready_at, self.has_changed = due, None, True
+            expiry = task.expires_at
+            if (
+                expiry is not None
+                and can_expire(task)
+                and (self.next_expiry is None or expiry < self.next_expiry)
+            ):
+                self.next_expiry, self._nothing_expired_at, self.has_changed = expiry, None, True
+            if task.hand_off_deadline is not None:
+                self.add_deadline(task)
+
+    def add_deadline(self, task: StoredTask) -> None:
+        """Remember the deadline of a task, if it is handed off with one."""
+        if task.status is TaskStatus.RUNNING and task.hand_off_deadline is not None:
+            heapq.heappush(self.deadlines, (task.hand_off_deadline, task.id))
+            self.has_changed = True
+
+    async def read_bounds(self) -> None:
+        """Read the bounds that are unknown."""
+        while not self._is_due_known:
+            generation = self.generation
+            self.next_due = await self._read_next_due()
+            self._is_due_known = generation == self.generation
+        await self._read_expiry()
+
+    async def _read_expiry(self) -> None:
+        while not self._is_expiry_known:
+            generation = self.generation
+            self.next_expiry = await self._storage.get_next_expiry_at()
+            self._is_expiry_known = generation == self.generation
+
+    async def _read_next_due(self) -> datetime | None:
+        first = await self._storage.get_next_wake_at()
+        checked_at = self._nothing_ready_at
+        if first is None or checked_at is None or not _was_checked(first, checked_at, self._clock.now()):
+            return first
+        # It is the time of a task that may not start or cannot be read, and it hides the later times.
+        if self._storage.reads_ahead:
+            return (await self._storage.read_ahead(checked_at, 1)).until
+        return await _due_behind(first, checked_at, self._storage)
+
+    async def find_expired(self, step: Step) -> list[StoredTask]:
+        """Return a batch of expired tasks, without a read where the bound says that there is none (S8.2)."""
+        await self._read_expiry()
+        first, generation = self.next_expiry, self.generation
+        if first is None or first > step.now or _was_checked(first, self._nothing_expired_at, step.now):
+            return []
+        expired = await step.expired(CHORE_BATCH)
+        self._is_expiry_known, self.has_changed = False, True
+        if expired:
+            self.has_chores = True
+        elif generation == self.generation:
+            self._nothing_expired_at = step.now
+        return expired
+
+    def arm(self, *, can_claim: bool) -> None:
+        """Flag what has become due, and arm the timer for the earliest of the rest.
+
+        Args:
+            can_claim: whether due times matter; they do not while all slots are taken or the queue is paused.
+        """
+        now = self._clock.now()
+        is_stuck = self._flag_due(now)
+        bounds = (
+            self.next_due if can_claim else None,
+            self.next_expiry,
+            self.deadlines[0][0] if self.deadlines else None,
+        )
+        wanted = RECHECK_EVERY if is_stuck else min((at for at in bounds if at and at > now), default=None)
+        if wanted != self._armed_for:
+            self._set_timer(wanted)
+        self.has_changed = False
+        self.arm_poll()
+
+    def arm_poll(self) -> None:
+        """Arm the timer for the next poll, if the storage can tell of other processes."""
+        if self._polls and self.poll_timer is None:
+            self._quick_polls = max(0, self._quick_polls - 1)
+            delay = QUICK_POLL_EVERY if self._quick_polls else POLL_EVERY
+            self.poll_timer = self._clock.call_later(delay, self._fire_poll)
+
+    def hurry(self) -> None:
+        """Poll more often for a while."""
+        if not self._quick_polls and self.poll_timer is not None:
+            self.poll_timer.cancel()
+            self.poll_timer = None
+        self._quick_polls = QUICK_POLLS
+        self.arm_poll()
+
+    def _flag_due(self, now: datetime) -> bool:
+        """Flag the bounds that have passed; return whether one of them was checked already without a find."""
+        is_stuck = False
+        if self.next_due is not None and self.next_due <= now:
+            is_stuck = _was_checked(self.next_due, self._nothing_ready_at, now)
+            self.may_be_ready |= not is_stuck
+            self.next_due, self._is_due_known = None, False
+        if self.next_expiry is not None and self.next_expiry <= now:
+            if _was_checked(self.next_expiry, self._nothing_expired_at, now):
+                is_stuck, self._is_expiry_known = True, False
+            else:
+                self.has_chores = True
+        if self.deadlines and self.deadlines[0][0] <= now:
+            self.has_chores = True
+        return is_stuck
+
+    def _set_timer(self, when: datetime | timedelta | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._armed_for = None, when
+        if isinstance(when, datetime):
+            self._timer = self._clock.call_at(when, self._fire)
+        elif when is not None:
+            self._timer = self._clock.call_later(when, self._fire)
+
+    def _fire(self) -> None:
+        if self._armed_for is RECHECK_EVERY:
+            self.reset()
+        self._timer = self._armed_for = None
+        self._flag_due(self._clock.now())
+        self._wake()
+
+    def _fire_poll(self) -> None:
+        self.poll_timer = None
+        if isinstance(self._armed_for, datetime):
+            # Armed anew, the timer reads the wall clock now and needs no wake-up of its own for that.
+            self._set_timer(self._armed_for)
+        self.is_poll_due = self.has_chores = True
+        self._wake()
+
+
+async def _due_behind(first: datetime, checked_at: datetime, storage: QueueStorage) -> datetime | None:
+    """Return the next due time after an instant by a walk, for a storage that can name only the first of all."""
+    due: datetime | None = None
+    try:
+        for status in CLAIMABLE_STATUSES:
+            async for page in pages(storage, status):
+                times = [task.next_attempt_at for task in page if task.next_attempt_at and not task.held]
+                due = min((at for at in (due, *times) if at is not None and at > checked_at), default=None)
+    except CorruptRecordError:
+        return first
+    return due
+
+
+def _was_checked(bound: datetime, checked_at: datetime | None, now: datetime) -> bool:
+    """Whether a check at or after the bound has found nothing, and the clock has not gone back since."""
+    return checked_at is not None and bound <= checked_at <= now

@@ -1,0 +1,452 @@
+"""Slots: the outcomes of ended attempts go into a step, and the next tasks are claimed in the same one.
+
+The ledger drives it: `take_batch`, `decide`, and after the write `observe` and `finish`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from datetime import timedelta
+
+from durable_queue._core.claims import ReadyCache, claim, claim_next
+from durable_queue._core.concluding import conclude
+from durable_queue._core.dependencies import settle
+from durable_queue._core.scheduling import plan_next_runs
+from durable_queue._core.transaction import Step
+from durable_queue._engine.attempts.attempt import Attempt, Stopped
+from durable_queue._engine.attempts.local import Services
+from durable_queue._engine.attempts.progress import ProgressBoard
+from durable_queue._engine.faults import Faults, operation_of
+from durable_queue._engine.limits.limiter import Flow, StepLimits
+from durable_queue._engine.limits.meter import Meter
+from durable_queue._engine.limits.tuner import SlotTuner
+from durable_queue._engine.loop.batch import Batch
+from durable_queue._engine.loop.failed_writes import Retries
+from durable_queue._engine.loop.housekeeping import Chores
+from durable_queue._engine.loop.outages import Outages
+from durable_queue._engine.loop.timers import Wakeups
+from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.registry import Registry
+from durable_queue._engine.task_log import log_failed
+from durable_queue._ordering import is_eligible, is_expired
+from durable_queue._util.fork import Process
+from durable_queue._util.loops import call_in
+from durable_queue.adaptive import AdaptiveConcurrency
+from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.events import TaskFailed
+from durable_queue.outcomes import PutBack
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
+
+OUTCOMES_PER_STEP = 256
+"""How many outcomes share one write at most."""
+
+SUSPENSION = timedelta(seconds=1)
+"""How long nothing is claimed once the program seems to exit: a task claimed then would lose an attempt (S5.12)."""
+
+REFRESH_EVERY = 0.1
+"""Seconds between two checks for due tasks in a queue that is never idle."""
+
+
+class Worker:
+    """Runs handlers in a bounded number of slots (S3.2).
+
+    Attributes:
+        attempts: by task id, from the write of the claim to that of the outcome.
+        is_started: whether the queue is started.
+        is_claiming: false while it is paused or stopping.
+        is_grace_over: whether a claim that is written now is put back at once.
+        put_back: ids of the attempts that a stop has interrupted so far.
+        raised_elsewhere: by task id, the place of an error whose outcome a runner is storing.
+        parts: what is to be written one by one, at once.
+        retries: the parts that were refused alone.
+        threads: where plain functions run.
+        refresh_at: when `refresh` is due at the latest, on the monotonic clock.
+        wake: starts the ledger; set by the queue.
+        start_runners: starts those of the registry; set by the queue.
+    """
+
+    wake: Callable[[], None]
+    start_runners: Callable[[], None]
+
+    def __init__(
+        self,
+        storage: QueueStorage,
+        clock: QueueClock,
+        registry: Registry,
+        faults: Faults,
+        listeners: Listeners,
+        *,
+        slots: int | AdaptiveConcurrency,
+        keep_failures: int,
+        random_fraction: Callable[[], float],
+    ) -> None:
+        self.attempts: dict[str, Attempt] = {}
+        self.is_started = self.is_claiming = self.is_grace_over = False
+        self.put_back: list[str] = []
+        self.raised_elsewhere: dict[str, str | None] = {}
+        self.parts: deque[Batch] = deque()
+        self.retries: Retries[Batch] = Retries(clock, faults.delay, self._end_delay)
+        self.refresh_at = 0.0
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.registry = registry
+        self.keep_failures = keep_failures
+        self.slots, most_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
+        self.cache = ReadyCache(storage, most_slots, self.attempts)
+        self.wakeups = Wakeups(storage, clock, self._wake_if_started)
+        self.chores = Chores(self.wakeups, registry, keep_failures, self.invalidate)
+        self.flow = Flow(clock, registry, self.claim_again)
+        self.outages = Outages(storage, clock, self._wake_if_started)
+        self.meter = Meter(clock.monotonic)
+        self.tuner = None if isinstance(slots, int) else SlotTuner(slots, clock, self.meter, self._set_slots)
+        self.progress = ProgressBoard(clock, listeners.emit, self.attempts.keys)
+        self._services = Services(
+            storage, clock, faults, self.flow, self.progress, registry.converter, lambda: self.is_started
+        )
+        self.threads = self._services.threads
+        self._storage = storage
+        self._clock = clock
+        self._faults = faults
+        self._listeners = listeners
+        self._random_fraction = random_fraction
+        self._ended: list[Attempt] = []
+        # Unlike `retries.parts`, it keeps a part while that is being tried again.
+        self._refused: set[Batch] = set()
+        self._suspension: TimerHandle | None = None
+        self._process = Process.current
+
+    def start(self, *, claiming: bool) -> None:
+        """Begin to take part in steps."""
+        self.is_started, self.is_claiming, self.is_grace_over = True, claiming, False
+        self.put_back.clear()
+        # The call that has found the claim lost has failed after the stop.
+        self.retries.clear()
+        self.loop, self._process = asyncio.get_running_loop(), Process.current
+        self.chores.start()
+        self.flow.start()
+        self.start_runners()
+        self.invalidate()
+
+    def stop(self) -> None:
+        """Drop all timers and unwritten work; the next start recovers it."""
+        self.is_started = self.is_claiming = False
+        self.wakeups.stop()
+        self.flow.stop()
+        self.outages.clear()
+        for runner in self.registry.runners:
+            runner.stop()
+        if self.tuner is not None:
+            self.tuner.stop()
+        for collection in (self.cache, self.progress, self._ended, self.parts, self.retries, self._refused):
+            collection.clear()
+        if self._suspension is not None:
+            self._suspension.cancel()
+            self._suspension = None
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no attempt is under way or unwritten, and no task is known to be ready."""
+        return not (
+            self.attempts or self.retries.parts or self.wakeups.may_be_ready or self.retries.is_backing_off
+        )
+
+    @property
+    def running(self) -> list[Attempt]:
+        """The attempts whose handlers have not ended."""
+        return [attempt for attempt in self.attempts.values() if attempt.is_running]
+
+    @property
+    def refused_claims(self) -> list[str]:
+        """The ids of the tasks whose claim waits for the delay."""
+        return [task.id for part in self.retries.parts for task in part.claimed]
+
+    @property
+    def refused_writes(self) -> dict[str, int]:
+        """By task id, how often the storage has refused a claim or outcome that is still unwritten."""
+        return {
+            task.id: part.failures
+            for part in self._refused
+            for task in (*part.claimed, *(attempt.task for attempt in part.attempts))
+        }
+
+    @property
+    def slots_used(self) -> int:
+        """How many slots are taken."""
+        return len(self.attempts) + len(self.refused_claims)
+
+    def _claimable(self, being_freed: int = 0, part: Batch | None = None) -> int:
+        if not self.is_claiming or self._suspension is not None:
+            return 0
+        if not self.retries.parts:
+            return self.slots - len(self.attempts) + being_freed
+        return 0 if self.retries.blocks_claims(part) else self.slots - self.slots_used + being_freed
+
+    # One step
+
+    def take_batch(self) -> Batch | None:
+        """Return the work that is due, or None."""
+        if not self.is_started or self.retries.is_backing_off or self._process.is_parent:
+            return None
+        if self.parts:
+            return self.parts.popleft()
+        wakeups = self.wakeups
+        has_work = bool(self._ended) or wakeups.has_chores or (wakeups.may_be_ready and self._claimable() > 0)
+        if self.retries.parts and (part := self.retries.take(has_other_work=has_work)):
+            return part
+        if has_work:
+            attempts = self._ended[: OUTCOMES_PER_STEP if self._storage.atomic else 1]
+            del self._ended[: len(attempts)]
+            return Batch(attempts)
+        if not self.attempts:
+            # There is time for a fresh read before the next claim.
+            self.cache.clear()
+        return None
+
+    async def decide(self, batch: Batch, step: Step) -> None:
+        """Put outcomes, chores, the cascades of both, and the next claims into the step."""
+        wakeups, is_atomic = self.wakeups, self._storage.atomic
+        generation = wakeups.generation
+        if batch.attempts and self.flow.holds_back:
+            # Tasks of their types may wait for these slots.
+            wakeups.may_be_ready = True
+        finished = {}
+        for attempt in batch.attempts:
+            task, outcome, at, jitter = attempt.conclusion(step, self.draw_jitter)
+            task = conclude(step, task, outcome, at=at, jitter=jitter, keep_failures=self.keep_failures)
+            if task.status in TERMINAL_STATUSES:
+                finished[task.id] = task
+        # A storage that is not atomic gets one thing at a time: an outcome, the chores, or a claim.
+        if (
+            (wakeups.has_chores or wakeups.next_expiry)
+            and not batch.is_part
+            and (is_atomic or not step.records)
+        ):
+            finished |= {task.id: task for task in await self.chores.run(step)}
+        if not self.cache.childless.issuperset(finished):
+            parents = [task for task in finished.values() if task.id not in self.cache.childless]
+            await settle(step, parents, alone=True)
+        if batch.is_part:
+            batch.claimed = await self._repeat_claim(step, batch) if batch.claimed else []
+        elif (
+            wakeups.may_be_ready
+            and (is_atomic or not step.records)
+            and (slots := self._claimable(len(batch.attempts))) > 0
+        ):
+            limits = self.limits(batch.attempts) if self.flow.is_limited else None
+            batch.claimed = await claim_next(
+                step,
+                slots if is_atomic else 1,
+                self.cache,
+                reason_to_park=self.registry.reason_to_park,
+                limits=limits,
+                without=self.refused_claims if self.retries.parts else (),
+            )
+            if limits is not None:
+                self.flow.remember(limits)
+            # Any other change may have hidden ready tasks, and so may whatever has happened during the reads.
+            if len(step.journal) == len(batch.attempts) and wakeups.generation == generation:
+                wakeups.nothing_is_ready(step.now)
+        if step.used_runs:
+            await plan_next_runs(step, self.chores.factories)
+
+    def observe(self, step: Step) -> None:
+        """Follow a stored step, whether or not the worker had a part in it."""
+        for task_id, task, event, _ in step.journal:
+            if task is None:
+                continue
+            if task.hand_off_reference is not None and task.status is not TaskStatus.RUNNING:
+                self.outages.discard_unwatched(task_id)
+                self.meter.record_hand_off(task, event)
+            attempt = self.attempts.get(task_id)
+            if attempt is not None and task.status is TaskStatus.RUNNING:
+                attempt.task = task
+            elif event is TaskFailed:
+                raised_at = attempt.raised_at if attempt else self.raised_elsewhere.get(task_id)
+                log_failed(task, raised_at, self.registry.interruption_of(task.type))
+            elif task.held and task.hold_reason == "parked":
+                self._faults.log_parked(task)
+        if self.progress.entries:
+            self.progress.observe(step)
+        if self.is_started:
+            self.wakeups.observe(step)
+            self.cache.observe(step)
+
+    def finish(self, batch: Batch, step: Step) -> None:
+        """Free the slots of the stored outcomes, and call the handlers of the stored claims."""
+        if self._faults.is_failing:
+            self._faults.clear(wrote=bool(step.records), quiet=bool(self.retries.parts or self.parts))
+        self.chores.taken = None
+        if batch.is_part:
+            self._refused.discard(batch)
+        for attempt in batch.attempts:
+            self.attempts.pop(attempt.task.id, None)
+            if isinstance(attempt.outcome, PutBack) and attempt.outcome.has_started:
+                self.put_back.append(attempt.task.id)
+            attempt.on_written()
+        if batch.attempts:
+            self.meter.record(batch.attempts)
+        for claimed in batch.claimed:
+            # A call in the same step may have asked it to stop.
+            task = step.records.get(claimed.id) or claimed
+            attempt = self.attempts[task.id] = Attempt(
+                task, self.registry.types.get(task.type), self._services, self._attempt_ended
+            )
+            if self.tuner is not None:
+                self.tuner.started(len(self.attempts))
+            if self.is_grace_over:
+                attempt.stop(Stopped.GRACE)
+
+    def _attempt_ended(self, attempt: Attempt) -> None:
+        if self.attempts.get(attempt.task.id) is not attempt:
+            # A stop has given it up, so its outcome is dropped (S7.12).
+            pass
+        elif attempt.outcome is None:
+            # The program is exiting; the next start recovers the task.
+            attempt.answer_early_report(written=False)
+            del self.attempts[attempt.task.id]
+            self.suspend_claims()
+        elif not self._process.is_parent:
+            self._ended.append(attempt)
+            self.wake()
+            return
+        self._listeners.check_conditions()
+
+    async def refresh(self) -> None:
+        """Report unreadable records, check what has become due, and arm the timers."""
+        self.refresh_at = self._clock.monotonic() + REFRESH_EVERY
+        if not self.is_started or self.retries.is_backing_off or self._process.is_parent:
+            return
+        self.chores.check_clock(self._clock)
+        try:
+            await self._faults.report_unreadable(self._storage)
+            await self.wakeups.read_bounds()
+            while self.outages.has_changed and self.is_started:
+                await self.outages.publish()
+        except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+            self.report_failure(Batch([]), error, is_write=False)
+            self.retries.back_off()
+        else:
+            if self.is_started:
+                self.wakeups.arm(can_claim=self._claimable() > 0)
+
+    # A step that has failed
+
+    def report_failure(self, batch: Batch, error: Exception, *, is_write: bool) -> None:
+        """Report a failed read or write, and begin the delay (S10.1)."""
+        batch.failures += 1
+        self.retries.start_delay()
+        self._faults.report(
+            "apply" if is_write else operation_of(error), error, batch.failures, is_write=is_write
+        )
+
+    def _end_delay(self) -> None:
+        # No timer was armed for tasks that have come due meanwhile.
+        self.wakeups.expect_ready()
+        self._listeners.check_conditions()
+
+    def take_back(self, batch: Batch) -> None:
+        """Keep the work of an unwritten batch for a later step."""
+        self.chores.take_back()
+        self.cache.clear()
+        for attempt in batch.attempts:
+            attempt.is_being_written = False
+        if batch.is_part:
+            self.retries.add(batch)
+            self._refused.add(batch)
+        else:
+            self._ended[:0] = [attempt for attempt in batch.attempts if attempt.task.id in self.attempts]
+
+    def postpone(self, batch: Batch) -> None:
+        """Try a batch again after the delay; other work goes on meanwhile only if it is a part."""
+        self.take_back(batch)
+        if not batch.is_part:
+            self.retries.back_off()
+
+    def split(self, batch: Batch, *, can_succeed_alone: bool, is_locked: bool) -> None:
+        """Divide a refused batch into single outcomes and claims; one that was alone already waits for the delay.
+
+        Args:
+            batch: what the storage has not stored.
+            can_succeed_alone: whether it has shared its write with public calls.
+            is_locked: whether each part would wait for another program's lock in turn.
+        """
+        parts = [Batch([attempt], (), True, batch.failures) for attempt in batch.attempts]
+        parts += [Batch([], [task], True, batch.failures) for task in batch.claimed]
+        self.chores.take_back()
+        if is_locked or batch.is_part or not parts:
+            self.postpone(batch)
+        elif can_succeed_alone or len(parts) > 1:
+            self.parts += parts
+        else:
+            self.postpone(parts[0])
+
+    async def _repeat_claim(self, step: Step, part: Batch) -> list[StoredTask]:
+        """Claim a task whose claim was refused, if it still may start: other steps have been written since."""
+        self.wakeups.may_be_ready = True
+        [claimed] = part.claimed
+        task = (await step.get_many([claimed.id])).get(claimed.id)
+        if task is None or task.id in self.attempts or is_expired(task, step.now):
+            return []
+        if (task.status, task.attempts, task.hand_off_reference) == (
+            TaskStatus.RUNNING,
+            claimed.attempts,
+            None,
+        ):
+            # A storage that is not atomic has stored this much of the write.
+            return [task]
+        if is_eligible(task, step.now) and self._claimable(0, part) > 0 and self.limits().admits(task):
+            return [claim(step, task)]
+        return []
+
+    # News from outside
+
+    def claim_again(self) -> None:
+        """Check for tasks that could not start before; safe to call from any thread."""
+        if self.loop is not None:
+            call_in(self.loop, self.wakeups.expect_ready)
+
+    def invalidate(self, inserted: Iterable[str] = ()) -> None:
+        """Read everything again, because the storage has changed unseen; `inserted` are waiting tasks to judge."""
+        if self.is_started:
+            self.cache.clear()
+            self.chores.to_review += inserted
+            self.wakeups.reset()
+
+    def suspend_claims(self) -> None:
+        """Claim nothing for a moment: the program may be exiting."""
+        if self.is_started and self._suspension is None:
+            self._suspension = self._clock.call_later(SUSPENSION, self._end_suspension)
+
+    def _end_suspension(self) -> None:
+        self._suspension = None
+        self.wake()
+
+    def _wake_if_started(self) -> None:
+        if self.is_started:
+            self.wake()
+
+    def _set_slots(self, count: int) -> None:
+        self.slots = count
+        self.claim_again()
+
+    def notify_cancelled(self, ids: Iterable[str], *, force: bool = False) -> None:
+        """Ask the handlers of those of these tasks to stop whose record says so."""
+        for attempt in filter(None, map(self.attempts.get, ids)):
+            if attempt.task.cancel_requested:
+                attempt.request_cancellation(force=force)
+
+    def limits(self, ending: Iterable[Attempt] = ()) -> StepLimits:
+        """Return the limits for the claims of a step that also writes the outcomes of some attempts."""
+        return self.flow.limits(
+            attempt.task.type for attempt in set(self.attempts.values()).difference(ending)
+        )
+
+    def draw_jitter(self) -> float:
+        """Return a random number in [0, 1); 0.5 if the application's source is faulty, so that no outcome is lost."""
+        with suppress(Exception):
+            if 0 <= (fraction := float(self._random_fraction())) < 1:
+                return fraction
+        return 0.5

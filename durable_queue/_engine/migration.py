@@ -1,0 +1,65 @@
+"""Bring a stored payload to the version that this program knows (S16.2)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeAlias
+
+from durable_queue._util import json_text
+from durable_queue._util.json_text import JsonText
+from durable_queue.errors import (
+    PayloadError,
+)
+from durable_queue.tasks import StoredTask
+
+Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
+"""Takes a payload and its version and returns the payload of the next version."""
+
+
+def migrated(task: StoredTask, newest: int, migrate: Migrate | None) -> JsonText:
+    """Return the payload of a task in the form of another version; the record stays as it is (S16.2).
+
+    Args:
+        task: the record.
+        newest: the version that is wanted.
+        migrate: migrates by one version; None where older payloads decode as they are.
+
+    Raises:
+        PayloadError: the payload is newer or not a JSON object, or `migrate` failed; the message has no values.
+    """
+    if not 1 <= task.payload_version <= newest:
+        raise PayloadError(
+            f"the payload has version {task.payload_version}, the type {task.type!r} has version {newest} here"
+        )
+    if migrate is None:
+        return task.payload_text
+    text = task.payload_text
+    payload = task.payload
+    for version in range(task.payload_version, newest):
+        text = _migrate_once(task.type, payload, version, migrate)
+        # Decode again, so that calls of `migrate` share no objects.
+        payload = json_text.decode(text)
+    return text
+
+
+def _migrate_once(name: str, payload: dict[str, Any], version: int, migrate: Migrate) -> JsonText:
+    what = f"the payload of type {name!r} could not be migrated from version {version} to {version + 1}"
+    path = "$"
+    try:
+        changed = migrate(payload, version)
+        if isinstance(changed, dict):
+            return json_text.encode(changed)
+    except (KeyboardInterrupt, SystemExit):
+        raise
+    except PayloadError as error:
+        reason, path, trace = error.reason, error.path, error.__traceback__
+    except BaseException as error:  # noqa: BLE001 - whatever the application's function raises
+        # Only the class and traceback: the text of a KeyError would expose payload data.
+        reason, trace = type(error).__name__, error.__traceback__
+    else:
+        reason, trace = f"migrate returned {type(changed).__name__} instead of a dict", None
+    try:
+        raise PayloadError(f"{what}: {reason}", path).with_traceback(trace)
+    finally:
+        # Break the cycle of traceback and frame, which would keep the payload alive.
+        del trace

@@ -1,0 +1,114 @@
+"""Purges old completed tasks while the queue is idle."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from functools import partial
+
+from durable_queue._core.retention import Sweep
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.notifier import Listeners
+from durable_queue._util.checks import instant_before
+from durable_queue.clock import QueueClock, TimerHandle
+
+MIN_PURGE_INTERVAL = timedelta(seconds=1)
+
+MAX_PURGE_INTERVAL = timedelta(hours=1)
+
+
+class Retention:
+    """Purges old completed tasks periodically, at a tenth of the retention time (S6.5).
+
+    Args:
+        clock: the source of time.
+        keep: how long completed tasks are kept; None keeps them for ever.
+        ledger: stores the deletions.
+        listeners: shows the stored steps, which may free a task that was kept.
+        is_idle: whether no task is running; otherwise this purge is skipped.
+        faults: where a failure of the storage is reported.
+    """
+
+    def __init__(
+        self,
+        clock: QueueClock,
+        keep: timedelta | None,
+        *,
+        ledger: Ledger,
+        listeners: Listeners,
+        is_idle: Callable[[], bool],
+        faults: Faults,
+    ) -> None:
+        self._clock = clock
+        self._keep = keep
+        self._ledger = ledger
+        self._sweep = Sweep()
+        if keep is not None:
+            listeners.on_stored = self._sweep.observe
+        self._is_idle = is_idle
+        self._faults = faults
+        self._epoch = self._read_epoch()
+        self._timer: TimerHandle | None = None
+        self._is_due = False
+        self._purging: asyncio.Task[None] | None = None
+
+    @property
+    def timers(self) -> list[TimerHandle]:
+        """The timer that is armed, if one is."""
+        return [] if self._timer is None else [self._timer]
+
+    def start(self) -> None:
+        """Start the periodic purge; the first is due at once."""
+        if self._keep is not None:
+            # Another queue may have changed tasks since the stop.
+            self._sweep.reset()
+            self._epoch = self._read_epoch()
+            self._timer = self._clock.call_later(timedelta(0), self._on_timer)
+
+    def stop(self) -> None:
+        """Stop the periodic purge; one in progress ends after its batch."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._purging is not None:
+            self._purging.cancel()
+            self._purging = None
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        if self._keep is None:
+            return
+        epoch, before = self._read_epoch(), self._epoch
+        self._epoch = epoch
+        # Skip after a jump of the wall clock: it may be corrected soon, and recent tasks would be lost.
+        if self._is_idle() and epoch - before < max(MIN_PURGE_INTERVAL, self._keep / 10):
+            self._is_due = True
+            if self._purging is None or self._purging.done():
+                self._purging = asyncio.Task(self._purge_while_due(self._keep))
+        self._timer = self._clock.call_later(
+            max(MIN_PURGE_INTERVAL, min(self._keep / 10, MAX_PURGE_INTERVAL)), self._on_timer
+        )
+
+    def _read_epoch(self) -> datetime:
+        """Return the wall time at monotonic zero, which changes when the wall clock jumps."""
+        return self._clock.now() - timedelta(seconds=self._clock.monotonic())
+
+    async def _purge_while_due(self, keep: timedelta) -> None:
+        while self._is_due:
+            self._is_due = False
+            try:
+                await self._purge(keep)
+            except Exception as error:  # noqa: BLE001 - the next purge tries again
+                self._sweep.reset()
+                self._faults.report("purge", error)
+
+    async def _purge(self, keep: timedelta) -> None:
+        not_after = instant_before(self._clock.now(), keep, "retention")
+        assert not_after is not None
+        after = self._sweep.start
+        while after := await self._ledger.change(
+            partial(self._sweep.purge_batch, not_after=not_after, after=after)
+        ):
+            pass

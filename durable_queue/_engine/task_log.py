@@ -1,0 +1,50 @@
+"""The log lines about tasks that have failed."""
+
+from __future__ import annotations
+
+import logging
+
+from durable_queue.outcomes import Interrupted
+from durable_queue.tasks import StoredTask, kind_of
+
+logger = logging.getLogger("durable_queue")
+
+
+def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted) -> None:
+    """Log a task's final failure, without the error's text, which may contain application data (S1.8).
+
+    The log record has the attributes `task_id` and `task_type` for filtering.
+
+    Args:
+        task: its record.
+        raised_at: the file and line of the error, where they are known.
+        rule: how an interruption counts for its type.
+    """
+    logger.warning(
+        "task %r of type %r failed (attempt %d of %d): %s",
+        task.id,
+        task.type,
+        task.attempts,
+        task.retry_policy.max_attempts,
+        _failure_summary(task, raised_at, rule),
+        extra={"task_id": task.id, "task_type": task.type},
+    )
+
+
+def _failure_summary(task: StoredTask, raised_at: str | None, rule: Interrupted) -> str:
+    failure = task.last_failure
+    if failure is None:
+        return "for no known reason"
+    kind = kind_of(failure)
+    if kind == "interrupted":
+        if rule.most is not None and task.interruptions > rule.most:
+            return (
+                f"TaskInterruptedError: {failure.error}; "
+                f"with a higher max_interruptions than {rule.most}, or None, it runs again"
+            )
+        return f"TaskInterruptedError: {failure.error}; with rerun_interrupted=True such a task runs again"
+    if kind == "unknown_type":
+        return "UnknownTaskTypeError: no handler is registered for its type"
+    if kind == "dependency":
+        return "DependencyFailedError: a task that it depends on has not completed"
+    return failure.error_type if raised_at is None else f"{failure.error_type} at {raised_at}"

@@ -1,0 +1,1 @@
+"""`run_in=DaskRunner(...)`: a Dask cluster."""

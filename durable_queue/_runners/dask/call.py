@@ -1,0 +1,197 @@
+"""One call on a Dask cluster: its reference, and the code that runs on the worker."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import itertools
+import os
+import pkgutil
+import re
+import socket
+import uuid
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import timedelta
+from hashlib import blake2b
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import cloudpickle
+from distributed import Reschedule, get_worker
+
+from durable_queue._runners.importing import importable
+from durable_queue._runners.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
+from durable_queue._util.checks import NAME_LIMIT
+from durable_queue.clock import SystemQueueClock
+from durable_queue.errors import TaskTimeoutError
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask
+
+Progress = tuple[float, str | None]
+
+REPORT_EVERY = 0.2
+"""Seconds between two reports of a running call, and between its checks for cancellation."""
+
+_REFERENCE = re.compile(r"dask:(\w{16}):(\w{16}):(\w{16}):(\d+):(.+)", re.DOTALL)
+
+
+class Reference(NamedTuple):
+    """The name of a hand-off and of its published future; a stored format.
+
+    Attributes:
+        owner: identifies the store; see `owner_of`.
+        scheduler: identifies the scheduler's process.
+        series: random for each start of a queue, so that no attempt gets the result of another.
+        number: counts the hand-offs of the series.
+        task_id: the task's id; a very long one is cut.
+    """
+
+    owner: str
+    scheduler: str
+    series: str
+    number: int
+    task_id: str
+
+    def __str__(self) -> str:
+        return ":".join(("dask", *map(str, self)))[:NAME_LIMIT]
+
+    @property
+    def topic(self) -> str:
+        """The topic of the Dask events that the call reports under."""
+        return f"durable_queue-{self.owner}"
+
+    @classmethod
+    def parse(cls, name: object) -> Reference | None:
+        """Return the parts of a name; None for other hand-offs and datasets."""
+        found = _REFERENCE.fullmatch(name) if isinstance(name, str) else None
+        return cls(found[1], found[2], found[3], int(found[4]), found[5]) if found else None
+
+
+def digest(*parts: object) -> str:
+    """Return 16 hex digits for some values."""
+    return blake2b(ascii(parts).encode(), digest_size=8).hexdigest()
+
+
+def owner_of(storage: QueueStorage) -> str:
+    """Return a name that no other store in use has; it outlasts the process if the storage has a `path`."""
+    with suppress(AttributeError, OSError, TypeError):
+        path = Path(storage.path).resolve()  # type: ignore[attr-defined]
+        return digest(socket.gethostname(), uuid.getnode(), str(path), path.stat().st_ino)
+    return digest(os.getpid(), vars(storage).setdefault("_dask_owner", uuid.uuid4()))
+
+
+def timeout_error(limit: timedelta | None) -> TaskTimeoutError:
+    """Return the error of a call that has run for too long."""
+    return TaskTimeoutError(f"the attempt took longer than {limit}")
+
+
+def pack(value: object) -> bytes:
+    """Pickle a value, so that Dask neither searches it for keys nor fails other calls over it."""
+    return bytes(cloudpickle.dumps(value))
+
+
+def sendable(handler: object) -> object:
+    """Return what to pack for a handler: that of a script is copied, and workers import any other."""
+    return handler if getattr(handler, "__module__", None) == "__main__" else importable(handler)
+
+
+class _OutcomePickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Sends the classes of the queue's script back by name.
+
+    Unpickling a copy would replace the methods of the original with ones that have outdated globals.
+    """
+
+    def reducer_override(self, value: object) -> Any:
+        if isinstance(value, type) and value.__module__ == "__main__":
+            return _script_class, (value.__qualname__, pack(value))
+        return super().reducer_override(value)
+
+
+def _script_class(name: str, copy: bytes) -> Any:
+    try:
+        return pkgutil.resolve_name(f"__main__:{name}")
+    except (AttributeError, ValueError):
+        # The class is local, or the consumer is another script by now.
+        return cloudpickle.loads(copy)
+
+
+def _pack_outcome(value: object) -> bytes:
+    _OutcomePickler(data := io.BytesIO()).dump(value)
+    return data.getvalue()
+
+
+def unpack_outcome(outcome: tuple[bytes, Progress | None] | bytes) -> tuple[Any, Progress | None]:
+    """Return the value or `RemoteError` in what `run_call` has returned, and the last progress."""
+    # A cluster may hold the outcome of an earlier release, which had no progress.
+    data, progress = outcome if isinstance(outcome, (tuple, list)) else (outcome, None)
+    with suppress(Exception):
+        return cloudpickle.loads(data), progress
+    return UnpicklableResult(), progress
+
+
+class ClusterCall(NamedTuple):
+    """What a worker gets for one attempt; `topic` is that of the events that it reports by."""
+
+    handler: Any
+    task: object
+    record: StoredTask
+    dependencies: Mapping[str, StoredTask]
+    timeout: timedelta | None
+    topic: str
+
+
+def run_call(data: bytes) -> tuple[bytes, Progress | None]:
+    """Run a packed `ClusterCall`; return its packed outcome and its last progress."""
+    try:
+        call = cloudpickle.loads(data)
+    except Exception as error:  # noqa: BLE001 - usually a module that the worker lacks
+        return pack(RemoteError(error)), None
+    backend = _Backend(call)
+    return dump_result(backend.run_on_worker(call.handler, call.task), _pack_outcome), backend.latest
+
+
+class _Backend(RemoteBackend):
+    """Reports through the events of a Dask worker."""
+
+    latest: Progress | None = None
+
+    def __init__(self, call: ClusterCall) -> None:
+        super().__init__(call.record, call.dependencies)
+        self._timeout = call.timeout
+        self._topic = call.topic
+
+    def run_on_worker(self, handler: Any, task: object) -> Any:
+        """Return what `run_handler` does, or the error of the time-out, which also holds while no queue runs."""
+        worker, clock = get_worker(), SystemQueueClock()
+        key, began = worker.get_current_task(), clock.monotonic()
+
+        def is_late() -> bool:
+            return self._timeout is not None and clock.monotonic() - began > self._timeout.total_seconds()
+
+        async def report() -> None:
+            sent = None
+            for turn in itertools.count():
+                await asyncio.sleep(REPORT_EVERY)
+                if self.has_ended:
+                    return
+                state = worker.state.tasks.get(key)
+                is_dropped, news = state is None or state.state == "cancelled", (is_late(), self.latest)
+                self.is_asked_to_end = is_dropped or news[0]
+                # Repeated now and then, for a queue that has started since.
+                if any(news) and not is_dropped and (news != sent or turn % 10 == 0):
+                    worker.log_event(self._topic, (self.task.hand_off_reference, *news))
+                    sent = news
+
+        worker.loop.add_callback(report)
+        value = self.run_handler(handler, task, _pack_outcome)
+        if is_late():
+            return RemoteError(timeout_error(self._timeout))
+        if self.has_seen_request:
+            # Dask gives the outcome of a dropped call to a new one with its key, as after a crash before the
+            # publication. That task was not cancelled.
+            raise Reschedule
+        return value
+
+    def report_progress(self, fraction: float, message: str | None) -> None:
+        self.latest = (fraction, message)

@@ -1,0 +1,1 @@
+"""`run_in="process"`: a pool of processes on this machine."""

@@ -1,0 +1,138 @@
+"""The program of a process that runs handlers, one after the other, for `processes.ProcessRunner`.
+
+It receives the description of the main module, then pickled calls, and `CANCEL` during a call. It sends pairs of a
+kind and a value: "started", any number of "progress", then "ended"; or "unloadable" alone.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import pickle
+import signal
+import sys
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from multiprocessing import spawn
+from typing import Any
+
+from durable_queue._engine.attempts.runner import RemoteProcess
+from durable_queue._runners.process import group
+from durable_queue._runners.process.group import Channel, task_lock
+from durable_queue._runners.remote import POLL_SECONDS, RemoteBackend, RemoteError, dump_result
+from durable_queue._util.error_json import text_of
+from durable_queue._util.fork import Process
+from durable_queue.tasks import StoredTask
+
+CANCEL = b""
+MAIN_NAMES = ("__main__", "__mp_main__")
+
+
+class _Backend(RemoteBackend):
+    def __init__(
+        self, channel: Channel, task: StoredTask, dependencies: Mapping[str, StoredTask] | RemoteError
+    ) -> None:
+        super().__init__(task, dependencies)
+        self._channel = channel
+        self._lock = threading.RLock()
+        self._unsent: tuple[float, str | None] | None = None
+        self._has_just_sent = False
+
+    def report_progress(self, fraction: float, message: str | None) -> None:
+        with self._lock:
+            self._unsent = (fraction, message)
+            # At once if possible: the handler's next call may hold the GIL for long.
+            if not self._has_just_sent and not self.has_ended:
+                self._flush()
+
+    def _flush(self) -> None:
+        with self._lock:
+            report, self._unsent = self._unsent, None
+            self._has_just_sent = report is not None
+            if report is not None:
+                self._channel.send(("progress", report))
+
+    def relay(self, ended: threading.Event) -> None:
+        with suppress(EOFError, OSError):
+            while not ended.wait(POLL_SECONDS):
+                self._flush()
+                if self._channel.poll() and self._channel.recv_bytes() == CANCEL:
+                    self.is_asked_to_end = True
+            self._flush()
+
+
+class _Loader(pickle.Unpickler):
+    """Imports the program's main module only for a call that refers to it."""
+
+    def __init__(self, call: bytes, main_module: dict[str, Any]) -> None:
+        super().__init__(io.BytesIO(call))
+        self._main_module = main_module
+
+    def find_class(self, module: str, name: str) -> Any:
+        if module in MAIN_NAMES and self._main_module:
+            spawn.prepare(self._main_module)
+            self._main_module.clear()
+        return super().find_class(module, name)
+
+
+def main() -> None:
+    """Serve calls until the other end of an inherited pipe is closed."""
+    handle = int(sys.argv[1])
+    with Channel(handle) as channel, suppress(EOFError, OSError):
+        if sys.platform == "win32":
+            os.set_handle_inheritable(handle, False)
+            # Ctrl+Break reaches every process of the console, but the grace is the queue's to end.
+            signal.signal(signal.SIGBREAK, lambda *_: None)
+        else:
+            os.set_inheritable(handle, False)
+            os.register_at_fork(after_in_child=channel.close)
+            group.set_member_signals()
+        if isinstance(sys.stdout, io.TextIOWrapper):
+            # A kill would discard the buffer, with the lines that show where the handler was.
+            sys.stdout.reconfigure(line_buffering=True)
+        sys.argv[:], main_module = channel.recv()
+        while True:
+            _serve(channel, main_module)
+
+
+def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
+    call, process = channel.recv_bytes(), Process.current
+    if call == CANCEL:
+        # For a call that has ended meanwhile.
+        return
+    try:
+        handler, task, record, dependencies, lock_name, directory = _load(call, main_module)
+    except ImportError as error:
+        channel.send(("unloadable", RemoteError(error)))
+        return
+    with suppress(OSError):
+        # The queue's process or an earlier handler may have changed its directory.
+        os.chdir(directory)
+    backend, ended = _Backend(channel, record, dependencies), threading.Event()
+    relay = threading.Thread(target=backend.relay, args=(ended,), name="durable_queue relay", daemon=True)
+    with task_lock(lock_name):
+        channel.send(("started", None))
+        relay.start()
+        value = backend.run_handler(handler, task)
+    if process.is_parent:
+        process.exit_child(value.rebuild().error if isinstance(value, RemoteError) else None)
+    ended.set()
+    relay.join()
+    for stream in sys.stdout, sys.stderr:
+        with suppress(Exception):
+            stream.flush()
+    channel.send_bytes(dump_result(value, lambda result: pickle.dumps(("ended", result))))
+
+
+def _load(call: bytes, main_module: dict[str, Any]) -> Any:
+    RemoteProcess.is_importing = True
+    try:
+        return _Loader(call, main_module).load()
+    except BaseException as error:
+        raise ImportError(
+            f"a new process could not import the handler or its task class: {type(error).__name__}: {text_of(error)}"
+            + ("; define both at the top level of a module" if isinstance(error, AttributeError) else "")
+        ) from error
+    finally:
+        RemoteProcess.is_importing = False

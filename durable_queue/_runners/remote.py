@@ -1,0 +1,213 @@
+"""Runs a handler in another process, on this machine or on a cluster, and carries its outcome back."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import json
+import pickle
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import suppress
+from functools import cache
+from typing import Any, NoReturn, TypeVar
+
+from durable_queue._core.failures import trace_of
+from durable_queue._engine.attempts.backend import Backend, current_backend
+from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.attempts.places import place_of
+from durable_queue._engine.attempts.runner import RaisedElsewhere, RemoteProcess
+from durable_queue._util import json_text
+from durable_queue._util.error_json import error_from_json, error_to_json, text_of
+from durable_queue._util.fork import Process
+from durable_queue.effects import usual_converter
+from durable_queue.errors import QueueStateError
+from durable_queue.serialization import encode_result
+from durable_queue.tasks import StoredTask
+
+T = TypeVar("T")
+Dumps = Callable[[Any], bytes]
+
+POLL_SECONDS = 0.05
+"""How often progress and a request to cancel are passed on during a call."""
+
+MAX_CAUSES = 50
+"""How far the causes of an error are followed; pickle recurses into them."""
+
+
+class RemoteBackend(Backend):
+    """A subclass connects it to the queue: it sets `is_asked_to_end`, and implements `report_progress`.
+
+    Args:
+        task: the running record.
+        dependencies: those that are stored, or the error of reading them.
+    """
+
+    def __init__(self, task: StoredTask, dependencies: Mapping[str, StoredTask] | RemoteError) -> None:
+        super().__init__(task)
+        self._dependencies = dependencies
+
+    def run_handler(self, handler: Callable[..., Any], task: object, dumps: Dumps = pickle.dumps) -> Any:
+        """Return the handler's result, or a `RemoteError` for what it raises (S5.10 included)."""
+        try:
+            return contextvars.copy_context().run(self._call_handler, handler, task)
+        except BaseException as error:  # noqa: BLE001 - raised again in the queue's process
+            return RemoteError(error, dumps, handler)
+        finally:
+            self.has_ended = True
+
+    def _call_handler(self, handler: Callable[..., Any], task: object) -> Any:
+        current_backend.set(self)
+        value = handler(task, TaskContext(self))
+        while inspect.isawaitable(value):
+            # The handler is a plain wrapper around a coroutine function.
+            value = self.call(_awaited(value))
+        if value is None:
+            self.check_finished()
+        return value
+
+    async def wait_asked_to_end(self) -> None:
+        while not self.is_asked_to_end:
+            if self.has_ended:
+                raise asyncio.CancelledError
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def read_dependencies(self) -> Mapping[str, StoredTask]:
+        if isinstance(self._dependencies, RemoteError):
+            raise self._dependencies.rebuild().error
+        return self._dependencies
+
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        with _starting_loop:
+            loop = _loop_of(self.process)
+        value: T = self.submit(coroutine, loop).result().value
+        return value
+
+    def step(self, *_: Any, **__: Any) -> NoReturn:
+        _refuse("step")
+
+    def postpone(self, *_: Any, **__: Any) -> NoReturn:
+        _refuse("postpone")
+
+    def hand_off(self, *_: Any, **__: Any) -> NoReturn:
+        _refuse("hand_off")
+
+
+def _refuse(what: str) -> NoReturn:
+    raise QueueStateError(
+        f'context.{what} needs the process of the queue; register the type with run_in="thread"'
+    )
+
+
+async def _awaited(value: Awaitable[T]) -> T:
+    return await value
+
+
+_starting_loop = threading.Lock()
+
+
+@cache
+def _loop_of(_process: Process) -> asyncio.AbstractEventLoop:
+    """Return the loop for `context.call`. Like the queue's it lasts, so that calls can share a connection."""
+    loop = RemoteProcess.loop = asyncio.new_event_loop()
+
+    def run() -> None:
+        while True:
+            # The caller of the coroutine gets these too.
+            with suppress(KeyboardInterrupt, SystemExit):
+                loop.run_forever()
+
+    threading.Thread(target=run, name="durable_queue calls", daemon=True).start()
+    return loop
+
+
+class UnpicklableResult:
+    """Replaces a result that cannot reach the queue, where it fails like any value that is not JSON."""
+
+
+def dump_result(value: object, dumps: Dumps) -> bytes:
+    """Pickle what `run_handler` has returned."""
+    with suppress(Exception):
+        return dumps(value)
+    with suppress(Exception):
+        # Some values can be stored but not pickled, such as a defaultdict with a lambda.
+        if text := encode_result(usual_converter(), value):
+            return dumps(json_text.decode(text))
+    return dumps(UnpicklableResult())
+
+
+class _PickledError:
+    """An exception with its causes, in a form that can always be pickled and unpickled."""
+
+    # Defaults of the class, because a cluster may hold the outcome of an earlier release.
+    _links: Mapping[str, _PickledError] = {}
+    _members: tuple[_PickledError, ...] = ()
+    _suppresses_context = False
+
+    def __init__(
+        self, error: BaseException, dumps: Dumps, seen: dict[int, _PickledError], depth: int
+    ) -> None:
+        def pickled(other: BaseException) -> _PickledError:
+            return seen.get(id(other)) or _PickledError(other, dumps, seen, depth + 1)
+
+        seen[id(error)] = self
+        self._json = json.dumps(error_to_json(error))
+        self._whole = _pickled(error, dumps)
+        self._attributes = {name: _pickled(value, dumps) for name, value in vars(error).items()}
+        self._suppresses_context = error.__suppress_context__
+        if depth < MAX_CAUSES:
+            links = {"__cause__": error.__cause__, "__context__": error.__context__}
+            self._links = {name: pickled(other) for name, other in links.items() if other is not None}
+            if isinstance(error, BaseExceptionGroup):
+                self._members = tuple(map(pickled, error.exceptions))
+
+    def load(self, loaded: dict[_PickledError, BaseException]) -> BaseException:
+        """Return the exception.
+
+        One that does not survive pickling keeps its class or nearest base, its text, and the attributes that do.
+        """
+        if self not in loaded:
+            data, error = json.loads(self._json), None
+            with suppress(Exception):
+                error = pickle.loads(self._whole)  # noqa: S301 - from the application's own handler
+            is_whole = isinstance(error, BaseException) and text_of(error) == data["text"]
+            self.complete(error if error is not None and is_whole else error_from_json(data), loaded)
+        return loaded[self]
+
+    def complete(self, error: BaseException, loaded: dict[_PickledError, BaseException]) -> None:
+        """Give a copy of the exception what pickle or JSON leaves out."""
+        loaded[self] = error
+        for name, value in self._attributes.items():
+            with suppress(Exception):
+                vars(error)[name] = pickle.loads(value)  # noqa: S301 - as above
+        if isinstance(error, BaseExceptionGroup):
+            for member, copy in zip(self._members, error.exceptions, strict=False):
+                member.complete(copy, loaded)
+        # The class may be frozen.
+        for name, link in self._links.items():
+            object.__setattr__(error, name, link.load(loaded))
+        object.__setattr__(error, "__suppress_context__", self._suppresses_context)
+
+
+class RemoteError(_PickledError):
+    """What a handler has raised, on its way to the queue."""
+
+    def __init__(
+        self, error: BaseException, dumps: Dumps = pickle.dumps, handler: Callable[..., Any] | None = None
+    ) -> None:
+        self._trace, self._place = trace_of(error), place_of(error, handler)
+        if isinstance(error, (KeyboardInterrupt, SystemExit)):
+            # They are about that process, and must not end the queue's program.
+            error = RuntimeError(f"the handler raised {type(error).__name__}({text_of(error)})")
+        super().__init__(error, dumps, {}, 0)
+
+    def rebuild(self) -> RaisedElsewhere:
+        """Return the exception with its traceback."""
+        return RaisedElsewhere(self.load({}), self._trace, self._place)
+
+
+def _pickled(value: object, dumps: Dumps) -> bytes:
+    with suppress(Exception):
+        return dumps(value)
+    return b""

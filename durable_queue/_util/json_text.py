@@ -1,0 +1,314 @@
+"""Canonical JSON: strict encoding and decoding, and typed access to the objects of stored records.
+
+Records hold payloads and results as text, so they are immutable, each attempt decodes its own copy, and rewriting a
+record needs no encoding. Records are compared by this text, so it has a single form: sorted keys and no spaces.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime, timedelta
+from enum import Enum
+from typing import Any
+
+from durable_queue._util.checks import has_lone_surrogate
+from durable_queue.clock import check_instant
+from durable_queue.errors import CorruptRecordError, PayloadError
+
+DEPTH_LIMIT = 100
+"""The deepest nesting of lists and objects; the same on every Python version."""
+
+DIGIT_LIMIT = 640
+"""The most digits of an int; every setting of ``sys.set_int_max_str_digits`` allows this many."""
+
+SIZE_LIMIT = 16 * 1024 * 1024
+"""The longest payload or result, in bytes of UTF-8."""
+
+ITEM_SIZE = 2
+"""The fewest bytes of an element of a list or object, with its comma."""
+
+_SHORT_INT = 10**9
+_INT_BOUND = 10**DIGIT_LIMIT
+
+_REQUIRED: Any = object()
+
+
+class JsonText(str):
+    """JSON text that is already canonical; what a `StoredTask` holds as payload and result."""
+
+    __slots__ = ()
+
+
+def encode(value: object, *, checked: bool = False) -> JsonText:
+    """Return the canonical text of a value made of dict, list, str, int, float, bool and None.
+
+    Args:
+        value: the value.
+        checked: whether the caller knows that it would pass `check`.
+
+    Returns:
+        Text that decodes to an equal value of the same types.
+
+    Raises:
+        PayloadError: a value would not survive the round trip; the error has its path.
+    """
+    if not checked:
+        check(value)
+    text = "".join(_chunks(value, False))
+    try:
+        size = len(text) if text.isascii() else len(text.encode("utf-8"))
+    except UnicodeEncodeError:
+        raise PayloadError("text with a lone surrogate cannot be stored", _surrogate_path(value)) from None
+    if size > SIZE_LIMIT:
+        raise PayloadError(f"{size} bytes of JSON are more than the limit of {SIZE_LIMIT}")
+    return JsonText(text)
+
+
+def decode(text: str) -> Any:
+    """Return the value of JSON text; NaN and infinities are refused.
+
+    Raises:
+        PayloadError: the text is not JSON; the message does not repeat it.
+    """
+    try:
+        try:
+            # Canonical text has no surrounding whitespace, which `JSONDecoder.decode` searches for.
+            value, end = _decoder.raw_decode(text)
+        except json.JSONDecodeError:
+            return _decoder.decode(text)
+        return value if end == len(text) else _decoder.decode(text)
+    except PayloadError:
+        raise
+    except RecursionError:
+        raise PayloadError("nested too deeply to decode here") from None
+    except ValueError as error:
+        detail = error.msg if isinstance(error, json.JSONDecodeError) else "a number is out of range"
+        raise PayloadError(f"stored text is not valid JSON ({detail})") from None
+
+
+def _finite(text: str) -> float:
+    number = float(text)
+    if math.isinf(number):
+        raise PayloadError("a number is out of range")
+    return number
+
+
+def _refuse_constant(name: str) -> Any:
+    raise PayloadError(f"{name} is not JSON")
+
+
+def _make_encoder() -> Callable[[object, bool], Iterable[str]]:
+    """Return a function like `JSONEncoder.iterencode` for values that have passed `check`."""
+    encoder = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+    try:
+        # The same options, without the check for cycles. This is not a documented interface, hence the fallback.
+        return json.encoder.c_make_encoder(  # type: ignore[attr-defined, no-any-return]
+            None, encoder.default, json.encoder.encode_basestring, None, ":", ",", True, False, False
+        )
+    except (AttributeError, TypeError):
+        return encoder.iterencode
+
+
+# The json module would build these on every call, which costs more than converting a small payload.
+_chunks = _make_encoder()
+_decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
+
+
+def check_size(size: int) -> int:
+    """Return a lower bound of the size of some JSON, or raise PayloadError if it is beyond the limit."""
+    if size > SIZE_LIMIT:
+        raise PayloadError(f"at least {size} bytes of JSON are more than the limit of {SIZE_LIMIT}")
+    return size
+
+
+def check(root: object) -> None:
+    """Raise PayloadError if a value would not survive a round trip through JSON, or is certainly too large (S2.2)."""
+    # Counted before any text is made: a value may hold the same long string or list many times.
+    size = 0
+    # The stack is explicit so that deep nesting cannot raise RecursionError.
+    stack: list[tuple[Iterator[tuple[Any, Any]], Any]] = [(iter([(None, root)]), None)]
+    while stack:
+        items, where = stack[-1]
+        for key, value in items:
+            kind = type(value)
+            if kind is str:
+                size += len(value)
+            elif kind is int:
+                if not -_SHORT_INT < value < _SHORT_INT:
+                    if abs(value) >= _INT_BOUND:
+                        reason = f"an int of more than {DIGIT_LIMIT} digits cannot be stored"
+                        raise PayloadError(reason, _path((where, key)))
+                    size += value.bit_length() // 4
+            elif kind is dict or kind is list:
+                if len(stack) > DEPTH_LIMIT:
+                    raise PayloadError(f"nested deeper than {DEPTH_LIMIT} levels", _path((where, key)))
+                size = check_size(size + ITEM_SIZE * len(value))
+                if kind is dict:
+                    for name in value:
+                        if type(name) is not str:
+                            reason = f"object keys must be strings, not {type(name).__name__}"
+                            raise PayloadError(reason, _path((where, key)))
+                        size += len(name)
+                stack.append((iter(value.items()) if kind is dict else enumerate(value), (where, key)))
+                break
+            elif kind is float:
+                if not math.isfinite(value):
+                    raise PayloadError("NaN and infinities are not JSON", _path((where, key)))
+                size += 2
+            elif kind is not bool and value is not None:
+                raise PayloadError(_not_json(value), _path((where, key)))
+        else:
+            stack.pop()
+    check_size(size)
+
+
+def _not_json(value: object) -> str:
+    if isinstance(value, datetime) and value.utcoffset() is None:
+        return "a naive datetime cannot be stored; give it a time zone"
+    return f"a value of type {type(value).__qualname__} is not JSON"
+
+
+def _path(where: Any) -> str:
+    steps: list[str] = []
+    while where is not None:
+        where, last = where
+        if last is not None:
+            steps.append(step(last))
+    return "$" + "".join(reversed(steps))
+
+
+def step(key: object) -> str:
+    """Return one step of a path: an index, or the key of an object.
+
+    Keys may be application data, so only those that look like field names are shown (S1.8).
+    """
+    if isinstance(key, int):
+        return f"[{key}]"
+    return f".{key}" if isinstance(key, str) and key.isidentifier() and len(key) <= 60 else ".*"
+
+
+def _surrogate_path(root: object) -> str:
+    stack: list[tuple[object, Any]] = [(root, None)]
+    while stack:
+        value, where = stack.pop()
+        if isinstance(value, str):
+            if has_lone_surrogate(value):
+                return _path(where)
+        elif isinstance(value, list):
+            stack.extend((item, (where, i)) for i, item in enumerate(value))
+        elif isinstance(value, dict):
+            stack.extend((key, where) for key in value)
+            stack.extend((item, (where, key)) for key, item in value.items())
+    return "$"
+
+
+def as_object(data: object) -> dict[str, Any]:
+    """Return `data` if it is a JSON object, or raise CorruptRecordError."""
+    if not isinstance(data, dict):
+        raise CorruptRecordError(f"must be a JSON object, not {type(data).__name__}")
+    return data
+
+
+def text_list(data: object) -> tuple[str, ...]:
+    """Return the strings of a JSON list."""
+    if not isinstance(data, list) or not all(isinstance(item, str) for item in data):
+        raise CorruptRecordError("must be a list of strings")
+    return tuple(data)
+
+
+class Reader:
+    """Typed access to the keys of a stored JSON object.
+
+    A missing key gives the default, and a default of None also allows null. Anything else raises CorruptRecordError
+    with the key and the expected type, never the value.
+    """
+
+    def __init__(self, data: dict[str, Any]) -> None:
+        self._data = data
+
+    def text(self, key: str, default: Any = _REQUIRED) -> Any:
+        """Read a string."""
+        return self._get(key, default, str, "a string")
+
+    def integer(self, key: str, default: Any = _REQUIRED) -> Any:
+        """Read an integer; neither a boolean nor a float."""
+        return self._get(key, default, int, "an integer")
+
+    def number(self, key: str, default: Any = _REQUIRED) -> Any:
+        """Read an integer or a float."""
+        return self._get(key, default, (int, float), "a number")
+
+    def boolean(self, key: str, default: Any = _REQUIRED) -> Any:
+        """Read true or false."""
+        return self._get(key, default, bool, "true or false")
+
+    def json(self, key: str, kind: type, default: Any = _REQUIRED) -> Any:
+        """Read a JSON value of a type into canonical text."""
+        value = self._get(key, default, kind, "a JSON object", admit_bool=True)
+        if value is None:
+            return None
+        try:
+            return encode(value)
+        except PayloadError as error:
+            raise CorruptRecordError(f"{error.reason} (at {error.path})", field=key) from None
+
+    def instant(self, key: str, default: Any = _REQUIRED) -> Any:
+        """Read an ISO-8601 time with an offset."""
+        text = self._get(key, default, str, "an ISO-8601 time")
+        if text is default:
+            return default
+        try:
+            return check_instant(datetime.fromisoformat(text), key)
+        except ValueError:
+            raise CorruptRecordError("must be an ISO-8601 time with an offset", field=key) from None
+
+    def micros(self, key: str, default: Any = _REQUIRED) -> Any:
+        """Read a duration in microseconds."""
+        micros = self._get(key, default, int, "an integer of microseconds")
+        return default if micros is default else timedelta(microseconds=micros)
+
+    def choice(self, key: str, enum: type[Enum], default: Any = _REQUIRED) -> Any:
+        """Read the value of an enum."""
+        text = self._get(key, default, str, "a string")
+        if text is default:
+            return default
+        try:
+            return enum(text)
+        except ValueError:
+            names = ", ".join(str(member.value) for member in enum)
+            raise CorruptRecordError(f"must be one of {names}", field=key) from None
+
+    def converted(self, key: str, convert: Callable[[Any], Any], default: Any = _REQUIRED) -> Any:
+        """Read a nested value with `convert`; errors name the outer and the inner key."""
+        value = self._data.get(key, default)
+        if value is default and default is not _REQUIRED:
+            return default
+        if value is _REQUIRED:
+            raise CorruptRecordError("is missing", field=key)
+        try:
+            return convert(value)
+        except CorruptRecordError as error:
+            raise CorruptRecordError(
+                error.reason, field=key if error.field is None else f"{key}.{error.field}"
+            ) from None
+
+    def _get(
+        self, key: str, default: Any, kind: type | tuple[type, ...], what: str, *, admit_bool: bool = False
+    ) -> Any:
+        value = self._data.get(key, default)
+        if value is _REQUIRED:
+            raise CorruptRecordError("is missing", field=key)
+        if value is default:
+            return default
+        # bool is an int to Python, not to JSON.
+        is_stray_bool = isinstance(value, bool) and kind is not bool and not admit_bool
+        if not isinstance(value, kind) or is_stray_bool:
+            raise CorruptRecordError(f"must be {what}, not {type(value).__name__}", field=key)
+        return value
+
+
+def optional_text(result: object) -> JsonText | None:
+    """Return a JSON value as canonical text, or None for None."""
+    return result if result is None or isinstance(result, JsonText) else encode(result)

@@ -1,0 +1,29 @@
+"""Calls into an event loop from any thread."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that the caller runs in, or None."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def is_in(loop: asyncio.AbstractEventLoop) -> bool:
+    """Whether the caller runs in this event loop."""
+    return running_loop() is loop
+
+
+def call_in(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> None:
+    """Call a function in an event loop: directly from inside it, else scheduled; a no-op if the loop is closed."""
+    if is_in(loop):
+        callback(*arguments)
+        return
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(callback, *arguments)

@@ -1,0 +1,147 @@
+"""Gates: outside conditions that must hold for a task to start."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from datetime import timedelta
+from functools import partial
+from threading import Lock
+from typing import Any
+
+from durable_queue.clock import QueueClock, TimerHandle, check_span
+
+Probe = Callable[[], bool | Awaitable[bool]]
+
+
+class ManualGate:
+    """A gate that the application opens and closes, from any thread.
+
+    Args:
+        is_open: whether it is open at first.
+    """
+
+    def __init__(self, *, is_open: bool = True) -> None:
+        self._is_open = is_open
+        self._watchers: list[Callable[[], object]] = []
+        self._lock = Lock()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {'open' if self._is_open else 'closed'}>"
+
+    @property
+    def is_open(self) -> bool:
+        """Whether tasks that require it may start."""
+        return self._is_open
+
+    def open(self) -> None:
+        """Let the tasks that require it start."""
+        self._set(is_open=True)
+
+    def close(self) -> None:
+        """Start no more tasks that require it; running tasks continue."""
+        self._set(is_open=False)
+
+    def watch(self, clock: QueueClock, changed: Callable[[], object]) -> Callable[[], None]:  # noqa: ARG002 - for subclasses
+        """Call `changed` whenever the gate opens or closes; queues call this when they start.
+
+        Args:
+            clock: the queue's clock.
+            changed: called after each change, in the thread that made it.
+
+        Returns:
+            A function that ends the watch.
+        """
+        # A distinct object, so that two watches with the same callback can be removed separately.
+        watcher = partial(changed)
+        with self._lock:
+            self._watchers.append(watcher)
+
+        def end() -> None:
+            with self._lock:
+                if watcher in self._watchers:
+                    self._watchers.remove(watcher)
+
+        return end
+
+    def _set(self, *, is_open: bool) -> None:
+        with self._lock:
+            watchers = [] if is_open is self._is_open else list(self._watchers)
+            self._is_open = is_open
+        for watcher in watchers:
+            watcher()
+
+
+class PollingGate(ManualGate):
+    """A gate controlled by a probe, which is polled from the start of a queue until it stops.
+
+    The gate is closed until the first result. A probe that raises, or has not returned by the next poll, closes it.
+
+    Args:
+        probe: returns whether the gate is open; a coroutine function, or a plain function that does not block.
+        every: the polling interval, above zero.
+    """
+
+    def __init__(self, probe: Probe, *, every: timedelta = timedelta(seconds=30)) -> None:
+        if not callable(probe):
+            raise TypeError("probe must be a function")
+        super().__init__(is_open=False)
+        self._probe = probe
+        self._every = check_span(every, "every")
+        self._pollings = 0
+
+    def watch(self, clock: QueueClock, changed: Callable[[], object]) -> Callable[[], None]:
+        """Call `changed` whenever the gate opens or closes, and poll the probe meanwhile."""
+        if not self._pollings:
+            # No queue has been polling, so the last result may be stale.
+            self.close()
+        self._pollings += 1
+        end_watch = super().watch(clock, changed)
+        polling = _Polling(clock, self._every, self._ask, unanswered=self.close)
+
+        def end() -> None:
+            self._pollings -= 1
+            polling.end()
+            end_watch()
+
+        return end
+
+    async def _ask(self) -> None:
+        try:
+            answer = self._probe()
+            is_open = bool(await answer if inspect.isawaitable(answer) else answer)
+        except Exception:  # noqa: BLE001 - a failing probe closes the gate
+            is_open = False
+        self._set(is_open=is_open)
+
+
+class _Polling:
+    """Polls immediately and then at a fixed interval, cancelling the previous poll if it is still running."""
+
+    def __init__(
+        self,
+        clock: QueueClock,
+        every: timedelta,
+        ask: Callable[[], Coroutine[Any, Any, None]],
+        unanswered: Callable[[], object],
+    ) -> None:
+        self._clock = clock
+        self._every = every
+        self._ask = ask
+        self._unanswered = unanswered
+        self._asking: asyncio.Future[None] | None = None
+        self._timer: TimerHandle
+        self._poll()
+
+    def end(self) -> None:
+        self._timer.cancel()
+        if self._asking is not None:
+            self._asking.cancel()
+
+    def _poll(self) -> None:
+        if self._asking is not None and not self._asking.done():
+            self._asking.cancel()
+            self._unanswered()
+        self._asking = asyncio.Task(self._ask())
+        self._timer = self._clock.call_later(self._every, self._poll)

@@ -1,0 +1,101 @@
+"""The ways in which an attempt can end."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import TypeAlias
+
+import attrs
+
+from durable_queue._util.json_text import JsonText
+from durable_queue.tasks import TaskFailure
+
+
+@attrs.define(kw_only=True)
+class Completed:
+    """The handler, or outside work, returned.
+
+    Attributes:
+        result_text: the encoded result, or None.
+        duration: how long the attempt took; None where it was not measured.
+        skipped: whether nothing was called, because the effect had been marked as done.
+    """
+
+    result_text: JsonText | None = attrs.field(default=None, repr=False)
+    duration: timedelta | None = None
+    skipped: bool = False
+
+
+@attrs.frozen(kw_only=True)
+class Failed:
+    """The attempt failed.
+
+    Attributes:
+        failure: why, as text.
+        may_retry: whether the kind of error and `retry_if` allow another attempt.
+        delay: the wait that `retry_delay` chose; None for the policy's.
+        cancels: whether the handler raised TaskCancelledError.
+        duration: how long the attempt took; None where it was not measured.
+    """
+
+    failure: TaskFailure
+    may_retry: bool = True
+    delay: timedelta | None = None
+    cancels: bool = False
+    duration: timedelta | None = None
+
+
+@attrs.frozen(kw_only=True)
+class HandedOff:
+    """The handler returned after handing the task off (S9.1)."""
+
+    reference: str = attrs.field(repr=False)
+    deadline: datetime | None = None
+
+
+@attrs.frozen(kw_only=True)
+class Postponed:
+    """The handler returned after asking to be called again later."""
+
+    until: datetime
+    duration: timedelta
+
+
+@attrs.frozen
+class PutBack:
+    """The attempt was taken back and does not count (S7.5).
+
+    Attributes:
+        has_started: whether the handler was called; otherwise the task may still expire.
+    """
+
+    has_started: bool = True
+
+
+@attrs.frozen(kw_only=True)
+class Deferred:
+    """The attempt ended because a gate is closed: it does not count, and the task waits for the gate (S14.6).
+
+    Attributes:
+        failure: the error that closed the gate.
+        duration: how long the attempt took.
+    """
+
+    failure: TaskFailure
+    duration: timedelta | None = None
+
+
+@attrs.frozen(kw_only=True)
+class Interrupted:
+    """The process ended while the task ran.
+
+    Attributes:
+        uses_attempt: whether the interruption counts as a failed attempt.
+        most: how many interruptions a task may have; None for no bound.
+    """
+
+    uses_attempt: bool = True
+    most: int | None = 3
+
+
+Outcome: TypeAlias = Completed | Failed | HandedOff | Postponed | PutBack | Deferred | Interrupted

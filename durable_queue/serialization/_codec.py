@@ -1,0 +1,293 @@
+"""From a task or a result to its JSON text, and back."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
+
+import cattrs
+from cattrs.errors import (
+    AttributeValidationNote,
+    ClassValidationError,
+    IterableValidationError,
+    IterableValidationNote,
+)
+
+from durable_queue._util import json_text
+from durable_queue._util.checks import check_name
+from durable_queue._util.json_text import JsonText
+from durable_queue.errors import PayloadError
+from durable_queue.serialization._annotations import has_fields, type_name
+from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
+from durable_queue.serialization._converter import Converter, configure, scalar_fields
+from durable_queue.serialization._round_trip import Comparison, wrong_type
+
+_T = TypeVar("_T")
+
+_SHORT_TEXT = 2**16
+_SMALL_NUMBER = 2**64
+_CONTAINERS = frozenset({list, tuple, dict})
+
+
+class _AttrsTask(Protocol):
+    # Not `attrs.AttrsInstance`, which is empty for pyright and so accepts everything.
+    __attrs_attrs__: ClassVar[Any]
+
+
+class _DataclassTask(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+Task: TypeAlias = _AttrsTask | _DataclassTask
+"""For annotations: an instance of an attrs class or a dataclass."""
+
+
+def make_converter() -> cattrs.Converter:
+    """Return a new converter with the strict rules of the queue.
+
+    It supports attrs classes, dataclasses, typed dicts, named tuples, the JSON types, `typing.Any` and `object`
+    (JSON values only), lists, tuples, sets, dicts and their abstract types, unions, aliases, generics,
+    `typing.Literal`, enums, and
+
+    * `datetime.datetime`: aware only, ISO-8601 text; comes back in UTC,
+    * `datetime.date` and `datetime.time`: ISO-8601 text,
+    * `datetime.timedelta`: an integer of microseconds,
+    * `uuid.UUID`, `decimal.Decimal` and `pathlib.Path`: text; a file name that is not Unicode is a ``file://`` URI,
+    * `bytes`: base64 text,
+    * subclasses of these; one that cannot be constructed from the value alone is decoded as its base class.
+
+    Dict keys may have any of these types. Keys that are not written as text are stored as their JSON text.
+
+    Register hooks for classes of your own on the result and pass it to ``DurableQueue(converter=...)``.
+    """
+    converter = Converter()
+    configure(converter)
+    return converter
+
+
+def task_type_name(task_class: type, type_: str | None = None) -> str:
+    """Return the name under which tasks of a class are stored.
+
+    Args:
+        task_class: the class; its ``task_type`` attribute is used when `type_` is None.
+        type_: the name given at registration.
+
+    Raises:
+        TypeError: `task_class` is not a class, or the name is missing or not a string. The name of the class is
+            never used, because renaming a class must not orphan stored tasks.
+        ValueError: the name is blank, too long or holds characters that cannot be stored.
+    """
+    if not isinstance(task_class, type):
+        raise TypeError(f"task_class must be a class, not an instance of {type(task_class).__qualname__}")
+    if type_ is None:
+        type_ = getattr(task_class, "task_type", None)
+        if not isinstance(type_, str):
+            raise TypeError(
+                f"{task_class.__qualname__} has no stored name: give it a class attribute "
+                'task_type: ClassVar[str] = "...", or register it with type="..."'
+            )
+    return check_name(type_, "type")
+
+
+class PayloadCodec(Generic[_T]):
+    """Turns tasks of one class into canonical JSON text and back.
+
+    Args:
+        converter: see `make_converter`.
+        task_class: an attrs class or dataclass.
+
+    Attributes:
+        task_class: the class.
+
+    Raises:
+        TypeError: the class is neither, or one of its fields has a type that the converter does not know.
+    """
+
+    def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
+        if not isinstance(task_class, type):
+            raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")
+        if not has_fields(task_class):
+            raise TypeError(
+                f"{task_class.__qualname__} must be an attrs class or a dataclass to be stored as a task"
+            )
+        self.task_class = task_class
+        try:
+            self._unstructure = converter.get_unstructure_hook(task_class)
+            self._structure = converter.get_structure_hook(task_class)
+        except Exception as error:
+            raise TypeError(
+                f"{task_class.__qualname__} has a field that cannot be stored: {error}; "
+                "change its annotation or register a hook on the converter"
+            ) from error
+        # A class of JSON scalars skips the hooks as long as each value has exactly its declared type.
+        self._scalars = scalar_fields(converter, task_class)
+
+    def encode(self, task: _T) -> JsonText:
+        """Return the canonical JSON text of a task, after checking that it decodes to an equal task.
+
+        Tasks are compared with ``==``, or field by field if the class does not define equality.
+
+        Raises:
+            TypeError: the task is not an instance of the class itself.
+            PayloadError: a value cannot be stored or would come back changed; the message names its path.
+        """
+        if type(task) is not self.task_class:
+            raise TypeError(
+                f"expected a task of class {self.task_class.__qualname__}, not {type(task).__qualname__}"
+            )
+        problem: tuple[str, str]
+        try:
+            value = self._small_scalars(task)
+            if value is not None:
+                text = json_text.encode(value, checked=True)
+                again = self.task_class(**value)
+            else:
+                size_with(self._unstructure, task)
+                value = self._unstructure(task)
+                text = json_text.encode(value)
+                if type(value) is not dict:
+                    raise mismatch("an object", value)
+                again = self._structure(json_text.decode(text), self.task_class)
+            if again == task:
+                return text
+            comparison = Comparison()
+            found = comparison.difference(task, again, self.task_class)
+            if found is None and (
+                comparison.is_complete or json_text.encode(self._unstructure(again)) == text
+            ):
+                return text
+            problem = found or ("does not come back equal", "$")
+        except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
+            problem = _explain(error, self.task_class)
+            if problem[0].endswith(" is not JSON"):
+                with suppress(Exception):  # the first message is still true
+                    problem = wrong_type(task, self.task_class, "$", problem[1]) or problem
+        # Raised outside the handler, so that no chained exception carries the value.
+        raise PayloadError(*problem)
+
+    def decode(self, text: str) -> _T:
+        """Return a new task decoded from a payload.
+
+        Raises:
+            PayloadError: the text is not a JSON object, or a value in it is of the wrong type; the message has
+                the path and the expected type, and never the value.
+        """
+        try:
+            value = json_text.decode(text)
+            if type(value) is not dict:
+                raise mismatch("an object", value)
+            if self._needs_no_hooks(value):
+                return self.task_class(**value)
+            task: _T = self._structure(value, self.task_class)
+        except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
+            problem = _explain(error, self.task_class)
+        else:
+            return task
+        raise PayloadError(*problem)
+
+    def _small_scalars(self, task: _T) -> dict[str, Any] | None:
+        """Return the fields of a task that needs neither hooks nor `json_text.check`, or None for any other."""
+        if self._scalars is None:
+            return None
+        fields = {}
+        for name, kind in self._scalars.items():
+            value = fields[name] = getattr(task, name)
+            if type(fields[name]) is not kind:
+                return None
+            if not (len(value) < _SHORT_TEXT if kind is str else abs(value) < _SMALL_NUMBER):
+                return None
+        return fields
+
+    def _needs_no_hooks(self, value: dict[str, Any]) -> bool:
+        scalars = self._scalars
+        if scalars is None or len(value) != len(scalars):
+            return False
+        for name in scalars:  # noqa: SIM110  # `all` over a generator takes three times as long
+            if type(value.get(name)) is not scalars[name]:
+                return False
+        return True
+
+
+def encode_result(converter: cattrs.Converter, value: object) -> JsonText | None:
+    """Return the canonical JSON text of a handler's result, or None for None.
+
+    JSON values are unchanged, tuples become lists, and other types go through the converter: an attrs class or
+    dataclass becomes an object, a datetime text, and so on. A bare set has no order and is refused.
+
+    Raises:
+        PayloadError: the value holds something that is not JSON; the message names its type and path.
+    """
+    if value is None:
+        return None
+    try:
+        return json_text.encode(_Plain(converter)(value))
+    except Exception as error:  # noqa: BLE001  # application hooks may raise anything
+        problem = _explain(error, type(value))
+    raise PayloadError(*problem)
+
+
+class _Plain:
+    """Converts a result to JSON values by runtime type, since a result has no declared type (S5.1)."""
+
+    def __init__(self, converter: cattrs.Converter) -> None:
+        self._converter = converter
+        # Stop once the size limit is certain to be exceeded: a list may contain itself many times.
+        self._size = 0
+
+    def __call__(self, value: object, path: str = "$", depth: int = 0) -> object:
+        kind = type(value)
+        if kind in SCALARS:
+            return value
+        if depth > json_text.DEPTH_LIMIT:
+            raise PayloadError(f"nested deeper than {json_text.DEPTH_LIMIT} levels", path)
+        if isinstance(value, list | tuple | dict) and kind in _CONTAINERS:
+            self._size = json_text.check_size(self._size + json_text.ITEM_SIZE * len(value))
+            if SCALARS.issuperset(map(type, value.values() if isinstance(value, dict) else value)):
+                return list(value) if kind is tuple else value
+            if isinstance(value, dict):
+                return {key: self(item, path + json_text.step(key), depth + 1) for key, item in value.items()}
+            return [self(item, path + json_text.step(index), depth + 1) for index, item in enumerate(value)]
+        if isinstance(value, set | frozenset):
+            raise PayloadError(f"a value of type {kind.__qualname__} is not JSON; return a sorted list", path)
+        try:
+            hook = self._converter.get_unstructure_hook(value.__class__)
+            # Its first byte has been counted with the list or dict that holds it.
+            self._size = json_text.check_size(self._size + max(0, size_with(hook, value) - 1))
+            return hook(value)
+        except Exception as error:  # noqa: BLE001  # application hooks may raise anything
+            reason, inner = _explain(error, kind)
+        raise PayloadError(reason, path + inner[1:])
+
+
+def _explain(error: Exception, expected: Any) -> tuple[str, str]:
+    """Return the reason and path of a conversion error, without any value."""
+    path = "$"
+    while True:
+        if isinstance(error, Inside):
+            path += json_text.step(error.step)
+            expected = error.expected
+            error = error.error
+        elif isinstance(error, ClassValidationError | IterableValidationError):
+            error = error.exceptions[0]
+            note = _note(error)
+            if note is not None:
+                path += json_text.step(note.name if isinstance(note, AttributeValidationNote) else note.index)
+                expected = note.type
+                if isinstance(error, KeyError) and error.args == (getattr(note, "name", None),):
+                    return "is missing", path
+        else:
+            break
+    if isinstance(error, PayloadError):
+        return error.reason, path + error.path[1:]
+    if isinstance(error, Refusal):
+        return str(error), path
+    if isinstance(error, RecursionError):
+        return f"nested deeper than {json_text.DEPTH_LIMIT} levels, or contains itself", path
+    return f"is no valid {type_name(expected)} ({type(error).__name__})", path
+
+
+def _note(error: Exception) -> AttributeValidationNote | IterableValidationNote | None:
+    for note in reversed(getattr(error, "__notes__", ())):
+        if isinstance(note, AttributeValidationNote | IterableValidationNote):
+            return note
+    return None

@@ -1,0 +1,138 @@
+"""Finds where a task does not come back from JSON as its annotations promise."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import OrderedDict, deque
+from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from datetime import UTC, datetime
+from functools import lru_cache
+from itertools import count, cycle
+from typing import Any, TypeAlias, get_args
+
+import attrs
+
+from durable_queue._util import json_text
+from durable_queue.serialization import _annotations
+from durable_queue.serialization._annotations import (
+    class_of,
+    extends,
+    has_fields,
+    is_anything,
+    is_instance,
+    is_named_tuple,
+    is_typed_dict,
+    type_name,
+)
+from durable_queue.serialization._collection_hooks import SCALARS
+
+Problem: TypeAlias = tuple[str, str]
+"""A reason and a path."""
+
+# Asked for each task whose list comes back as a tuple, and resolving annotations is slow.
+_alternatives = lru_cache(1024)(_annotations.alternatives)
+_field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.field_types)
+
+
+class Comparison:
+    """Compares a task with what comes back; a collection may come back as another that its annotation admits.
+
+    Attributes:
+        is_complete: False once it has met a value whose class has no equality.
+    """
+
+    def __init__(self) -> None:
+        self.is_complete = True
+
+    def difference(self, ours: Any, theirs: Any, declared: Any, path: str = "$") -> Problem | None:
+        """Return the first value that the round trip changed, or None."""
+        if ours == theirs:
+            return None
+        if isinstance(ours, datetime) and isinstance(theirs, datetime):
+            return None if _in_utc(ours) == _in_utc(theirs) else ("does not come back equal", path)
+        kind, other = type(ours), type(theirs)
+        members = [
+            each for each in _alternatives(declared) if is_instance(ours, each) and is_instance(theirs, each)
+        ]
+        may_change = members and isinstance(ours, Collection) and not has_fields(kind)
+        if kind is not other and not may_change and not {kind, other} <= {int, float}:
+            return f"comes back as {other.__qualname__} instead of {kind.__qualname__}", path
+        for member in members or [kind]:
+            if (found := self._inner_difference(ours, theirs, member, path)) is None:
+                break
+        return found
+
+    def _inner_difference(self, ours: Any, theirs: Any, declared: Any, path: str) -> Problem | None:
+        kind, unequal = type(ours), ("does not come back equal", path)
+        if has_fields(kind):
+            hints = _field_types(declared if class_of(declared) is kind else kind)
+            theirs = {name: getattr(theirs, name) for name in _compared_fields(kind)}
+            parts: Iterable[Any] = [(name, getattr(ours, name), hints.get(name, Any)) for name in theirs]
+        elif isinstance(ours, Mapping) and isinstance(theirs, Mapping):
+            if set(map(_in_utc, ours)) != theirs.keys():
+                return "has a key that does not come back equal", path
+            if isinstance(theirs, OrderedDict) and list(map(_in_utc, ours)) != list(theirs):
+                return "would lose its order, because keys are stored sorted; use a list of pairs", path
+            parts = _parts(ours, declared)
+        elif isinstance(ours, AbstractSet):
+            return None if set(map(_in_utc, ours)) == set(theirs) else unequal
+        elif type(theirs) in (list, deque) or isinstance(theirs, tuple):
+            if len(ours) != len(theirs):
+                return unequal
+            parts = () if list(ours) == list(theirs) else _parts(ours, declared)
+        elif kind.__eq__ is object.__eq__:  # type: ignore[comparison-overlap]  # both are functions of the same slot
+            self.is_complete = False
+            return None
+        else:
+            return unequal
+        for key, item, hint in parts:
+            if found := self.difference(item, theirs[_in_utc(key)], hint, path + json_text.step(key)):
+                return found
+        return None
+
+
+def _in_utc(value: Any) -> Any:
+    # In the hour that a zone repeats, no datetime of that zone equals one of another zone (PEP 495).
+    return value.astimezone(UTC) if isinstance(value, datetime) and value.tzinfo else value
+
+
+def _compared_fields(kind: type) -> list[str]:
+    if attrs.has(kind):
+        return [field.name for field in attrs.fields(kind) if field.eq]
+    return [field.name for field in dataclasses.fields(kind) if field.compare]
+
+
+def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | None:
+    """Return a value that is not of its declared type, at the path `target` or above it."""
+    kind, members = type(value), _alternatives(declared)
+    if kind in SCALARS or any(map(is_anything, members)):
+        return None
+    fitting = [member for member in members if is_instance(value, member)]
+    if not fitting:
+        return f"must be of type {type_name(declared)}, not {kind.__qualname__}", path
+    if path == target and extends(value, fitting[0]):
+        return f"must be of type {type_name(declared)}, not its subclass {kind.__qualname__}", path
+    for key, item, hint in _parts(value, fitting[0]) if path != target else ():
+        inner = path + json_text.step(key)
+        is_on_path = f"{target}.".startswith((f"{inner}.", f"{inner}["))
+        if is_on_path and (problem := wrong_type(item, hint, inner, target)):
+            return problem
+    return None
+
+
+def _parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
+    """Return the key, value and declared type of each field or element of a value."""
+    if has_fields(declared):
+        return [(name, getattr(value, name), hint) for name, hint in _field_types(declared).items()]
+    if is_typed_dict(declared):
+        return [(name, item, _field_types(declared).get(name, Any)) for name, item in dict.items(value)]
+    if is_named_tuple(declared):
+        hints = list(_field_types(declared).values())
+    else:
+        hints = [hint for hint in get_args(declared) if hint is not Ellipsis]
+    if isinstance(value, Mapping):
+        # A subclass may show less than it holds, as the multi-dicts of web frameworks do.
+        items = dict.items(value) if isinstance(value, dict) else value.items()
+        return ((key, item, hints[1] if len(hints) == 2 else Any) for key, item in items)
+    return zip(count(), value, cycle(hints or [Any])) if isinstance(value, Collection) else ()

@@ -1,0 +1,1 @@
+"""The database as a file: opening it, locks, checkpoints and backups."""

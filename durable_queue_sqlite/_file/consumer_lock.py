@@ -1,0 +1,291 @@
+"""The consumer claim: a lock on a file beside the database, which also names its holder."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import stat
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from threading import Lock, Thread
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from durable_queue.errors import QueueInUseError, StorageError
+from durable_queue.health import Consumer, Outage
+from durable_queue_sqlite._file.folder_lock import FolderLock
+from durable_queue_sqlite._file.opening import MEMORY, Identity, identity
+from durable_queue_sqlite._file.owner import create_file
+
+if sys.platform != "win32":
+    import fcntl
+
+if TYPE_CHECKING:
+    from filelock import FileLock
+
+_NOTE_AT: Final = int(sys.platform == "win32")
+"""Where the holder's JSON begins: on Windows the first byte is locked against reading too."""
+
+_KEEP_POLL_SECONDS: Final = 0.1
+
+_kept: dict[tuple[int, str], Callable[[], bool]] = {}
+"""For each claim that has outlived its storage, by process id and path: what releases it if it is no longer needed."""
+
+
+class ConsumerClaim:
+    """The exclusive right to consume (S7.9): a lock on a file beside the database, or a flag for ``:memory:``.
+
+    The operating system drops the lock with the process. A forked child does not keep it: filelock closes the
+    inherited descriptor there. Every release looks at the lock file; the `FolderLock` holds even if that is deleted.
+
+    Args:
+        path: the resolved path of the database.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._lock_path = MEMORY if path == MEMORY else f"{path}.lock"
+        self._lock: FileLock | None = None
+        self._folder_lock = FolderLock(path)
+        self._lost: FolderLock | None = None
+        self._locked: Identity = None
+        self._is_held = self._is_borrowed = False
+        self._note = Consumer()
+
+    def acquire(self, *, is_borrowed: bool = False) -> None:
+        """Take the claim; `is_borrowed` if it is for one call.
+
+        Raises:
+            QueueInUseError: it is taken, through this object, another one, or by another process.
+        """
+        if self._is_held:
+            name = "this storage" if self._path == MEMORY else self._path
+            raise QueueInUseError(f"{name}: a live queue consumes it through this object already")
+        self.release_lost(None)
+        self._is_borrowed = is_borrowed
+        self._note = Consumer()
+        if self._path != MEMORY:
+            self._take(self.holder)
+            self._folder_lock.acquire()
+        self._is_held = True
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this object holds it."""
+        return self._is_held
+
+    @property
+    def is_consuming(self) -> bool:
+        """Whether it is held for more than one call."""
+        return self._is_held and not self._is_borrowed
+
+    def holder(self) -> Consumer | None:
+        """Return who holds the claim, or None if it is known to be free."""
+        if release_if_unused := _kept.get((os.getpid(), self._path)):
+            release_if_unused()
+        found = self._file_holder()
+        if (found is None or not found.is_confirmed) and self._folder_lock.is_locked():
+            return self._read_note()
+        return found
+
+    def _file_holder(self) -> Consumer | None:
+        try:
+            return self._read_note() if self._is_locked() else None
+        except PermissionError:
+            return Consumer(is_confirmed=False)
+
+    def _read_note(self) -> Consumer:
+        try:
+            with Path(self._lock_path).open("rb") as file:
+                file.seek(_NOTE_AT)
+                note = json.loads(file.read(4096))
+            if sys.platform != "win32" and note["host"] == platform.node():
+                # Raises for the note of a killed holder, which release 0.1 does not replace when it takes the claim.
+                with suppress(PermissionError):
+                    os.kill(note["pid"], 0)
+            return Consumer(
+                pid=note["pid"],
+                host=note["host"],
+                since=datetime.fromisoformat(note["since"]),
+                program=note["program"],
+                is_borrowed=note["borrowed"],
+                is_stopped=note.get("stopped", False),
+                outage=Outage.from_json(note["outage"]) if "outage" in note else None,
+            )
+        except (OSError, ValueError, LookupError, TypeError):
+            return Consumer()
+
+    def _is_locked(self) -> bool:
+        try:
+            file = Path(self._lock_path).open("rb", buffering=0)  # noqa: SIM115 - its errors mean something else
+        except FileNotFoundError:
+            return False
+        with file:
+            try:
+                if sys.platform == "win32":
+                    file.read(1)
+                else:
+                    # Shared, so that `_take` can tell a look from a claim. Released by hand, in case of a fork.
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                    fcntl.flock(file, fcntl.LOCK_UN)
+            except (BlockingIOError, PermissionError):
+                return True
+        return False
+
+    def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
+        """Change what `holder` returns while this claim is held."""
+        self._note = attrs.evolve(self._note, is_stopped=is_stopped, outage=outage)
+        if self._lock is not None and not self.needs_renewal():
+            self._write_note()
+
+    def _write_note(self) -> None:
+        self._note = attrs.evolve(
+            self._note,
+            pid=os.getpid(),
+            host=platform.node(),
+            since=self._note.since or datetime.now(UTC),
+            program=Path(sys.argv[0].removesuffix("__main__.py") if sys.argv else sys.executable).name,
+            is_borrowed=self._is_borrowed,
+        )
+        # The claim holds without it, for example on a full disk.
+        with suppress(OSError), Path(self._lock_path).open("r+b") as file:
+            # Padded instead of truncated, so that a reader never finds the end of a longer note after it.
+            length = file.seek(0, os.SEEK_END) - _NOTE_AT
+            file.seek(_NOTE_AT)
+            file.write(json.dumps(self._note.to_json()).encode().ljust(length - 1) + b"\n")
+
+    def needs_renewal(self) -> bool:
+        """Whether it is held by a lock whose file is no longer there."""
+        return self._is_held and identity(self._lock_path) != self._locked
+
+    def renew(self) -> None:
+        """Make the lock file again if it was deleted; until then, a queue that sees no `FolderLock` can start.
+
+        Raises:
+            QueueInUseError: another queue has had the claim meanwhile, and with it the tasks; this claim has ended,
+                and `release_lost` or `release` must follow.
+        """
+        if not self.needs_renewal():
+            return
+        deleted = self._lock
+        try:
+            if identity(self._lock_path) is not None:
+                raise QueueInUseError(
+                    f"{self._path}: another queue has consumed this file since its lock was deleted"
+                )
+            self._take(self._file_holder)
+        except QueueInUseError:
+            # The new file may be a mere copy, and only this keeps a standby away from the handlers that still run.
+            lost, self._folder_lock = self._folder_lock, FolderLock(self._path)
+            self.release()
+            self._lost = lost
+            raise
+        if deleted is not None:
+            deleted.release()
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Hold the claim during a block, acquiring it if necessary.
+
+        Raises:
+            QueueInUseError: another queue has it.
+        """
+        if self._is_held:
+            self.renew()
+            yield
+            return
+        self.acquire(is_borrowed=True)
+        try:
+            yield
+        finally:
+            self.release()
+
+    def release(self) -> None:
+        """Release the claim, if it is held."""
+        self._is_held = False
+        self._folder_lock.release()
+        self.release_lost(None)
+        if self._lock is not None:
+            with suppress(OSError):
+                if identity(self._lock_path) == self._locked:
+                    os.truncate(self._lock_path, _NOTE_AT)
+            self._lock.release()
+            self._lock = None
+
+    def release_after(self, is_needed: Callable[[], bool]) -> None:
+        """Release the claim once a function, which any thread may call, returns False; do not wait for that."""
+        if self._lock is None or not is_needed():
+            self.release()
+            return
+        self.publish(is_stopped=True, outage=None)
+        _keep(self._path, is_needed, self.release)
+
+    def release_lost(self, is_needed: Callable[[], bool] | None) -> None:
+        """Release what a failed `renew` has left, as `release_after` does; for any thread."""
+        lost, self._lost = self._lost, None
+        if lost is not None and is_needed is not None and is_needed():
+            _keep(self._path, is_needed, lost.release)
+        elif lost is not None:
+            lost.release()
+
+    def _take(self, find_holder: Callable[[], Consumer | None]) -> None:
+        from filelock import FileLock, Timeout  # noqa: PLC0415 - slow to load, and only for a consumer
+
+        # Every user who may write to the database may consume it.
+        mode = stat.S_IMODE(os.stat(self._path).st_mode) & 0o666 | 0o600  # noqa: PTH116 - the path is text
+        # Not per thread: a queue takes the claim in one thread and may close in another.
+        lock = FileLock(self._lock_path, mode=mode, thread_local=False)
+        holder, give_up_at = None, time.monotonic() + 1
+        try:
+            # A refusal without a holder comes from another process's look at the lock.
+            while not lock.is_locked and time.monotonic() < give_up_at:
+                if (holder := find_holder()) is not None and holder.is_confirmed:
+                    break
+                if sys.platform != "win32":
+                    create_file(Path(self._lock_path), mode, like=Path(self._path))
+                with suppress(Timeout):
+                    lock.acquire(timeout=0.002, poll_interval=0.001)
+        except PermissionError as error:
+            raise StorageError(
+                f"{self._path}: {self._lock_path}, by which one queue consumes at a time, belongs to another user who "
+                f"keeps this one out: {error.strerror}; give it the owner, group and permissions of the database, "
+                "and keep the queue in a folder that is not open to all",
+                kind="denied",
+            ) from error
+        if not lock.is_locked:
+            raise QueueInUseError(
+                f"{self._path}: another live queue consumes this file, in this or another process: "
+                f"{holder or Consumer()}"
+            )
+        self._lock = lock
+        self._write_note()
+        self._locked = identity(self._lock_path)
+
+
+def _keep(path: str, is_needed: Callable[[], bool], release: Callable[[], None]) -> None:
+    """Call `release` once, when the lock is no longer needed."""
+    key, releasing, is_released = (os.getpid(), path), Lock(), False
+
+    def release_if_unused() -> bool:
+        nonlocal is_released
+        with releasing:
+            if not is_released and not is_needed():
+                _kept.pop(key, None)
+                release()
+                is_released = True
+            return is_released
+
+    def poll() -> None:
+        while not release_if_unused():
+            time.sleep(_KEEP_POLL_SECONDS)
+
+    _kept[key] = release_if_unused
+    # No thread starts while the interpreter exits, and then the claim ends with the process.
+    with suppress(RuntimeError):
+        Thread(target=poll, name="durable_queue lock", daemon=True).start()

@@ -1,0 +1,74 @@
+"""The part of the consumer claim that cannot be deleted: a lock on one byte of the database's folder.
+
+The database itself will not do: closing a descriptor of it drops SQLite's locks. A folder takes only shared locks,
+so this one only shows that there is a consumer; the lock file decides between two that start together. Windows needs
+none, because it deletes no open file.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from hashlib import blake2b
+from threading import Lock
+
+from durable_queue_sqlite._file import ofd
+from durable_queue_sqlite._file.opening import identity
+
+_descriptors: dict[FolderLock, int] = {}
+_no_fork = Lock()
+
+
+class FolderLock:
+    """The byte of one database; it is never locked where the system cannot, or the folder is unreadable.
+
+    Args:
+        path: the resolved path of the database.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._folder, self._name = os.path.split(path)
+
+    def is_locked(self) -> bool:
+        """Whether any object in any process holds it."""
+        byte = self._byte()
+        # Another program may lock the whole folder.
+        return ofd.find(self._folder, byte, 1) == byte
+
+    def acquire(self) -> None:
+        """Hold it until `release` or the end of this process."""
+        if ofd.ABI is not None:
+            with _no_fork, suppress(OSError):
+                _descriptors[self] = os.open(self._folder, os.O_RDONLY)
+                ofd.set_shared(_descriptors[self], self._byte(), 1)
+
+    def release(self) -> None:
+        """Release it, if this object holds it."""
+        with _no_fork:
+            if (descriptor := _descriptors.pop(self, None)) is not None:
+                # A child that is being started has the descriptor too.
+                ofd.set_shared(descriptor, 0, 0, keep=False)
+                os.close(descriptor)
+
+    def _byte(self) -> int:
+        # A new file under the same name is another queue. Not the device, which differs between containers.
+        _, inode = identity(self._path) or (0, 0)
+        return int.from_bytes(blake2b(os.fsencode(f"{self._name}/{inode}"), digest_size=7).digest())
+
+
+def _after_fork_in_child() -> None:
+    """Close the inherited descriptors, which would keep the locks after the parent's death."""
+    _no_fork.release()
+    while _descriptors:
+        with suppress(OSError):
+            os.close(_descriptors.popitem()[1])
+
+
+if sys.platform != "win32":
+    os.register_at_fork(
+        before=_no_fork.acquire,
+        after_in_parent=_no_fork.release,
+        after_in_child=_after_fork_in_child,
+    )

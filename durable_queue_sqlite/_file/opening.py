@@ -1,0 +1,388 @@
+"""The database file: checks before it is opened, and connection settings.
+
+A foreign file is refused unchanged, so it is first inspected through a connection that takes no locks and creates no
+-wal or -shm file. Only SQLite opens it: closing any descriptor of a file drops all of this process's locks on it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sqlite3
+import sys
+import time
+from contextlib import closing, suppress
+from pathlib import Path
+from threading import Lock
+from typing import Final, NamedTuple, TypeAlias
+from urllib.parse import quote
+
+from durable_queue.errors import StorageError
+from durable_queue_sqlite._errors import kind_of
+from durable_queue_sqlite._sql.schema import (
+    HAS_ALL_TABLES,
+    MIGRATIONS,
+    check_identity,
+    is_shared,
+    migrate,
+    with_prefix,
+)
+
+MEMORY: Final = ":memory:"
+BUSY_SECONDS: Final = 5.0
+"""How long a statement waits for the lock of another connection."""
+
+LONGEST_NAME: Final = 240
+"""The longest file name, in bytes: SQLite and the consumer's lock append theirs, and 255 is the usual end."""
+
+LONGEST_PATH: Final = 504
+"""The longest path, in bytes, that SQLite opens."""
+
+_IMMUTABLE: Final = "ro&immutable=1"
+_JOURNAL: Final = "PRAGMA journal_mode = WAL"
+_OLDEST_SQLITE: Final = (3, 37, 0)
+_FIXED_SQLITE: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))
+"""The first release of each branch with the fix for SQLite's WAL-reset bug."""
+
+WAL_LIMIT: Final = 64 * 1024 * 1024
+"""The longest write-ahead log that is left as it is."""
+
+_MOUNTS: Final = Path("/proc/self/mountinfo")
+_OCTAL: Final = re.compile(rb"\\([0-7]{3})")
+_HOT_JOURNAL: Final = bytes.fromhex("d9d505f920a163d7")
+_CHECKED_WHOLE: Final = 4 * 1024 * 1024
+_CHECK: Final = ("PRAGMA quick_check(1)",)
+_CHECK_SHARED: Final = (
+    "PRAGMA quick_check(tasks)",
+    "PRAGMA quick_check(payloads)",
+    "PRAGMA quick_check(results)",
+    "PRAGMA quick_check(edges)",
+    "PRAGMA quick_check(completion_markers)",
+)
+"""Of a shared database only the queue's tables: others may need collations that the application defines."""
+
+descriptors_lock = [Lock()]
+"""Held while descriptors of a database are opened, closed or locked outside SQLite."""
+
+Identity: TypeAlias = tuple[int, int] | None
+"""A file's device and inode; None if it does not exist or is in memory."""
+
+
+def resolve(path: str | os.PathLike[str]) -> str:
+    """Return the path that a storage will open, whatever becomes of the working directory later.
+
+    Symlinks are followed, so that one file has one path; ``~`` is an ordinary name.
+
+    Raises:
+        TypeError: it is no path.
+        ValueError: it is empty or holds a NUL.
+    """
+    name = os.fspath(path)
+    if not isinstance(name, str):
+        raise TypeError(f"path must be a str or a Path, not {type(name).__name__}")
+    if not name or "\0" in name:
+        raise ValueError("path must not be empty and must not contain a NUL character")
+    return MEMORY if name == MEMORY else os.path.realpath(name)
+
+
+def open_database(path: str, synchronous: str, shared: bool | None) -> sqlite3.Connection:
+    """Open, and if need be create or migrate, the database at a resolved path.
+
+    Args:
+        path: where it is.
+        synchronous: ``FULL`` or ``NORMAL``.
+        shared: whether it is an application's; None to detect that.
+
+    Raises:
+        SchemaTooNewError: a newer version of the adapter wrote it.
+        StorageError: it cannot be used, and has not been changed.
+        sqlite3.Error: SQLite met anything else; the caller adds the path.
+    """
+    if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+        raise StorageError(
+            f"{path}: SQLite {sqlite3.sqlite_version} is too old; version 3.37 or newer is needed"
+        )
+    if path != MEMORY:
+        _check_place(path)
+        _inspect(path, shared)
+        _create(path)
+    database = sqlite3.connect(path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
+    try:
+        _set_up(database, synchronous)
+        if shared or (shared is None and is_shared(database)):
+            database = with_prefix(database)
+        else:
+            _ask_for_wal(database)
+        migrate(database, path)
+    except BaseException:
+        database.close()
+        raise
+    return database
+
+
+def close_database(database: sqlite3.Connection) -> None:
+    """Checkpoint as far as other readers allow, and close the database."""
+    try:
+        database.execute("PRAGMA busy_timeout = 0").fetchall()
+        database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    except sqlite3.Error:
+        # What is committed is in the WAL all the same, and the next open finds it.
+        pass
+    finally:
+        database.close()
+
+
+def abandon_database(database: sqlite3.Connection) -> None:
+    """Close a database without a checkpoint, because its log has been replaced."""
+    if sys.version_info >= (3, 12):
+        # On Python 3.11 only the locks prevent the checkpoint.
+        database.setconfig(sqlite3.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE)
+    database.close()
+
+
+def sizes(path: str) -> tuple[int | None, int | None]:
+    """Return how many bytes a file and the log beside it have; None for a database in memory."""
+    if path == MEMORY:
+        return None, None
+    return _size(path), _size(f"{path}-wal")
+
+
+def _size(path: str) -> int:
+    try:
+        return Path(path).stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+def warning() -> str | None:
+    """Return a warning if this version of SQLite is unsafe with several writers."""
+    version = sqlite3.sqlite_version_info
+    if (
+        any(fixed <= version < (fixed[0], fixed[1] + 1) for fixed in _FIXED_SQLITE)
+        or version > _FIXED_SQLITE[-1]
+    ):
+        return None
+    return (
+        f"SQLite {sqlite3.sqlite_version} can damage a file that two connections write to at the same instant; "
+        "3.51.3 or newer does not, nor does 3.50.7 or 3.44.6"
+    )
+
+
+def identity(path: str) -> Identity:
+    """Return the identity of the file that a path leads to."""
+    if path == MEMORY:
+        return None
+    try:
+        found = os.stat(path)  # noqa: PTH116 - before every write, and three times as fast
+    except FileNotFoundError:
+        return None
+    return found.st_dev, found.st_ino
+
+
+def forget_descriptors_lock() -> None:
+    """Make the lock new in a forked child, where the thread that holds it may not exist."""
+    descriptors_lock[:] = [Lock()]
+
+
+def _check_place(path: str) -> None:
+    file = Path(path)
+    folder = file.parent
+    if not folder.is_dir():
+        raise StorageError(
+            f"{path}: there is no folder {folder}; create it first ('~' is not expanded)", kind="missing"
+        )
+    if file.is_dir():
+        raise StorageError(f"{path}: this is a folder; name a file")
+    if len(os.fsencode(file.name)) > LONGEST_NAME:
+        raise StorageError(f"{path}: the file name is longer than {LONGEST_NAME} bytes")
+    if len(os.fsencode(path)) > LONGEST_PATH:
+        raise StorageError(
+            f"{path}: the whole path is longer than {LONGEST_PATH} bytes, which SQLite cannot open; "
+            "choose a folder with a shorter path"
+        )
+    if file.exists():
+        if not file.is_file():
+            raise StorageError(f"{path}: this is no regular file")
+        if not os.access(path, os.R_OK | os.W_OK):
+            raise StorageError(
+                f"{path}: the file cannot be read and written; change its permissions", kind="denied"
+            )
+        if path in _mounted(_MOUNTS):
+            raise StorageError(
+                f"{path}: the file alone is mounted here, for example into a container, so what SQLite writes beside "
+                "it would be lost, and two queues could consume it at once; mount its folder, not the file"
+            )
+    if not os.access(folder, os.W_OK | os.X_OK):
+        raise StorageError(
+            f"{path}: the folder cannot be written to; SQLite keeps its journal beside the file",
+            kind="denied",
+        )
+
+
+def _mounted(mounts: Path) -> set[str]:
+    """Return what is mounted where this process sees it, as far as the system tells."""
+    try:
+        lines = mounts.read_bytes().splitlines()
+    except OSError:
+        return set()
+    # Blanks, among others, are written as a backslash and three octal digits.
+    return {os.fsdecode(_OCTAL.sub(lambda code: bytes([int(code[1], 8)]), line.split()[4])) for line in lines}
+
+
+def _create(path: str) -> None:
+    """Create the file with mode 0600, because payloads may be confidential. SQLite's other files copy the mode."""
+    # Under a lock, because closing this descriptor drops the locks of a connection that another thread has opened.
+    with descriptors_lock[0]:
+        try:
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
+        except FileExistsError:
+            pass
+        except OSError as error:
+            raise StorageError(
+                f"{path}: the file cannot be created: {error.strerror}", kind=kind_of(error, path)
+            ) from error
+
+
+def _inspect(path: str, shared: bool | None) -> None:
+    """Refuse a damaged or foreign file without changing it."""
+    while True:
+        before = fingerprint(path)
+        if before is None or before.size == 0:
+            return
+        _roll_back(path, shared)
+        was_in_use = is_in_use(path)
+        try:
+            with read_only(path, immutable=not was_in_use) as database:
+                version = check_identity(database, path, len(MIGRATIONS), shared=shared)
+                is_small = before.size <= _CHECKED_WHOLE
+                # A shared one is checked table by table, and a kill may have left it with only some of them.
+                can_be_checked = version >= HAS_ALL_TABLES or not (shared or is_shared(database))
+                if is_small and can_be_checked and not _has_content(path + "-journal"):
+                    _check_pages(database, path)
+        except (sqlite3.Error, StorageError) as error:
+            # Without locks, a file that another process is just writing looks damaged: then look again.
+            if not was_in_use and (is_in_use(path) or fingerprint(path) != before):
+                time.sleep(0.005)
+                continue
+            if isinstance(error, StorageError):
+                raise
+            raise StorageError(
+                f"{path}: this is no database that can be opened: {error}", kind=kind_of(error, path)
+            ) from error
+        else:
+            return
+
+
+def _roll_back(path: str, shared: bool | None) -> None:
+    """Roll back a hot journal, as SQLite does whenever it opens a file for writing."""
+    try:
+        with Path(f"{path}-journal").open("rb") as journal:
+            header = journal.read(20)
+    except FileNotFoundError:
+        return
+    if not header.startswith(_HOT_JOURNAL):
+        return
+    if header[16:] != bytes(4):
+        # It was not empty before, so it may be another program's. Half written, it need not be readable.
+        with suppress(sqlite3.Error), read_only(path, immutable=True) as database:
+            check_identity(database, path, len(MIGRATIONS), shared=shared)
+    with closing(sqlite3.connect(path, timeout=BUSY_SECONDS)) as database:
+        database.execute("PRAGMA schema_version").fetchall()
+
+
+def is_intact(database: sqlite3.Connection) -> bool:
+    """Read all pages that are the queue's, and return whether SQLite finds them in order."""
+    questions = _CHECK_SHARED if is_shared(database) else _CHECK
+    return all(with_prefix(database).execute(question).fetchall() == [("ok",)] for question in questions)
+
+
+def _check_pages(database: sqlite3.Connection, path: str) -> None:
+    if not is_intact(database):
+        advice = "restore it from a copy"
+        if _has_content(path + "-wal"):
+            advice += f"; if it is one, delete {path}-wal and {path}-shm, which belong to the file that was here before"
+        raise StorageError(
+            f"{path}: the database is damaged; {advice} (PRAGMA quick_check tells more)", kind="damaged"
+        )
+
+
+class Fingerprint(NamedTuple):
+    """What changes when a file is written to."""
+
+    inode: int
+    size: int
+    modified: int
+
+
+def fingerprint(path: str) -> Fingerprint | None:
+    """Return the fingerprint of a file, or None when there is none."""
+    try:
+        found = Path(path).stat()
+    except FileNotFoundError:
+        return None
+    return Fingerprint(found.st_ino, found.st_size, found.st_mtime_ns)
+
+
+def is_in_use(path: str) -> bool:
+    """Whether SQLite left or keeps files beside it: then only a connection with locks sees the right thing."""
+    return any(_has_content(path + suffix) for suffix in ("-wal", "-journal"))
+
+
+def _has_content(path: str) -> bool:
+    found = fingerprint(path)
+    return found is not None and found.size > 0
+
+
+def read_only(path: str, *, immutable: bool) -> closing[sqlite3.Connection]:
+    """Open a database to read it; if it is `immutable`, without locks and without files beside it."""
+    return closing(connect(path, _IMMUTABLE if immutable else "ro"))
+
+
+def connect(path: str, mode: str) -> sqlite3.Connection:
+    """Open an existing database in a mode of SQLite's URIs."""
+    uri = f"file:{quote(os.fsencode(path))}?mode={mode}"
+    return sqlite3.connect(uri, uri=True, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
+
+
+def is_writable(path: str) -> bool:
+    """Whether this user may write to a file and beside it."""
+    return os.access(path, os.W_OK) and os.access(Path(path).parent, os.W_OK)
+
+
+def reading_mode(path: str) -> str:
+    """Return the mode in which reading leaves a database and its folder as they are."""
+    if is_in_use(path):
+        # Closed as the last one, a connection that may write would move the log into the file.
+        return "ro"
+    # One that may not write would leave an empty log behind.
+    return "rw" if is_writable(path) else _IMMUTABLE
+
+
+def _set_up(database: sqlite3.Connection, synchronous: str) -> None:
+    for pragma in (
+        "PRAGMA temp_store = MEMORY",
+        "PRAGMA cache_size = -16000",
+        f"PRAGMA journal_size_limit = {WAL_LIMIT:d}",
+        # With a log, EXTRA is the same as FULL. Without one, only with EXTRA is a commit on the disk when it returns.
+        "PRAGMA synchronous = NORMAL" if synchronous == "NORMAL" else "PRAGMA synchronous = EXTRA",
+    ):
+        database.execute(pragma).fetchall()
+    if sys.platform == "darwin":
+        # A plain fsync on macOS leaves the data in the drive's cache.
+        database.execute("PRAGMA fullfsync = ON").fetchall()
+        database.execute("PRAGMA checkpoint_fullfsync = ON").fetchall()
+
+
+def _ask_for_wal(database: sqlite3.Connection) -> None:
+    # Changing the mode needs the file for a moment and does not wait for it, so two programs that open a new file at
+    # the same time would refuse each other. A file system that cannot do WAL answers with the mode that stays.
+    give_up_at = time.monotonic() + BUSY_SECONDS
+    while True:
+        try:
+            database.execute(_JOURNAL).fetchall()
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY or time.monotonic() > give_up_at:
+                raise
+            time.sleep(0.01)
+        else:
+            return

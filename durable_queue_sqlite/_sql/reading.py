@@ -1,0 +1,269 @@
+"""Queries of several statements: paging past unreadable records, and promoting tasks that have become due."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Final
+
+from durable_queue.storage import ReadyHead, Survey, TaskFilter
+from durable_queue.tasks import StoredTask, from_micros, to_micros
+from durable_queue_sqlite._file.opening import sizes, warning
+from durable_queue_sqlite._session import Session
+from durable_queue_sqlite._sql import queries
+from durable_queue_sqlite._sql import statements as sql
+from durable_queue_sqlite._sql.row_cache import Known
+from durable_queue_sqlite._sql.row_format import STATUS_CODES, Row, fixed_fields, read
+
+STAGING_BATCH: Final = 1000
+"""How many tasks become eligible in one transaction when their time has come; the file is locked meanwhile."""
+
+AHEAD_TEXT: Final = 4 * 1024 * 1024
+"""After how many characters of payload nothing more is read ahead."""
+
+FIRST: Final = -(2**63)
+BEGINNING: Final = (FIRST, FIRST, FIRST, "")
+"""The place before the head of the ready order."""
+_NO_LIMIT: Final = -1
+_PAYLOAD: Final = -3
+
+
+def as_json(values: Collection[Any]) -> str:
+    """Return a list as the one parameter that statements take."""
+    text = json.dumps(list(values))
+    if "\\u0000" in text:
+        # SQLite truncates a JSON string at its first NUL, and would match the task named by the prefix. No stored name
+        # has a NUL (S1.10) or is empty.
+        return json.dumps(["" if isinstance(value, str) and "\0" in value else value for value in values])
+    return text
+
+
+def get_by_status(
+    session: Session, status: int, after: tuple[int, int, str] | None, limit: int | None
+) -> list[StoredTask]:
+    """Return the records of a status, in order, after a place in it."""
+    return _page(
+        session,
+        queries.GET_BY_STATUS,
+        (status,),
+        after or (FIRST, FIRST, ""),
+        limit,
+        place_of=_row_place,
+    )
+
+
+def get_matching(
+    session: Session, wanted: TaskFilter, newest_first: bool, limit: int | None, after: StoredTask | None
+) -> list[StoredTask]:
+    """Return the records that match a filter, through the index that is likely to hold the fewest others."""
+    codes = [STATUS_CODES[status] for status in wanted.statuses]
+    keys: list[tuple[Any, ...]]
+    if wanted.only_held:
+        statements = queries.MATCHING_BY_HOLD
+        keys = [(wanted.name,)]
+    elif wanted.name is not None:
+        statements = queries.MATCHING_BY_NAME
+        keys = [(wanted.name,)]
+    elif wanted.group is not None:
+        statements = queries.MATCHING_BY_GROUP
+        keys = [(wanted.group, code) for code in codes]
+    elif wanted.type is not None and (
+        len(codes) == len(STATUS_CODES) or not session.fetch(queries.IS_FREQUENT_TYPE, (wanted.type,))
+    ):
+        statements = queries.MATCHING_BY_TYPE
+        keys = [(wanted.type,)]
+    else:
+        statements = queries.MATCHING_BY_STATUS
+        keys = [(code,) for code in codes]
+    rest = (sum(1 << code for code in codes), wanted.type, wanted.group)
+    start = (~FIRST if newest_first else FIRST, 0, "") if after is None else place_of(after)
+    found: list[StoredTask] = []
+    # A task that changes its status meanwhile must be neither missed nor listed twice.
+    with session.snapshot():
+        for key in keys:
+            found += _page(
+                session, statements[newest_first], (*key, *rest), start, limit, place_of=_row_place
+            )
+    return sorted(found, key=place_of, reverse=newest_first)[:limit]
+
+
+def place_of(task: StoredTask) -> tuple[int, int, str]:
+    """Return the place of a record in the order."""
+    return to_micros(task.created_at), task.sequence, task.id
+
+
+def _row_place(row: Row) -> tuple[Any, ...]:
+    return row[6], row[7], row[1]
+
+
+def get_expired(session: Session, now: int, limit: int) -> list[StoredTask]:
+    """Return the records that have not started in time, earliest first."""
+    return _page(
+        session, queries.GET_EXPIRED, (now,), (FIRST, ""), limit, place_of=lambda row: (row[11], row[1])
+    )
+
+
+def get_ready(
+    session: Session, now: int, limit: int, types: Collection[str] | None
+) -> list[StoredTask] | None:
+    """Return the next eligible records, or None if more tasks became due than one batch promotes.
+
+    The caller then repeats the query; other calls can run in between.
+    """
+    if not _has_staged(session, now):
+        return None
+    if types is None:
+        return _page(session, queries.GET_READY, (), BEGINNING, limit, place_of=_ready_place)
+    allowed = as_json(types)
+    # The statement has two limits: for each type, and for all of them.
+    return _page(
+        session, queries.GET_READY_OF_TYPES, (allowed,), BEGINNING, limit, place_of=_ready_place, limits=2
+    )
+
+
+def get_ready_types(session: Session, now: int) -> list[str] | None:
+    """Return the types of the records that are eligible, or None as `get_ready` does."""
+    return [row[0] for row in session.fetch(queries.READY_TYPES)] if _has_staged(session, now) else None
+
+
+def survey(session: Session, now: int) -> Survey:
+    """Count the unfinished records."""
+    ready, scheduled, due, not_due, waiting, running, handed_off, held = session.fetch(
+        queries.SURVEY, (now, now)
+    )[0]
+    times = (scalar(session, queries.READY_SINCE, (now, now)), scalar(session, queries.DUE_SINCE, (now,)))
+    since = min((micros for micros in times if micros is not None), default=None)
+    file_bytes, log_bytes = sizes(session.path)
+    return Survey(
+        ready=ready + due - not_due,
+        scheduled=scheduled - due + not_due,
+        waiting=waiting,
+        running=running - handed_off,
+        handed_off=handed_off,
+        held=held,
+        ready_since=None if since is None else from_micros(since),
+        file_bytes=file_bytes,
+        log_bytes=log_bytes,
+        warning=warning() if session.has_other_writers and session.has_log else None,
+    )
+
+
+def read_ahead(session: Session, now: int, limit: int) -> ReadyHead | None:
+    """Return the head of the ready order, or None as `get_ready` does.
+
+    The rows enter the row cache, so claiming them needs no SELECT.
+    """
+    if not _has_staged(session, now):
+        return None
+    text = 0
+
+    def is_enough(row: Row) -> bool:
+        # Large payloads: the memory that the head takes is bounded, whatever is in it.
+        nonlocal text
+        text += len(row[_PAYLOAD] or "")
+        return text > AHEAD_TEXT
+
+    rows = session.fetch(queries.READ_AHEAD, (*BEGINNING, limit), until=is_enough)
+    tasks = session.records(rows)
+    is_all = len(rows) < limit and text <= AHEAD_TEXT
+    with_dependents = {row[1] for row in rows if row[-1]}
+    if len(tasks) == len(rows):
+        for row, task in zip(rows, tasks, strict=True):
+            has_result = task.result_text is not None
+            known = Known(row[0], True, bool(row[-1]), has_result, fixed_fields(task), task.payload_text)
+            session.cache.put(task.id, known)
+    else:
+        # More records may follow the unreadable ones. This is rare and may be slow.
+        tasks = _page(session, queries.GET_READY, (), BEGINNING, limit, place_of=_ready_place)
+        is_all = len(tasks) < limit
+        with_dependents.update(task.id for task in tasks)
+    until = scalar(session, queries.NEXT_SCHEDULED)
+    return ReadyHead(
+        tasks=tasks,
+        is_all=is_all,
+        until=None if until is None else from_micros(until),
+        with_dependents=with_dependents,
+    )
+
+
+def _ready_place(row: Row) -> tuple[Any, ...]:
+    return (row[5], row[6], row[7], row[1])
+
+
+def _page(
+    session: Session,
+    statement: str,
+    fixed: tuple[Any, ...],
+    place: tuple[Any, ...],
+    limit: int | None,
+    *,
+    place_of: Callable[[Row], tuple[Any, ...]],
+    limits: int = 1,
+) -> list[StoredTask]:
+    """Read on past unreadable records until there are enough or no more."""
+    found: list[StoredTask] = []
+    while True:
+        wanted = _NO_LIMIT if limit is None else limit - len(found)
+        rows = session.fetch(statement, (*fixed, *place, *[wanted] * limits))
+        found += session.records(rows)
+        if limit is None or len(found) == limit or len(rows) < wanted:
+            return found
+        place = place_of(rows[-1])
+
+
+def _has_staged(session: Session, now: int) -> bool:
+    """Promote due tasks, and demote others after the clock went back; return False if some are left."""
+    promote, demote = session.fetch(queries.IS_STAGING_DUE, (now, now))[0]
+    session.boundary = now
+    if not promote and not demote:
+        return True
+
+    def stage() -> int:
+        moved = 0
+        for statement in (sql.PROMOTE, sql.DEMOTE):
+            moved = max(moved, session.database.execute(statement, (now, STAGING_BATCH)).rowcount)
+        return moved
+
+    return session.write(stage) < STAGING_BATCH
+
+
+def get(session: Session, task_id: str) -> StoredTask | None:
+    """Return the current record, or None; raise CorruptRecordError when it cannot be read."""
+    rows = session.fetch(queries.GET, (task_id,))
+    return read(rows[0]) if rows else None
+
+
+def get_max_sequence(session: Session) -> int:
+    """Return the largest stored `sequence`, or 0."""
+    return int(scalar(session, queries.MAX_SEQUENCE) or 0)
+
+
+def get_many(session: Session, ids: Collection[str]) -> dict[str, StoredTask]:
+    """Return the stored records among these ids that can be read."""
+    return {task.id: task for task in session.records(session.fetch(queries.GET_MANY, (as_json(ids),)))}
+
+
+def scalar(session: Session, statement: str, parameters: Sequence[Any] = ()) -> Any:
+    """Return the only value of a query."""
+    return session.fetch(statement, parameters)[0][0]
+
+
+def changes_elsewhere(session: Session) -> list[str] | None:
+    """Return the waiting tasks that other connections inserted since the last call; None if none has committed.
+
+    A consumer's first call returns all waiting tasks that can be judged, whichever connection inserted them.
+    """
+    version, last_row = session.seen
+    if session.is_new_consumer:
+        session.seen = (session.data_version(), session.read_news())
+        session.is_new_consumer = False
+        return [row[0] for row in session.fetch(queries.STRANDED)]
+    if session.data_version() == version:
+        # All rows so far are this session's or were reported, so the next call can skip them.
+        session.seen = (version, max(last_row, session.last_own_row))
+        return None
+    with session.snapshot():
+        seen = (session.data_version(), session.read_news())
+        rows = session.fetch(queries.WAITING_FROM_ELSEWHERE, (last_row, session.writer))
+    session.seen = seen
+    return [row[0] for row in rows]

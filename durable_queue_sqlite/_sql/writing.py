@@ -1,0 +1,263 @@
+"""Writes: a list of changes is reduced to the final record of each id, then written in few statements."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from itertools import chain
+
+from durable_queue.changes import Change, Delete, Save
+from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError
+from durable_queue.mailbox import Request
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+from durable_queue_sqlite._session import Session
+from durable_queue_sqlite._sql import preconditions
+from durable_queue_sqlite._sql import statements as sql
+from durable_queue_sqlite._sql.reading import as_json, get
+from durable_queue_sqlite._sql.row_cache import MOST_ROWS, NOTHING, Known
+from durable_queue_sqlite._sql.row_format import Row, fixed_columns, fixed_fields, state_columns
+
+
+def apply(
+    session: Session,
+    changes: Sequence[Change],
+    answers: Sequence[Request] = (),
+    forgotten: Collection[str] = (),
+    equal_is_saved: bool = True,
+) -> None:
+    """Write all changes in one transaction, or none.
+
+    Args:
+        session: the open database.
+        changes: the changes, in order.
+        answers: requests that replace the stored ones.
+        forgotten: the ids of tasks whose steps are deleted.
+        equal_is_saved: whether a `Save` that finds an equal record counts as done.
+
+    Raises:
+        TaskAlreadyExistsError: a `Save` found another record under its id.
+        TaskNotFoundError: an `Update` found none.
+        WriteConflictError: the preconditions of a change do not hold.
+    """
+
+    def write() -> int:
+        for change in changes:
+            # A write that may be stored already would conflict with itself.
+            if change.preconditions is not None and not session.is_repeating:
+                preconditions.check(session, change.preconditions)
+        if forgotten:
+            session.database.execute(sql.DELETE_STEPS, (as_json(forgotten),))
+        for request in answers:
+            session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
+        return _Writer(session).apply(changes, equal_is_saved or session.is_repeating)
+
+    if changes or answers or forgotten:
+        # Assigned after the commit: a row number that was rolled back may go to another connection.
+        session.last_own_row = session.write(
+            write,
+            # Any connection may enqueue; only the consumer changes what is stored (S7.13).
+            needs_claim=bool(answers) or set(map(type, changes)) != {Save},
+        )
+
+
+def insert(session: Session, tasks: Sequence[StoredTask]) -> None:
+    """Insert records in the application's open transaction.
+
+    Raises:
+        TaskAlreadyExistsError: an id is taken.
+    """
+    _Writer(session).apply([Save(task) for task in tasks], equal_is_saved=False)
+
+
+class _Writer:
+    """The statements of one transaction. It updates the row cache at once; `catch_up` clears that after a failure."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._database = session.database
+        self._cache = session.cache
+        self._edges: list[tuple[int, tuple[str, ...]]] = []
+
+    def apply(self, changes: Sequence[Change], equal_is_saved: bool) -> int:
+        """Write the changes and return the last row number in use."""
+        last_row = self._session.catch_up()
+        known = self._look_up(changes)
+        deleted: list[int] = []
+        inserted: list[tuple[Known, StoredTask]] = []
+        updated: list[tuple[Known, StoredTask]] = []
+        opened: list[str] = []
+        closed: list[str] = []
+        final = self._fold(changes, known, equal_is_saved)
+        if self._session.has_steps:
+            self._delete_steps(final)
+        for task_id, task in final.items():
+            old = known[task_id]
+            if task is not None:
+                (updated if old.row else inserted).append((old, task))
+            elif old.row:
+                deleted.append(old.row)
+            is_active = task is not None and task.status in ACTIVE_STATUSES
+            if old.has_edges and old.is_active != is_active:
+                (opened if is_active else closed).append(task_id)
+            if not is_active:
+                self._cache.drop(task_id)
+        if deleted:
+            for statement in (sql.DELETE_TASKS, sql.DELETE_PAYLOADS, sql.DELETE_RESULTS, sql.DELETE_EDGES):
+                self._database.execute(statement, (as_json(deleted),))
+        if inserted:
+            self._insert(inserted, last_row + 1)
+        if updated:
+            self._update(updated)
+        # Edges last: whether a new one is open depends on the final status of its dependency.
+        if self._edges:
+            self._insert_edges()
+        if opened:
+            self._database.execute(sql.OPEN_EDGES, (as_json(opened),))
+        if closed:
+            self._database.execute(sql.CLOSE_EDGES, (as_json(closed),))
+        return last_row + len(inserted)
+
+    def _look_up(self, changes: Sequence[Change]) -> dict[str, Known]:
+        """Return what is stored under each id, from the cache where possible."""
+        known: dict[str, Known] = {}
+        new: list[str] = []
+        unknown: list[str] = []
+        for change in changes:
+            task_id = change.task_id if isinstance(change, Delete) else change.task.id
+            if task_id not in known:
+                found = known[task_id] = self._cache.get(task_id, NOTHING)
+                if found is NOTHING:
+                    (new if isinstance(change, Save) else unknown).append(task_id)
+        if new and self._is_any_known(new):
+            unknown += new
+        if unknown:
+            rows = json.loads(self._session.fetch(sql.KNOWN, (as_json(unknown),))[0][0])
+            for task_id, (row, active, edges, result, *fixed) in zip(unknown, rows, strict=True):
+                known[task_id] = Known(row or 0, bool(active), bool(edges), bool(result), tuple(fixed))
+        return known
+
+    def _is_any_known(self, ids: list[str]) -> bool:
+        if len(ids) == 1:
+            return bool(self._session.fetch(sql.IS_KNOWN, ids * 2))
+        return bool(self._session.fetch(sql.IS_ANY_KNOWN, (as_json(ids),)))
+
+    def _fold(
+        self, changes: Sequence[Change], known: Mapping[str, Known], equal_is_saved: bool
+    ) -> dict[str, StoredTask | None]:
+        """Return the final record of each id, None for a deleted one; raise for the first invalid change."""
+        final: dict[str, StoredTask | None] = {}
+        for change in changes:
+            if isinstance(change, Delete):
+                final[change.task_id] = None
+                continue
+            task = change.task
+            is_stored = final.get(task.id, known[task.id].row)
+            if isinstance(change, Save):
+                if is_stored:
+                    if equal_is_saved and self._is_equal(task, final):
+                        continue
+                    raise TaskAlreadyExistsError(task.id)
+            elif not is_stored:
+                raise TaskNotFoundError(task.id)
+            final[task.id] = task
+        return final
+
+    def _is_equal(self, task: StoredTask, final: Mapping[str, StoredTask | None]) -> bool:
+        try:
+            return task == (final.get(task.id) or get(self._session, task.id))
+        except CorruptRecordError:
+            return False
+
+    def _insert(self, tasks: list[tuple[Known, StoredTask]], first_row: int) -> None:
+        boundary, writer = self._session.boundary, self._session.writer
+        rows: list[Row] = []
+        payloads: list[Row] = []
+        results: list[Row] = []
+        first_cached = first_row + len(tasks) - MOST_ROWS
+        for row, (old, task) in enumerate(tasks, first_row):
+            rows.append((row, task.id, *fixed_columns(task), *state_columns(task, boundary), writer))
+            payloads.append((row, task.payload_text))
+            if task.result_text is not None:
+                results.append((row, task.result_text))
+            if task.depends_on:
+                self._edges.append((row, task.depends_on))
+            if row >= first_cached:
+                self._remember(old, row, task)
+        self._write_rows(sql.INSERT_TASKS, rows)
+        self._write_rows(sql.INSERT_PAYLOADS, payloads)
+        self._write_rows(sql.PUT_RESULTS, results)
+
+    def _update(self, tasks: list[tuple[Known, StoredTask]]) -> None:
+        boundary = self._session.boundary
+        states: dict[Row, list[int]] = {}
+        results: list[Row] = []
+        others: list[tuple[Known, StoredTask]] = []
+        for old, task in tasks:
+            states.setdefault(state_columns(task, boundary), []).append(old.row)
+            if task.result_text is not None:
+                results.append((old.row, task.result_text))
+                self._remember(old, old.row, task)
+            if old.has_result or task.payload_text != old.payload or fixed_fields(task) != old.fixed:
+                others.append((old, task))
+        single: list[Row] = []
+        for state, rows in states.items():
+            if len(rows) == 1:
+                single.append((*rows, *state))
+            else:
+                self._database.execute(sql.SET_STATE, (*state, as_json(rows)))
+        self._write_rows(sql.UPDATE_STATES, single)
+        self._write_rows(sql.PUT_RESULTS, results)
+        if others:
+            self._update_rest(others)
+
+    def _update_rest(self, tasks: list[tuple[Known, StoredTask]]) -> None:
+        """Write what a claim or an outcome never changes: the fixed columns, edges, payload, a removed result."""
+        fixed: list[Row] = []
+        payloads: list[Row] = []
+        without_result: list[int] = []
+        without_edges: list[int] = []
+        for old, task in tasks:
+            columns = fixed_columns(task)
+            if old.fixed not in (columns, fixed_fields(task)):
+                fixed.append((old.row, *columns))
+                if old.fixed[-1] not in (columns[-1], task.depends_on):
+                    without_edges.append(old.row)
+                    self._edges.append((old.row, task.depends_on))
+            if task.payload_text != old.payload:
+                payloads.append((old.row, task.payload_text))
+            if old.has_result and task.result_text is None:
+                without_result.append(old.row)
+            self._remember(old, old.row, task)
+        self._write_rows(sql.UPDATE_FIXED, fixed)
+        self._write_rows(sql.UPDATE_PAYLOADS, payloads)
+        if without_result:
+            self._database.execute(sql.DELETE_RESULTS, (as_json(without_result),))
+        if without_edges:
+            self._database.execute(sql.DELETE_EDGES, (as_json(without_edges),))
+
+    def _delete_steps(self, final: Mapping[str, StoredTask | None]) -> None:
+        if ids := [
+            task_id for task_id, task in final.items() if task is None or task.status is TaskStatus.COMPLETED
+        ]:
+            self._database.execute(sql.DELETE_STEPS, (as_json(ids),))
+
+    def _insert_edges(self) -> None:
+        self._database.execute(sql.INSERT_EDGES, (as_json(self._edges),))
+        for _, depends_on in self._edges:
+            for dependency in filter(None, map(self._cache.get, depends_on)):
+                dependency.has_edges = True
+
+    def _remember(self, old: Known, row: int, task: StoredTask) -> None:
+        if task.status in ACTIVE_STATUSES:
+            has_result = task.result_text is not None
+            known = Known(row, True, old.has_edges, has_result, fixed_fields(task), task.payload_text)
+            self._cache.put(task.id, known)
+
+    def _write_rows(self, statements: Mapping[int, str], rows: Sequence[Row]) -> None:
+        """Write rows in as few statements as the batch sizes allow."""
+        done = 0
+        while left := len(rows) - done:
+            size = left if left in statements else next(size for size in sql.BATCH_SIZES if size < left)
+            values = rows[done] if size == 1 else [*chain(*rows[done : done + size])]
+            self._database.execute(statements[size], values)
+            done += size

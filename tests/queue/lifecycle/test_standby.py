@@ -1,0 +1,134 @@
+"""A queue that waits for the consumer claim."""
+
+import asyncio
+import logging
+from pathlib import Path
+
+import pytest
+
+from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure, RunState
+from durable_queue.testing import crash
+from tests.platforms import removes_open_files
+from tests.queue.common import HOUR, after_the_storage, assert_task, in_process, started
+from tests.queue.handlers import succeed
+from tests.queue.two_programs import POLL, until
+from tests.support import Work
+
+
+@pytest.fixture
+def standby(make_queue):
+    return make_queue(work=succeed, standby=True, rerun_interrupted=True)
+
+
+async def test_a_standby_takes_over_and_recovers(queue, standby, handler, clock, caplog):
+    """S19.1: a wait that began before goes on."""
+    caplog.set_level(logging.INFO, "durable_queue")
+    task_id = await started(queue, handler)
+    await standby.start()
+    assert standby.run_state is RunState.STANDBY
+    waiting = asyncio.create_task(standby.wait(task_id))
+    await after_the_storage(standby)
+    await crash(queue)
+    clock.advance(POLL)
+    assert_task(await waiting, "completed", interruptions=1)
+    assert caplog.messages == ["the consumer has gone, and this standby has taken over"]
+
+
+async def test_one_of_several_wins_and_the_others_wait_on(make_queue, clock):
+    """S19.1: each as it was started, here paused."""
+    queues = [make_queue(standby=True) for _ in range(3)]
+    for queue in queues:
+        await queue.start(paused=True)
+    while queues:
+        await until(lambda: all(one.background_timers or one.run_state is RunState.PAUSED for one in queues))
+        [winner] = [queue for queue in queues if queue.run_state is not RunState.STANDBY]
+        assert winner.run_state is RunState.PAUSED
+        await winner.close()
+        queues.remove(winner)
+        clock.advance(POLL)
+
+
+@pytest.mark.parametrize("end", ["stop", "close"])
+async def test_a_standby_ends_at_once(queue, standby, end):
+    """S19.2."""
+    await queue.start()
+    await standby.start()
+    for verb in (standby.drain, standby.pause, standby.resume, standby.start):
+        with pytest.raises(QueueStateError, match="standby"):
+            await verb()
+    await getattr(standby, end)()
+    assert (standby.run_state, standby.background_timers) == (RunState.IDLE, [])
+
+
+@in_process
+async def test_without_a_mailbox_a_standby_waits_but_changes_nothing(queue, standby, handler):
+    task_id = await started(queue, handler)
+    await standby.start()
+    with pytest.raises(QueueInUseError):
+        await standby.cancel(task_id)
+    waiting = asyncio.create_task(standby.result(task_id))
+    await after_the_storage(standby)
+    handler.released.set()
+    assert await waiting == "done"
+
+
+async def test_a_stop_during_a_take_over_starts_nothing(queue, make_queue, flaky, clock):
+    standby = make_queue(storage=flaky, work=succeed, standby=True)
+    await queue.start()
+    await standby.start()
+    await queue.stop()
+    task_id, gate = await standby.enqueue(Work()), flaky.gate("get_by_status")
+    clock.advance(POLL)
+    await gate.reached()
+    asyncio.get_running_loop().call_soon(gate.release)
+    await standby.stop()
+    assert_task(await standby.get_task(task_id), "pending")
+    await queue.start()
+
+
+async def test_a_take_over_that_fails_is_reported_and_repeated(queue, make_queue, flaky, clock):
+    standby = make_queue(storage=flaky, work=succeed, standby=True)
+    await queue.start()
+    await standby.start()
+    await queue.stop()
+    flaky.fail("get_by_status")
+    with standby.subscribe(QueueStorageFailure) as failures:
+        clock.advance(POLL)
+        assert ((await anext(failures)).operation, standby.run_state) == ("start", RunState.STANDBY)
+    clock.advance(POLL)
+    assert_task(await standby.wait(await standby.enqueue(Work())), "completed")
+
+
+@removes_open_files
+@pytest.mark.parametrize("was_standby", [True, False])
+async def test_a_lost_claim_leads_back_to_standby(programs, clock, monkeypatch, was_standby):
+    """S19.2: the second queue stands for an earlier release, which looks only at the lock file."""
+    monkeypatch.setattr("durable_queue_sqlite._file.folder_lock.FolderLock.is_locked", lambda _: False)
+    first, second = await programs.open(standby=was_standby), await programs.open()
+    first.register(Work, succeed)
+    await first.start()
+    await first.drain()
+    await asyncio.to_thread(Path(f"{programs.path}.lock").unlink)
+    await second.start()
+    with first.subscribe(QueueStorageFailure) as failures:
+        clock.advance(POLL)
+        assert ((await anext(failures)).is_final, first.run_state) == (False, RunState.STANDBY)
+    await second.stop()
+    clock.advance(POLL)
+    assert_task(await first.wait(await first.enqueue(Work())), "completed")
+
+
+async def test_what_a_standby_was_told_counts_after_its_take_over(queue, standby, clock):
+    """S19.1: `resume` after a paused start, and the function of a schedule."""
+    queue.register(Work, succeed)
+    await queue.schedule("hourly", lambda at: Work(at.hour), every=HOUR)
+    await queue.start()
+    await standby.start(paused=True)
+    await standby.resume()
+    with pytest.raises(QueueInUseError):
+        await standby.schedule("hourly", lambda at: Work(at.hour), every=HOUR)
+    [planned] = await queue.schedules()
+    await queue.stop()
+    clock.advance(HOUR)
+    await standby.wait(planned.task_id)
+    assert [task.payload["n"] for task in await standby.get_tasks()] == [1, 2]
