@@ -1,4 +1,4 @@
-"""`BlockingQueue`: the verbs of `DurableQueue` for programs without an event loop."""
+"""`BlockingQueue`: the methods of `DurableQueue` for programs without an event loop."""
 
 from __future__ import annotations
 
@@ -39,26 +39,28 @@ _EXIT_SECONDS = 5.0
 
 
 @overload
-def _verb(
+def _blocking_form(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingQueue, P], T]: ...
 @overload
-def _verb(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[BlockingQueue, P], T]: ...
-def _verb(method: Callable[..., Any]) -> Callable[..., Any]:
+def _blocking_form(
+    method: Callable[Concatenate[Any, P], T],
+) -> Callable[Concatenate[BlockingQueue, P], T]: ...
+def _blocking_form(method: Callable[..., Any]) -> Callable[..., Any]:
     """Return the blocking form of a method of `DurableQueue`, with its signature and docstring (S13.1)."""
     is_async = inspect.iscoroutinefunction(method)
 
     @wraps(method)
-    def verb(self: BlockingQueue, *args: Any, **options: Any) -> Any:
+    def blocking(self: BlockingQueue, *args: Any, **options: Any) -> Any:
         # The loop may hold the closure after the call has returned, so it must not refer to `self`.
         queue = self.asynchronous
         if is_async:
             return self._open().call(lambda: method(queue, *args, **options))
         return self._call_sync(lambda: method(queue, *args, **options))
 
-    verb.__qualname__ = f"BlockingQueue.{method.__name__}"
-    verb.__module__ = __name__
-    return verb
+    blocking.__qualname__ = f"BlockingQueue.{method.__name__}"
+    blocking.__module__ = __name__
+    return blocking
 
 
 def _constructor(
@@ -69,12 +71,12 @@ def _constructor(
 
 
 class BlockingQueue:
-    """The verbs of `DurableQueue` for programs without an event loop, from any thread.
+    """The methods of `DurableQueue` for programs without an event loop, from any thread.
 
     The queue runs in an event loop in a thread of its own. The first call that needs it starts the thread and opens
     the storage there; `close` closes both. ``with`` starts the queue and closes it. A call returns when it is done and
     raises what it raises in `DurableQueue`. Handlers are coroutine functions or plain ones; only the latter may use
-    these verbs, coroutines await those of `asynchronous`.
+    these methods, coroutines await those of `asynchronous`.
 
     Args:
         storage: where the tasks are; not open yet, and used by this queue only.
@@ -144,7 +146,7 @@ class BlockingQueue:
         """Wait for running handlers and return to idle, in any state; see `DurableQueue.stop`.
 
         Args:
-            grace: how long to wait before handlers are cancelled and their tasks put back; None for as long as
+            grace: how long to wait before handlers are cancelled and their tasks requeued; None for as long as
                 they take.
 
         Returns:
@@ -162,7 +164,7 @@ class BlockingQueue:
     def close(self, *, grace: timedelta | None = None) -> None:
         """Stop, end the event streams, close the storage and end the thread; closing twice is a no-op.
 
-        Afterwards every verb but `stop` and `close` raises QueueClosedError.
+        Afterwards every method but `stop` and `close` raises QueueClosedError.
 
         Args:
             grace: as for `stop`.
@@ -260,48 +262,48 @@ class BlockingQueue:
         events = self._call_sync(lambda: queue.subscribe(*event_types, buffer=buffer))
         return BlockingSubscription(events, self._clock, self._open, self._call_sync)
 
-    add_concurrency_limit = _verb(DurableQueue.add_concurrency_limit)
-    add_gate = _verb(DurableQueue.add_gate)
-    add_rate_limit = _verb(DurableQueue.add_rate_limit)
-    cancel = _verb(DurableQueue.cancel)
-    cancel_group = _verb(DurableQueue.cancel_group)
-    complete_hand_off = _verb(DurableQueue.complete_hand_off)
-    consumer = _verb(DurableQueue.consumer)
-    counts = _verb(DurableQueue.counts)
-    dead_letters = _verb(DurableQueue.dead_letters)
-    delete = _verb(DurableQueue.delete)
-    dependents = _verb(DurableQueue.dependents)
-    drain = _verb(DurableQueue.drain)
-    enqueue = _verb(DurableQueue.enqueue)
-    enqueue_all = _verb(DurableQueue.enqueue_all)
-    enqueue_chain = _verb(DurableQueue.enqueue_chain)
-    enqueue_graph = _verb(DurableQueue.enqueue_graph)
-    explain = _verb(DurableQueue.explain)
-    explain_group = _verb(DurableQueue.explain_group)
-    fail_hand_off = _verb(DurableQueue.fail_hand_off)
-    find_tasks = _verb(DurableQueue.find_tasks)
-    get_task = _verb(DurableQueue.get_task)
-    get_tasks = _verb(DurableQueue.get_tasks)
-    hand_offs = _verb(DurableQueue.hand_offs)
-    health = _verb(DurableQueue.health)
-    hold = _verb(DurableQueue.hold)
-    pause = _verb(DurableQueue.pause)
-    preview = _verb(DurableQueue.preview)
-    progress = _verb(DurableQueue.progress)
-    purge = _verb(DurableQueue.purge)
-    register = _verb(DurableQueue.register)
-    release = _verb(DurableQueue.release)
-    replay = _verb(DurableQueue.replay)
-    report_progress = _verb(DurableQueue.report_progress)
-    result = _verb(DurableQueue.result)
-    resume = _verb(DurableQueue.resume)
-    retry = _verb(DurableQueue.retry)
-    retry_group = _verb(DurableQueue.retry_group)
-    schedule = _verb(DurableQueue.schedule)
-    schedules = _verb(DurableQueue.schedules)
-    unschedule = _verb(DurableQueue.unschedule)
-    wait = _verb(DurableQueue.wait)
-    wait_all = _verb(DurableQueue.wait_all)
+    add_concurrency_limit = _blocking_form(DurableQueue.add_concurrency_limit)
+    add_gate = _blocking_form(DurableQueue.add_gate)
+    add_rate_limit = _blocking_form(DurableQueue.add_rate_limit)
+    cancel = _blocking_form(DurableQueue.cancel)
+    cancel_group = _blocking_form(DurableQueue.cancel_group)
+    complete_hand_off = _blocking_form(DurableQueue.complete_hand_off)
+    consumer = _blocking_form(DurableQueue.consumer)
+    counts = _blocking_form(DurableQueue.counts)
+    dead_letters = _blocking_form(DurableQueue.dead_letters)
+    delete = _blocking_form(DurableQueue.delete)
+    dependents = _blocking_form(DurableQueue.dependents)
+    drain = _blocking_form(DurableQueue.drain)
+    enqueue = _blocking_form(DurableQueue.enqueue)
+    enqueue_all = _blocking_form(DurableQueue.enqueue_all)
+    enqueue_chain = _blocking_form(DurableQueue.enqueue_chain)
+    enqueue_graph = _blocking_form(DurableQueue.enqueue_graph)
+    explain = _blocking_form(DurableQueue.explain)
+    explain_group = _blocking_form(DurableQueue.explain_group)
+    fail_hand_off = _blocking_form(DurableQueue.fail_hand_off)
+    find_tasks = _blocking_form(DurableQueue.find_tasks)
+    get_task = _blocking_form(DurableQueue.get_task)
+    get_tasks = _blocking_form(DurableQueue.get_tasks)
+    hand_offs = _blocking_form(DurableQueue.hand_offs)
+    health = _blocking_form(DurableQueue.health)
+    hold = _blocking_form(DurableQueue.hold)
+    pause = _blocking_form(DurableQueue.pause)
+    preview = _blocking_form(DurableQueue.preview)
+    progress = _blocking_form(DurableQueue.progress)
+    purge = _blocking_form(DurableQueue.purge)
+    register = _blocking_form(DurableQueue.register)
+    release = _blocking_form(DurableQueue.release)
+    replay = _blocking_form(DurableQueue.replay)
+    report_progress = _blocking_form(DurableQueue.report_progress)
+    result = _blocking_form(DurableQueue.result)
+    resume = _blocking_form(DurableQueue.resume)
+    retry = _blocking_form(DurableQueue.retry)
+    retry_group = _blocking_form(DurableQueue.retry_group)
+    schedule = _blocking_form(DurableQueue.schedule)
+    schedules = _blocking_form(DurableQueue.schedules)
+    unschedule = _blocking_form(DurableQueue.unschedule)
+    wait = _blocking_form(DurableQueue.wait)
+    wait_all = _blocking_form(DurableQueue.wait_all)
 
     def __enter__(self) -> Self:
         self._variables = contextvars.copy_context()
@@ -310,7 +312,7 @@ class BlockingQueue:
 
     def __exit__(self, *exc_info: object) -> None:
         # A forked child that leaves the block has nothing to close.
-        if self._thread is None or not self._thread.process.is_parent:
+        if self._thread is None or not self._thread.process.in_forked_child:
             self.close(grace=self._stop_grace)
 
     @property
@@ -377,15 +379,17 @@ _unclosed: dict[LoopThread, DurableQueue] = {}
 def _end_if_idle(thread: LoopThread) -> None:
     """End the thread of a garbage-collected queue. A started queue keeps running, as a started thread does."""
     queue = _unclosed.get(thread)
-    if queue is not None and not thread.process.is_parent and queue.run_state is RunState.IDLE:
+    if queue is not None and not thread.process.in_forked_child and queue.run_state is RunState.IDLE:
         _unclosed.pop(thread, None)
         thread.request_end()
 
 
 @atexit.register
 def _close_unclosed() -> None:
-    """Close all queues without grace, so that running tasks are put back and use up no attempt (S13.6)."""
-    queues = {thread: queue for thread, queue in _unclosed.copy().items() if not thread.process.is_parent}
+    """Close all queues without grace, so that running tasks are requeued and use up no attempt (S13.6)."""
+    queues = {
+        thread: queue for thread, queue in _unclosed.copy().items() if not thread.process.in_forked_child
+    }
     for thread, queue in queues.items():
         thread.request_end(first=partial(queue.close, grace=timedelta(0)))
     # A handler may block its loop, so the time limit is kept in this thread.

@@ -62,7 +62,7 @@ class Postponed:
 
 
 @attrs.frozen
-class PutBack:
+class Requeued:
     """The attempt was taken back and does not count (S7.5).
 
     Attributes:
@@ -73,7 +73,7 @@ class PutBack:
 
 
 @attrs.frozen(kw_only=True)
-class Deferred:
+class GateClosed:
     """The attempt ended because a gate is closed: it does not count, and the task waits for the gate (S14.6).
 
     Attributes:
@@ -98,4 +98,7 @@ class Interrupted:
     most: int | None = 3
 
 
-Outcome: TypeAlias = Completed | Failed | HandedOff | Postponed | PutBack | Deferred | Interrupted
+Outcome: TypeAlias = Completed | Failed | HandedOff | Postponed | Requeued | GateClosed | Interrupted
+
+# The names that release 0.1.0 gave them.
+PutBack, Deferred = Requeued, GateClosed

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 from durable_queue._core import operations
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_id_or_group, check_name, instant_before
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -16,44 +16,44 @@ _T = TypeVar("_T")
 
 
 class Preview:
-    """A dry run from `DurableQueue.preview`. Its verbs return and raise what those of the queue would (S6.10).
+    """A dry run from `DurableQueue.preview`. Its methods return and raise what those of the queue would (S6.10).
 
     Each call sees the changes of the calls before it; await them one at a time. It needs neither the consumer claim nor
     write permission. With a `BlockingQueue`, pass the calls to its `call`.
     """
 
     def __init__(self, storage: QueueStorage, now: datetime) -> None:
-        self._step = Step(storage, now)
+        self._tx = Transaction(storage, now)
 
     @property
     def changes(self) -> Mapping[str, StoredTask | None]:
         """The records as they would be, by id, dependents included; None for one that would be deleted."""
-        return self._step.records
+        return self._tx.records
 
     async def cancel(self, task_id: str) -> bool:
         """See `DurableQueue.cancel`."""
-        return await self._try(operations.cancel(self._step, check_name(task_id, "task_id")))
+        return await self._try(operations.cancel(self._tx, check_name(task_id, "task_id")))
 
     async def cancel_group(self, group: str) -> int:
         """See `DurableQueue.cancel_group`."""
-        return await self._try(operations.cancel_group(self._step, check_name(group, "group")))
+        return await self._try(operations.cancel_group(self._tx, check_name(group, "group")))
 
     async def retry(self, task_id: str, *, dependents: bool = False, causes: bool = False) -> str:
         """See `DurableQueue.retry`."""
         check_name(task_id, "task_id")
         return await self._try(
-            operations.reopen(self._step, task_id, retry_policy=None, dependents=dependents, causes=causes)
+            operations.reopen(self._tx, task_id, retry_policy=None, dependents=dependents, causes=causes)
         )
 
     async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """See `DurableQueue.hold`."""
         check_id_or_group(task_id, group)
-        return await self._try(operations.hold(self._step, task_id, group))
+        return await self._try(operations.hold(self._tx, task_id, group))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """See `DurableQueue.release`."""
         check_id_or_group(task_id, group)
-        return await self._try(operations.release(self._step, task_id, group))
+        return await self._try(operations.release(self._tx, task_id, group))
 
     async def purge(
         self,
@@ -62,12 +62,12 @@ class Preview:
         older_than: timedelta | datetime | None = None,
     ) -> int:
         """See `DurableQueue.purge`."""
-        not_after, total = instant_before(self._step.now, older_than, "older_than"), 0
+        not_after, total = instant_before(self._tx.now, older_than, "older_than"), 0
         for status in operations.purgeable(statuses):
             after = None
             while True:
                 count, after = await operations.purge_batch(
-                    self._step, status, not_after=not_after, after=after
+                    self._tx, status, not_after=not_after, after=after
                 )
                 total += count
                 if after is None:
@@ -75,9 +75,9 @@ class Preview:
         return total
 
     async def _try(self, rule: Awaitable[_T]) -> _T:
-        mark = len(self._step.journal)
+        mark = len(self._tx.journal)
         try:
             return await rule
         except BaseException:
-            self._step.undo(mark)
+            self._tx.undo(mark)
             raise

@@ -1,4 +1,4 @@
-"""`DurableQueue`: every public verb. A verb checks its arguments and hands over to the engine."""
+"""`DurableQueue`: every public method. A method checks its arguments and hands over to the engine."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from durable_queue._core import explaining, scheduling
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import failure_of
 from durable_queue._core.operations import purgeable
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.calls import operations
@@ -29,9 +29,9 @@ from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.lifecycle import Lifecycle
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.migration import Migrate
-from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.registry import (
     ErrorGates,
     RegisterOptions,
@@ -179,41 +179,41 @@ class DurableQueue:
             rerun_interrupted=rerun_interrupted,
         )
         self._drafter = Drafter(registry, clock, id_generator)
-        self._listeners = listeners = Listeners(clock)
-        faults = Faults(clock, storage_retry_delay, listeners.emit)
+        self._notifier = notifier = Notifier(clock)
+        faults = Faults(clock, storage_retry_delay, notifier.emit)
         self._worker = worker = Worker(
             storage,
             clock,
             registry,
             faults,
-            listeners,
+            notifier,
             slots=max_concurrent_tasks,
             keep_failures=failure_history,
             random_fraction=random_fraction or random.random,
         )
-        self._ledger = ledger = Ledger(storage, clock, worker, faults, listeners)
-        worker.wake, worker.start_runners = ledger.wake, self._start_runners
+        self._writer = writer = Writer(storage, clock, worker, faults, notifier)
+        worker.wake, worker.start_runners = writer.wake, self._start_runners
         self._status = status = Status()
-        self._queries = Queries(storage, clock, ledger, worker, faults, status=status)
-        self._hand_offs = HandOffs(ledger, worker)
-        self._waits = Waits(storage, clock, ledger, worker=worker, listeners=listeners, status=status)
+        self._queries = Queries(storage, clock, writer, worker, faults, status=status)
+        self._hand_offs = HandOffs(writer, worker)
+        self._waits = Waits(storage, clock, writer, worker=worker, notifier=notifier, status=status)
         engine = operations.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
-        self._dispatcher = Dispatcher(storage, ledger, faults, engine)
-        ledger.on_requests = self._dispatcher.notice_requests
+        self._dispatcher = Dispatcher(storage, writer, faults, engine)
+        writer.on_requests = self._dispatcher.notice_requests
         self._retention = Retention(
             clock,
             retention,
-            ledger=ledger,
-            listeners=listeners,
+            writer=writer,
+            notifier=notifier,
             is_idle=lambda: not worker.attempts,
             faults=faults,
         )
         self._lifecycle = Lifecycle(
             storage,
             clock,
-            ledger=ledger,
+            writer=writer,
             worker=worker,
-            listeners=listeners,
+            notifier=notifier,
             faults=faults,
             retention=self._retention,
             status=status,
@@ -307,7 +307,7 @@ class DurableQueue:
         if self._worker.is_started and self._worker.loop is not None:
             call_in(self._worker.loop, self._start_runners)
         # Parked tasks may be of this type.
-        self._worker.wakeups.has_chores = True
+        self._worker.timers.needs_housekeeping = True
         self._worker.claim_again()
 
     def handler(
@@ -345,7 +345,7 @@ class DurableQueue:
             raise TypeError(f"limit must be a RateLimit, not {type(limit).__name__}")
         check_plain(key_of, "key_of")
         names = None if types is None else self._type_names(types)
-        self._worker.flow.add_rate(name, limit, names, key_of)
+        self._worker.limiter.add_rate(name, limit, names, key_of)
 
     def add_concurrency_limit(self, name: str, limit: int, *, types: Collection[str | type]) -> None:
         """Limit how many tasks of several types run at once, for a resource that they share, such as a GPU.
@@ -361,7 +361,7 @@ class DurableQueue:
         """
         self._check_open()
         check_count(limit, "limit", at_least=1)
-        self._worker.flow.add_limit(check_name(name, "name"), limit, self._type_names(types))
+        self._worker.limiter.add_limit(check_name(name, "name"), limit, self._type_names(types))
 
     def add_gate(self, name: str, gate: ManualGate) -> None:
         """Add a gate: an external condition that types can require. Call this before registering those types.
@@ -378,7 +378,7 @@ class DurableQueue:
         check_name(name, "name")
         if not isinstance(gate, ManualGate):
             raise TypeError(f"gate must be a ManualGate or a PollingGate, not {type(gate).__name__}")
-        self._worker.flow.add_gate(name, gate)
+        self._worker.limiter.add_gate(name, gate)
 
     # Enqueue
 
@@ -417,7 +417,7 @@ class DurableQueue:
             QueueClosedError: the queue is closed.
             QueueStateError: the call comes from another event loop.
         """
-        ids = await self._drafter.enqueue(one_node(task, options), self._ledger, self._begin_call)
+        ids = await self._drafter.enqueue(one_node(task, options), self._writer, self._begin_call)
         return ids[FIRST]
 
     async def enqueue_all(self, tasks: Iterable[Task], **options: Unpack[SharedOptions]) -> list[str]:
@@ -433,7 +433,7 @@ class DurableQueue:
         Raises:
             Exception: as for `enqueue`; nothing is stored then.
         """
-        ids = await self._drafter.enqueue(listed_nodes(tasks, options), self._ledger, self._begin_call)
+        ids = await self._drafter.enqueue(listed_nodes(tasks, options), self._writer, self._begin_call)
         return list(ids.values())
 
     async def enqueue_chain(self, tasks: Iterable[Task], **options: Unpack[SharedOptions]) -> list[str]:
@@ -450,7 +450,7 @@ class DurableQueue:
         Raises:
             Exception: as for `enqueue`; nothing is stored then.
         """
-        ids = await self._drafter.enqueue(chained_nodes(tasks, options), self._ledger, self._begin_call)
+        ids = await self._drafter.enqueue(chained_nodes(tasks, options), self._writer, self._begin_call)
         return list(ids.values())
 
     async def enqueue_graph(
@@ -472,7 +472,7 @@ class DurableQueue:
             DependencyCycleError: nodes depend on each other in a cycle; `cycle` names them.
             Exception: as for `enqueue`; nothing is stored then.
         """
-        return await self._drafter.enqueue(graph_nodes(graph, key, group), self._ledger, self._begin_call)
+        return await self._drafter.enqueue(graph_nodes(graph, key, group), self._writer, self._begin_call)
 
     async def schedule(
         self,
@@ -531,14 +531,14 @@ class DurableQueue:
         if isinstance(factory, StoredTask):
             return _schedule_of(await self._call(operations.SetSchedule(rule, factory, expires_in)), rule)
         try:
-            run = await self._ledger.change(
-                lambda step: scheduling.set_up(step, rule, factory, expires_in),
-                lambda _: self._worker.chores.factories.update({name: factory}),
+            run = await self._writer.change(
+                lambda tx: scheduling.set_up(tx, rule, factory, expires_in),
+                lambda _: self._worker.housekeeping.factories.update({name: factory}),
             )
         except QueueInUseError as error:
             if self.run_state is RunState.STANDBY:
                 # Or the schedule would repeat its last task after a take-over.
-                self._worker.chores.factories[name] = factory
+                self._worker.housekeeping.factories[name] = factory
             raise QueueInUseError(f"{error}; a function cannot be sent there, so schedule a task") from None
         return _schedule_of(run, rule)
 
@@ -594,7 +594,7 @@ class DurableQueue:
         """Wait for running handlers and return to idle; in any state, any number of times.
 
         Args:
-            grace: how long to wait before handlers are cancelled and their tasks put back, without counting the
+            grace: how long to wait before handlers are cancelled and their tasks requeued, without counting the
                 attempt; None waits as long as they take. A second stop may shorten it.
 
         Returns:
@@ -679,7 +679,7 @@ class DurableQueue:
         check_name(task_id, "task_id")
         check_optional_delay(timeout, "timeout")
         self._begin_call()
-        return (await self._ledger.read(self._waits.wait_for_caller([task_id], timeout)))[0]
+        return (await self._writer.read(self._waits.wait_for_caller([task_id], timeout)))[0]
 
     async def wait_all(
         self,
@@ -714,7 +714,7 @@ class DurableQueue:
         if task_ids is None:
             task_ids = [task.id for task in await self.get_tasks(group=group)]
         ids = [check_name(task_id, "task_id") for task_id in task_ids]
-        return await self._ledger.read(self._waits.wait_for_caller(ids, timeout))
+        return await self._writer.read(self._waits.wait_for_caller(ids, timeout))
 
     async def result(self, task_id: str, *, timeout: timedelta | None = None) -> Any:
         """Wait until a task has completed, and return its result as a JSON value.
@@ -747,7 +747,7 @@ class DurableQueue:
         Returns:
             A context manager and asynchronous iterator of events.
         """
-        return self._listeners.subscribe(event_types, buffer)
+        return self._notifier.subscribe(event_types, buffer)
 
     # Change stored tasks
 
@@ -1049,7 +1049,7 @@ class DurableQueue:
         """
         check_name(task_id, "task_id")
         self._lifecycle.bind()
-        return await self._ledger.read(self._storage.get(task_id))
+        return await self._writer.read(self._storage.get(task_id))
 
     async def get_tasks(
         self,
@@ -1117,8 +1117,8 @@ class DurableQueue:
         """Return how many tasks there are of each status, in all or in a group; every status is a key."""
         self._lifecycle.bind()
         if group is None:
-            return await self._ledger.read(self._storage.count_by_status())
-        return await self._ledger.read(self._storage.count_group(check_name(group, "group")))
+            return await self._writer.read(self._storage.count_by_status())
+        return await self._writer.read(self._storage.count_group(check_name(group, "group")))
 
     async def dead_letters(
         self, *, limit: int = 100, after: DeadLetter | None = None, reason: DeadReason | None = None
@@ -1163,7 +1163,7 @@ class DurableQueue:
         """Return the process that consumes the storage, this one included; None without one, or without a mailbox."""
         self._lifecycle.bind()
         mailbox = self._storage.consumer_mailbox
-        return None if mailbox is None else await self._ledger.read(mailbox.consumer())
+        return None if mailbox is None else await self._writer.read(mailbox.consumer())
 
     async def health(self) -> QueueHealth:
         """Return a snapshot of the queue's state and load.
@@ -1172,16 +1172,16 @@ class DurableQueue:
         million unfinished tasks, and other calls wait meanwhile.
         """
         self._lifecycle.bind()
-        (told, consumer), counts = (
+        (answer, consumer), counts = (
             await self._dispatcher.ask(operations.Health()),
             await self._queries.survey(),
         )
-        if told is None and consumer is not None:
+        if answer is None and consumer is not None:
             counts["outage"] = consumer.outage
             counts["warning"] = (
                 f"the consumer, {consumer}, {self._dispatcher.silence}, so this is all that the file tells"
             )
-        return attrs.evolve(told or self._queries.health(), consumer=consumer, **counts)
+        return attrs.evolve(answer or self._queries.health(), consumer=consumer, **counts)
 
     async def explain(self, task_id: str) -> Explanation:
         """Return why a task is not running, or how it ended.
@@ -1228,7 +1228,7 @@ class DurableQueue:
     @property
     def background_timers(self) -> list[TimerHandle]:
         """The armed housekeeping timers, for tools that move a clock from one timer to the next."""
-        polls = (self._worker.wakeups.poll_timer, self._lifecycle.standby.timer)
+        polls = (self._worker.timers.poll_timer, self._lifecycle.standby.timer)
         return [*self._retention.timers, *filter(None, polls)]
 
     @property
@@ -1237,14 +1237,14 @@ class DurableQueue:
         tuner = self._worker.tuner
         return [] if tuner is None else list(tuner.decisions)
 
-    # Shared by the verbs
+    # Shared by the methods
 
     def _begin_call(self) -> None:
         """Raise unless the queue is open and belongs to the caller's event loop."""
         lifecycle = self._lifecycle
         if (
             lifecycle.is_closed
-            or lifecycle.process.is_parent
+            or lifecycle.process.in_forked_child
             or lifecycle.loop is not asyncio.get_running_loop()
         ):
             self._check_open()
@@ -1254,20 +1254,20 @@ class DurableQueue:
         if self._lifecycle.is_closed:
             raise QueueClosedError("the queue is closed; make a new DurableQueue over the same storage")
 
-    def _check_can_wait(self, verb: str) -> None:
+    def _check_can_wait(self, method: str) -> None:
         """Raise where a wait would never end: in a forked child, and in a handler of this queue (S7.7)."""
-        if self._lifecycle.process.is_parent and self._lifecycle.is_forked:
+        if self._lifecycle.process.in_forked_child and self._lifecycle.is_forked:
             self._lifecycle.process.check()
         if calling_task(self._worker.progress) is not None:
             raise QueueStateError(
-                f"{verb} was called from inside a handler of the same queue, which it would wait for; "
+                f"{method} was called from inside a handler of the same queue, which it would wait for; "
                 "enqueue a task that depends on the other one, or call it from outside"
             )
 
     def _accept(self, task_type: TaskType) -> None:
         if task_type.runner is not None:
             task_type.runner.check(self, task_type)
-        self._worker.flow.add_type(task_type)
+        self._worker.limiter.add_type(task_type)
 
     def _start_runners(self) -> None:
         for runner in self._registry.runners if self._worker.is_started else ():
@@ -1280,26 +1280,26 @@ class DurableQueue:
         return [self._registry.name_of(kind) for kind in types]
 
     def _end_waits(self) -> None:
-        self._listeners.close()
+        self._notifier.close()
 
-    async def _call(self, verb: operations.Verb[_T]) -> _T:
-        return await self._dispatcher.call(verb, self._begin_call)
+    async def _call(self, method: operations.Operation[_T]) -> _T:
+        return await self._dispatcher.call(method, self._begin_call)
 
     async def _explain(
         self,
-        question: Callable[[str], operations.Question[_Explained]],
-        rule: Callable[[Step, str, Situation], Awaitable[_Explained]],
+        query: Callable[[str], operations.Query[_Explained]],
+        rule: Callable[[Transaction, str, Situation], Awaitable[_Explained]],
         subject: str,
     ) -> _Explained:
         self._lifecycle.bind()
-        told, consumer = await self._dispatcher.ask(question(subject))
-        if told is not None:
-            return told
+        answer, consumer = await self._dispatcher.ask(query(subject))
+        if answer is not None:
+            return answer
         # A program that knows no type at all only looks at the file.
-        is_onlooker = self._storage.consumer_mailbox is not None and not (
+        only_reads = self._storage.consumer_mailbox is not None and not (
             self._registry.types or self._worker.is_started
         )
-        found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or is_onlooker)
+        found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or only_reads)
         return found if consumer is None else explaining.unanswered(found, consumer, self._dispatcher.silence)
 
 

@@ -324,7 +324,7 @@ def stop_on_signals(
     """Stop a queue gracefully when the program is asked to end, by Ctrl+C, SIGTERM or a closed terminal.
 
     The first signal stops the queue: running handlers may end within the grace, then they are cancelled and their
-    tasks put back; then the queue is closed, so that calls that wait for a task or an event end too, with
+    tasks requeued; then the queue is closed, so that calls that wait for a task or an event end too, with
     QueueClosedError. The second signal ends the grace. The third, or the second after the grace, ends the process at
     once. Leaving the block waits for the stop and restores the previous signal handlers. A signal that is
     ignored, as under `nohup`, stays ignored. On Windows a closed console ends the process without a stop.

@@ -12,7 +12,7 @@ from operator import itemgetter
 from typing import Any, Generic, Protocol, TypeVar, Unpack, cast
 
 from durable_queue._core.admission import Overdue, admit
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.calls.enqueue import FIRST, Drafter, Node, chained_nodes, listed_nodes, one_node
 from durable_queue._engine.calls.options import EnqueueOptions as EnqueueOptions
 from durable_queue._engine.calls.options import SharedOptions as SharedOptions
@@ -84,15 +84,15 @@ class Submission(Generic[T]):
         Raises:
             Exception: as `DurableQueue.enqueue` and the others raise; nothing is to be inserted then.
         """
-        step = Step(cast(QueueStorage, lookups), self._now)
-        ids = _run_sync(self._admit(step)) if self._drafts else {}
-        return [task for task in step.records.values() if task is not None], self._answer(ids)
+        tx = Transaction(cast(QueueStorage, lookups), self._now)
+        ids = _run_sync(self._admit(tx)) if self._drafts else {}
+        return [task for task in tx.records.values() if task is not None], self._answer(ids)
 
-    async def _admit(self, step: Step) -> dict[str, str]:
-        first = await step.storage.get_max_sequence() + 1
+    async def _admit(self, tx: Transaction) -> dict[str, str]:
+        first = await tx.storage.get_max_sequence() + 1
         # Only the consumer may cancel an expired holder of a key.
         return await admit(
-            step,
+            tx,
             self._drafts,
             self._created_at,
             first,

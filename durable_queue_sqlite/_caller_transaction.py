@@ -26,7 +26,7 @@ ConnectionT_co = TypeVar("ConnectionT_co", bound=AnyConnection, covariant=True)
 _Result = TypeVar("_Result")
 
 
-class Guest(Generic[ConnectionT_co]):
+class CallerTransaction(Generic[ConnectionT_co]):
     """Runs work on a connection that the application owns.
 
     Args:

@@ -159,7 +159,7 @@ class Connection:
         return False
 
     def release_lost_claim(self, is_needed: Callable[[], bool] | None) -> None:
-        """See `ConsumerClaim.release_lost`."""
+        """See `ConsumerLock.release_lost`."""
         self._session.claim.release_lost(is_needed)
 
     def take_unreadable(self) -> list[CorruptRecordError]:

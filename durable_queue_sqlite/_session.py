@@ -17,7 +17,7 @@ from durable_queue.errors import CorruptRecordError, StorageClosedError, Storage
 from durable_queue.mailbox import MOST_ARRIVALS, News
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for, kind_of
-from durable_queue_sqlite._file.consumer_lock import ConsumerClaim
+from durable_queue_sqlite._file.consumer_lock import ConsumerLock
 from durable_queue_sqlite._file.locks import LogLock, check_log
 from durable_queue_sqlite._file.opening import (
     BUSY_SECONDS,
@@ -73,7 +73,7 @@ class Session:
         self.last_own_row = 0
         self.cache = RowCache()
         self.has_markers = self.has_steps = False
-        self.claim = ConsumerClaim(path)
+        self.claim = ConsumerLock(path)
         self.is_claim_needed: Callable[[], bool] = lambda: False
         self.has_other_writers = False
         self.is_repeating = False

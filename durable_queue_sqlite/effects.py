@@ -15,7 +15,7 @@ from durable_queue import QueueClock, SystemQueueClock, TaskContext, TaskNotFoun
 from durable_queue.effects import RunningStep, note_marker, second_marker, step_of, usual_converter
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import to_micros
-from durable_queue_sqlite._caller_transaction import ConnectionT_co, Guest
+from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, reading, step_rows
 from durable_queue_sqlite._sql import statements as sql
@@ -48,7 +48,7 @@ class SqliteEffects(Generic[ConnectionT_co]):
         clock: QueueClock | None = None,
         converter: cattrs.Converter | None = None,
     ) -> None:
-        self._guest = Guest(connection)
+        self._guest = CallerTransaction(connection)
         self._clock = clock or SystemQueueClock()
         self._converter = converter or usual_converter()
 

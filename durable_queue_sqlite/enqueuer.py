@@ -11,7 +11,7 @@ import aiosqlite
 from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
 from durable_queue.serialization import Task
 from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
-from durable_queue_sqlite._caller_transaction import ConnectionT_co, Guest
+from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, reading, step_rows, writing
 from durable_queue_sqlite.storage import SqliteQueueStorage
@@ -42,7 +42,9 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
     def __init__(self, connection: ConnectionT_co, queue: DurableQueue | BlockingQueue | None = None) -> None:
         self._submitter = Submitter(queue.asynchronous if isinstance(queue, BlockingQueue) else queue)
         storage = self._submitter.storage
-        self._guest = Guest(connection, storage.path if isinstance(storage, SqliteQueueStorage) else None)
+        self._guest = CallerTransaction(
+            connection, storage.path if isinstance(storage, SqliteQueueStorage) else None
+        )
 
     def register(self, task_class: type[Task], **options: Unpack[RegisterOptions]) -> None:
         """Register a task class, when no queue was given.

@@ -70,4 +70,4 @@ def signals() -> None:
 @pytest.fixture(autouse=True)
 def patient_questions(monkeypatch):
     """Give a consumer more than a second for an answer, which a loaded machine may take."""
-    monkeypatch.setattr("durable_queue._engine.calls.dispatch.QUESTION_SECONDS", 4.0)
+    monkeypatch.setattr("durable_queue._engine.calls.dispatch.QUERY_SECONDS", 4.0)

@@ -111,7 +111,7 @@ class LoopThread:
         if self.is_current:
             raise QueueStateError(
                 "a BlockingQueue cannot be waited for in its own event loop, which would stand still: in a coroutine "
-                "await the same verb of `queue.asynchronous`, or make the handler a plain function"
+                "await the same method of `queue.asynchronous`, or make the handler a plain function"
             )
         reply = _Reply()
         try:
@@ -182,7 +182,7 @@ class LoopThread:
                 self._await(function, reply), loop=self._loop, name="durable_queue call", **_EAGER
             )
             if not _EAGER:
-                # A task that is cancelled before its first step never enters `_await`.
+                # A task that is cancelled before its first turn never enters `_await`.
                 reply.task.add_done_callback(self._cancelled_early)
         else:
             try:

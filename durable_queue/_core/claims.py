@@ -10,26 +10,26 @@ from typing import Protocol
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import is_eligible, is_expired, ready_key
 from durable_queue.events import TaskStarted
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
 
-MOST_SKIPPED = 500
+MAX_SKIPPED = 500
 """How many ready tasks of one type a claim looks past, because they are parked or their key of a rate has to wait."""
 
-MOST_HIDDEN = 100
-"""How many more ready tasks are read at most, to make up for those that the step has changed."""
+MAX_HIDDEN = 100
+"""How many more ready tasks are read at most, to make up for those that the transaction has changed."""
 
-FEWEST_AHEAD, ROUNDS_AHEAD, MOST_AHEAD = 64, 4, 256
+MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
 """How many tasks are read ahead: enough for some rounds of all slots, within bounds."""
 
 _NO_LONGER_READY = frozenset({TaskStatus.RUNNING, TaskStatus.CANCELLED})
 
 
 class StartLimits(Protocol):
-    """Limits, rates and gates during one step; each admitted task counts against the next question."""
+    """Limits, rates and gates during one transaction; each admitted task counts against the next query."""
 
     @property
     def has_closed_types(self) -> bool:
@@ -43,7 +43,7 @@ class StartLimits(Protocol):
 
 
 async def claim_next(
-    step: Step,
+    tx: Transaction,
     slots: int,
     cache: ReadyCache,
     *,
@@ -54,7 +54,7 @@ async def claim_next(
     """Claim the next tasks that may start, and return their running records.
 
     Args:
-        step: takes the claims, and the tasks that were found expired (S8.2) or had to be parked.
+        tx: takes the claims, and the tasks that were found expired (S8.2) or had to be parked.
         slots: how many to claim at most.
         cache: the head of the stored ready order.
         reason_to_park: says why this program cannot run a task, or None.
@@ -69,61 +69,61 @@ async def claim_next(
         types = None
         if given_up or (limits is not None and limits.has_closed_types):
             # Asked for by name, so that the backlog of a type that has to wait is not walked (S3.5).
-            types = await _ready_types(step) - given_up
+            types = await _ready_types(tx) - given_up
             types = {name for name in types if limits is None or not limits.is_closed(name)}
             if not types:
                 break
         expired = []
         skipped_before = len(skipped)
-        for task in await _next_ready(step, cache, max(slots - len(claimed), len(skipped)), skipped, types):
-            if task.expires_at is not None and is_expired(task, step.now):
+        for task in await _next_ready(tx, cache, max(slots - len(claimed), len(skipped)), skipped, types):
+            if task.expires_at is not None and is_expired(task, tx.now):
                 expired.append(task)
             elif len(claimed) == slots:
                 break
             elif (reason := reason_to_park(task)) is None and (limits is None or limits.admits(task)):
-                claimed.append(claim(step, task))
+                claimed.append(claim(tx, task))
             else:
                 if reason is not None:
-                    step.put(transitions.park(task, parked_failure(task, reason, at=step.now), step.now))
+                    tx.put(transitions.park(task, parked_failure(task, reason, at=tx.now), tx.now))
                 skipped.add(task.id)
                 skipped_by_type[task.type] = skipped_by_type.get(task.type, 0) + 1
-                if skipped_by_type[task.type] > MOST_SKIPPED:
+                if skipped_by_type[task.type] > MAX_SKIPPED:
                     given_up.add(task.type)
         if expired:
-            await settle(step, [end_expired(step, task) for task in expired])
+            await settle(tx, [end_expired(tx, task) for task in expired])
         elif len(skipped) == skipped_before:
             break
     return claimed
 
 
-def claim(step: Step, task: StoredTask) -> StoredTask:
+def claim(tx: Transaction, task: StoredTask) -> StoredTask:
     """Claim one task and return its running record."""
     if task.schedule is not None:
-        step.used_runs.append((task.schedule, task))
-    return step.put(transitions.claim(task, step.now), TaskStarted)
+        tx.used_runs.append((task.schedule, task))
+    return tx.put(transitions.claim(task, tx.now), TaskStarted)
 
 
-async def _ready_types(step: Step) -> set[str]:
-    made_ready = {task.type for task in step.records.values() if task and is_eligible(task, step.now)}
-    return made_ready.union(await step.storage.get_ready_types(step.now))
+async def _ready_types(tx: Transaction) -> set[str]:
+    made_ready = {task.type for task in tx.records.values() if task and is_eligible(task, tx.now)}
+    return made_ready.union(await tx.storage.get_ready_types(tx.now))
 
 
 async def _next_ready(
-    step: Step, cache: ReadyCache, limit: int, without: set[str], types: Collection[str] | None
+    tx: Transaction, cache: ReadyCache, limit: int, without: set[str], types: Collection[str] | None
 ) -> list[StoredTask]:
-    """Return the best of the stored ready tasks and of those that the step has made ready."""
+    """Return the best of the stored ready tasks and of those that the transaction has made ready."""
     made_ready = []
     hidden = 0
-    for task in step.records.values():
+    for task in tx.records.values():
         if task is None or task.status in _NO_LONGER_READY:
             hidden += 1
-        elif task.status in CLAIMABLE_STATUSES and is_eligible(task, step.now):
+        elif task.status in CLAIMABLE_STATUSES and is_eligible(task, tx.now):
             made_ready.append(task)
-    count = limit + min(hidden, MOST_HIDDEN) + len(without)
+    count = limit + min(hidden, MAX_HIDDEN) + len(without)
     if types is None:
-        stored = await cache.get(step.now, count)
+        stored = await cache.get(tx.now, count)
     else:
-        stored = await step.storage.get_ready(step.now, count, types=types)
+        stored = await tx.storage.get_ready(tx.now, count, types=types)
     if (
         without
         and 0 < len(stored) < count
@@ -132,16 +132,16 @@ async def _next_ready(
     ):
         # An adapter may name only its first ready task, and that one is skipped: walk the pages for the others.
         stored = await QueueStorage.get_ready(
-            step.storage, step.now, count, types=types or await _ready_types(step)
+            tx.storage, tx.now, count, types=types or await _ready_types(tx)
         )
-    ready = [task for task in stored if task.id not in step.records and task.id not in without]
+    ready = [task for task in stored if task.id not in tx.records and task.id not in without]
     if made_ready:
         ready += [
             task for task in made_ready if task.id not in without and (types is None or task.type in types)
         ]
         ready.sort(key=ready_key)
         if 0 < len(stored) < count:
-            # The adapter may have more. A task behind its last one could overtake those, so it waits for the next step.
+            # The adapter may have more. A task behind its last one could overtake those, so it has to wait.
             last = ready_key(stored[-1])
             ready = [task for task in ready if ready_key(task) <= last]
     return ready[:limit]
@@ -161,7 +161,7 @@ class ReadyCache:
         self.is_used = storage.reads_ahead
         self.childless: set[str] = set()
         self._storage = storage
-        self._size = min(MOST_AHEAD, max(FEWEST_AHEAD, ROUNDS_AHEAD * slots))
+        self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
         self._running = running
         self._order: list[StoredTask] = []
         self._by_id: dict[str, StoredTask] = {}
@@ -193,7 +193,7 @@ class ReadyCache:
             return await self._storage.get_ready(now, limit)
         generation = self._generation
         head = await self._storage.read_ahead(now, max(limit, self._size))
-        # If another queue has written during the read, the answer serves this step only.
+        # If another queue has written during the read, the answer serves this transaction only.
         if generation == self._generation:
             self._order = list(head.tasks)
             self._by_id = {task.id: task for task in head.tasks}
@@ -202,19 +202,19 @@ class ReadyCache:
             self._as_of, self._until, self._is_all = now, head.until, head.is_all
         return head.tasks[:limit]
 
-    def observe(self, step: Step) -> None:
-        """Follow a step that has been written."""
+    def observe(self, tx: Transaction) -> None:
+        """Follow a transaction that has been written."""
         if self._as_of is None:
             return
         order = self._order
-        for task_id, task in step.records.items():
+        for task_id, task in tx.records.items():
             if (cached := self._by_id.pop(task_id, None)) is not None:
                 del order[0 if order[0] is cached else bisect_left(order, ready_key(cached), key=ready_key)]
             if task is None or task.status in TERMINAL_STATUSES:
                 self.childless.discard(task_id)
             elif task.status in CLAIMABLE_STATUSES and not task.held:
-                self._insert(task, self._as_of, is_new=task_id in step.new)
-        self.childless.difference_update(step.by_dependency)
+                self._insert(task, self._as_of, is_new=task_id in tx.new)
+        self.childless.difference_update(tx.by_dependency)
 
     def _insert(self, task: StoredTask, as_of: datetime, *, is_new: bool) -> None:
         due = task.next_attempt_at

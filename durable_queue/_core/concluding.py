@@ -8,20 +8,20 @@ import attrs
 
 from durable_queue._core import transitions
 from durable_queue._core.failures import interrupted_failure, is_stopped
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._util.checks import storable
 from durable_queue.clock import LONGEST_WAIT, later
 from durable_queue.events import QueueEvent, TaskHandedOff, TaskPostponed, TaskRetryScheduled
 from durable_queue.outcomes import (
     Completed,
-    Deferred,
     Failed,
+    GateClosed,
     HandedOff,
     Interrupted,
     Outcome,
     Postponed,
-    PutBack,
+    Requeued,
 )
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
@@ -33,7 +33,7 @@ TRACE_LIMIT = 3_000
 
 
 def conclude(
-    step: Step,
+    tx: Transaction,
     task: StoredTask,
     outcome: Outcome,
     *,
@@ -41,12 +41,12 @@ def conclude(
     jitter: float = 0.5,
     keep_failures: int = 0,
 ) -> StoredTask:
-    """Put the record that an outcome leads to into the step, and return it.
+    """Put the record that an outcome leads to into the transaction, and return it.
 
     The same arguments give the same record, so a write that has failed can be repeated (S10.1).
 
     Args:
-        step: takes the record and its event.
+        tx: takes the record and its event.
         task: the running record.
         outcome: how the attempt has ended.
         at: when it ended.
@@ -54,7 +54,7 @@ def conclude(
         keep_failures: how many failures the record keeps.
     """
     if isinstance(outcome, Completed):
-        return step.finish(
+        return tx.finish(
             transitions.complete(task, outcome.result_text, at, skipped=outcome.skipped), outcome.duration
         )
     event: type[QueueEvent] | None = TaskRetryScheduled
@@ -64,12 +64,12 @@ def conclude(
             record = _after_failure(task, outcome, at, jitter)
         case Interrupted():
             record = _after_interruption(task, outcome, at, jitter)
-        case Deferred(duration=duration):
-            record, keep_failures = _put_back(task, at, outcome.failure, task.expires_at), 0
-        case PutBack(has_started=False) if not task.cancel_requested:
-            record, event = transitions.put_back(task, at, task.expires_at), None
-        case PutBack():
-            record, event = _put_back(task, at, None, None), None
+        case GateClosed(duration=duration):
+            record, keep_failures = _requeue(task, at, outcome.failure, task.expires_at), 0
+        case Requeued(has_started=False) if not task.cancel_requested:
+            record, event = transitions.requeue(task, at, task.expires_at), None
+        case Requeued():
+            record, event = _requeue(task, at, None, None), None
         case Postponed() if task.cancel_requested:
             record = transitions.cancel(task, at)
         case Postponed(duration=duration):
@@ -79,10 +79,10 @@ def conclude(
             if task.cancel_requested:
                 # The reference stays on the record, so that a late report is recognised (S9.3).
                 record = transitions.cancel(record, at)
-    is_put_back_by_stop = is_stopped(task) and record.status is TaskStatus.PENDING
-    if keep_failures and record.last_failure is not task.last_failure and not is_put_back_by_stop:
+    is_requeued_by_stop = is_stopped(task) and record.status is TaskStatus.PENDING
+    if keep_failures and record.last_failure is not task.last_failure and not is_requeued_by_stop:
         record = _with_history(record, keep_failures)
-    return step.finish(record, duration) if record.status.is_terminal else step.put(record, event, duration)
+    return tx.finish(record, duration) if record.status.is_terminal else tx.put(record, event, duration)
 
 
 def _after_failure(task: StoredTask, outcome: Failed, at: datetime, jitter: float) -> StoredTask:
@@ -106,15 +106,15 @@ def _after_interruption(task: StoredTask, outcome: Interrupted, at: datetime, ji
         is_too_often = outcome.most is not None and task.interruptions > outcome.most
     if is_too_often or outcome.uses_attempt:
         return _after_failure(task, Failed(failure=failure, may_retry=not is_too_often), at, jitter)
-    return _put_back(task, at, failure, None)
+    return _requeue(task, at, failure, None)
 
 
-def _put_back(
+def _requeue(
     task: StoredTask, at: datetime, failure: TaskFailure | None, expires_at: datetime | None
 ) -> StoredTask:
     if task.cancel_requested:
         return transitions.cancel(task, at, failure)
-    return transitions.put_back(
+    return transitions.requeue(
         task, at, expires_at, last_failure=failure or task.last_failure, attempts_reset=True
     )
 

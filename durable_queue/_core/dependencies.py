@@ -1,6 +1,6 @@
 """Dependencies: the verdict on one dependent, and the cascade that follows the end of a task.
 
-A cascade only puts records into the step of the task that has ended, so all of it is stored by the same write.
+A cascade only puts records into the transaction of the task that has ended, so all of it is stored by the same write.
 """
 
 from __future__ import annotations
@@ -8,13 +8,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum
 from itertools import islice
-from typing import TypeAlias
 
 import attrs
 
 from durable_queue._core import transitions
 from durable_queue._core.failures import dependency_failure, is_dependency_failure
-from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Step, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transaction, checkpoint
 from durable_queue._ordering import is_expired, order_key
 from durable_queue.errors import CorruptRecordError
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
@@ -24,7 +23,7 @@ EDGES_PER_SLICE = 1000
 
 
 @attrs.frozen
-class Fact:
+class DependencyState:
     """What a verdict needs to know of a dependency.
 
     Attributes:
@@ -52,7 +51,7 @@ class Fact:
         )
 
 
-class Free(Enum):
+class Verdict(Enum):
     """The verdicts that keep a dependent active."""
 
     WAIT = "wait"
@@ -65,124 +64,119 @@ class Blocked:
 
     Attributes:
         by: the first dependency, in the order of `depends_on`, that did not complete.
-        fact: its fact.
+        state: its state.
     """
 
     by: str
-    fact: Fact
+    state: DependencyState
 
 
-Verdict: TypeAlias = Free | Blocked
-
-
-def fact_for(dependent: StoredTask, fact: Fact) -> Fact:
-    """Return what the fact of a dependency means for one dependent."""
+def state_for(dependent: StoredTask, state: DependencyState) -> DependencyState:
+    """Return what the state of a dependency means for one dependent."""
     # A task that has taken over the key of a running one runs after it, whatever its outcome (S2.3).
-    if fact.key is not None and fact.key == dependent.deduplication_key and fact.did_not_complete:
-        return attrs.evolve(fact, status=TaskStatus.COMPLETED)
-    return fact
+    if state.key is not None and state.key == dependent.deduplication_key and state.did_not_complete:
+        return attrs.evolve(state, status=TaskStatus.COMPLETED)
+    return state
 
 
-def fact_of(task_id: str, task: StoredTask | None) -> Fact:
-    """Return the fact of a dependency from its record, or of a missing one."""
+def state_of(task_id: str, task: StoredTask | None) -> DependencyState:
+    """Return the state of a dependency from its record, or of a missing one."""
     if task is None:
-        return Fact(None, task_id)
+        return DependencyState(None, task_id)
     failure = task.last_failure
     if failure is not None and failure.cause_task_id is not None and is_dependency_failure(failure):
-        return Fact(task.status, failure.cause_task_id, task.deduplication_key)
-    return Fact(task.status, task_id, task.deduplication_key)
+        return DependencyState(task.status, failure.cause_task_id, task.deduplication_key)
+    return DependencyState(task.status, task_id, task.deduplication_key)
 
 
-async def read_facts(step: Step, ids: Collection[str]) -> dict[str, Fact]:
-    """Return a fact for each of these ids, holding no more than a batch of whole records at once."""
-    facts = {}
+async def read_states(tx: Transaction, ids: Collection[str]) -> dict[str, DependencyState]:
+    """Return a state for each of these ids, holding no more than a batch of whole records at once."""
+    states = {}
     left = iter(ids)
     while batch := list(islice(left, READ_BATCH)):
-        found = await step.get_many(batch)
+        found = await tx.get_many(batch)
         for task_id in batch:
             try:
                 # `get_many` leaves out both missing and unreadable records; `get` tells them apart.
-                facts[task_id] = fact_of(task_id, found.get(task_id) or await step.get(task_id))
+                states[task_id] = state_of(task_id, found.get(task_id) or await tx.get(task_id))
             except CorruptRecordError:
-                facts[task_id] = Fact(None, task_id, is_readable=False)
-    return facts
+                states[task_id] = DependencyState(None, task_id, is_readable=False)
+    return states
 
 
-def judge(task: StoredTask, facts: Mapping[str, Fact]) -> Verdict:
+def evaluate(task: StoredTask, states: Mapping[str, DependencyState]) -> Verdict | Blocked:
     """Return the verdict on a dependent (S4.2-S4.4).
 
     Args:
         task: the dependent; its status does not matter.
-        facts: one for each of its dependencies, or at least one that blocks it.
+        states: one for each of its dependencies, or at least one that blocks it.
     """
-    if blocked := _find_blocker(task, facts):
+    if blocked := _find_blocker(task, states):
         return blocked
-    return Free.WAIT if any(facts[task_id].is_active for task_id in task.depends_on) else Free.RELEASE
+    return Verdict.WAIT if any(states[task_id].is_active for task_id in task.depends_on) else Verdict.RELEASE
 
 
-def end_blocked(step: Step, task: StoredTask, verdict: Blocked) -> StoredTask:
+def end_blocked(tx: Transaction, task: StoredTask, verdict: Blocked) -> StoredTask:
     """Cancel or fail a blocked dependent according to its policy, and return the record."""
     failure = dependency_failure(
-        task, blocking=verdict.by, status=verdict.fact.status, cause=verdict.fact.cause, at=step.now
+        task, blocking=verdict.by, status=verdict.state.status, cause=verdict.state.cause, at=tx.now
     )
     if task.on_dependency_failure is DependencyFailurePolicy.FAIL:
-        return step.finish(transitions.fail(task, failure, step.now))
-    return step.finish(transitions.cancel(task, step.now, failure))
+        return tx.finish(transitions.fail(task, failure, tx.now))
+    return tx.finish(transitions.cancel(task, tx.now, failure))
 
 
-def end_expired(step: Step, task: StoredTask) -> StoredTask:
+def end_expired(tx: Transaction, task: StoredTask) -> StoredTask:
     """Cancel a task that has not started in time, and return the record (S8.1)."""
-    return step.finish(transitions.expire(task, step.now))
+    return tx.finish(transitions.expire(task, tx.now))
 
 
-async def settle(step: Step, finished: Sequence[StoredTask], *, alone: bool = False) -> None:
+async def settle(tx: Transaction, finished: Sequence[StoredTask], *, alone: bool = False) -> None:
     """Propagate the outcomes of finished tasks to their dependents, at any depth (S4.6).
 
     Args:
-        step: holds the finished tasks already.
+        tx: holds the finished tasks already.
         finished: what has just become terminal.
-        alone: whether nothing else in the step has become terminal. The storage can then leave out the dependents
-            that have another active dependency; otherwise it might take one that has just ended for active.
+        alone: whether nothing else in the transaction has become terminal. The storage can then leave out the
+            dependents that have another active dependency; otherwise it might take one that has just ended for active.
     """
     completed = [task.id for task in finished if task.status is TaskStatus.COMPLETED]
     blocking = [task.id for task in finished if task.status is not TaskStatus.COMPLETED]
     while completed or blocking:
         dependents: dict[str, StoredTask] = {}
         if completed:
-            dependents |= {
-                task.id: task for task in await step.waiting_dependents(completed, judgeable=alone)
-            }
+            dependents |= {task.id: task for task in await tx.waiting_dependents(completed, judgeable=alone)}
         if blocking:
-            dependents |= {task.id: task for task in await step.waiting_dependents(blocking)}
+            dependents |= {task.id: task for task in await tx.waiting_dependents(blocking)}
         # A cascade never completes a task, so only failures and cancellations propagate further.
-        blocking = [task.id for task in await judge_waiting(step, dependents.values())]
+        blocking = [task.id for task in await evaluate_waiting(tx, dependents.values())]
         completed = []
 
 
-async def judge_waiting(step: Step, waiting: Iterable[StoredTask]) -> list[StoredTask]:
+async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> list[StoredTask]:
     """Apply the verdicts on waiting tasks, without cascading; return those that became terminal."""
     tasks = sorted(waiting, key=order_key)
     ended: list[StoredTask] = []
-    stored: dict[str, Fact] = {}
+    stored: dict[str, DependencyState] = {}
     for batch in _slices(tasks):
         # Joins often share their dependencies: what one slice has read need not be read for the next.
-        asked = {id_ for task in batch for id_ in _ids_to_read(step, task) if id_ not in stored}
+        asked = {id_ for task in batch for id_ in _ids_to_read(tx, task) if id_ not in stored}
         if asked:
-            stored |= await read_facts(step, asked)
+            stored |= await read_states(tx, asked)
         for task in batch:
-            if is_expired(task, step.now):
-                ended.append(end_expired(step, task))
+            if is_expired(task, tx.now):
+                ended.append(end_expired(tx, task))
                 continue
-            facts = {
-                id_: fact_for(task, stored[id_] if id_ in stored else fact_of(id_, step.records.get(id_)))
+            states = {
+                id_: state_for(task, stored[id_] if id_ in stored else state_of(id_, tx.records.get(id_)))
                 for id_ in task.depends_on
-                if id_ in stored or id_ in step.records
+                if id_ in stored or id_ in tx.records
             }
-            verdict = judge(task, facts)
+            verdict = evaluate(task, states)
             if isinstance(verdict, Blocked):
-                ended.append(end_blocked(step, task, verdict))
-            elif verdict is Free.RELEASE:
-                step.put(transitions.release(task, step.now))
+                ended.append(end_blocked(tx, task, verdict))
+            elif verdict is Verdict.RELEASE:
+                tx.put(transitions.unblock(task, tx.now))
         await checkpoint()
     return ended
 
@@ -201,24 +195,24 @@ def _slices(tasks: Sequence[StoredTask]) -> Iterable[list[StoredTask]]:
         yield batch
 
 
-def _ids_to_read(step: Step, task: StoredTask) -> Iterable[str]:
-    """Return the ids of the dependencies that must be read to judge a task."""
-    # None if a record in the step blocks it: a stored blocker would have ended the task earlier.
+def _ids_to_read(tx: Transaction, task: StoredTask) -> Iterable[str]:
+    """Return the ids of the dependencies that must be read to evaluate a task."""
+    # None if a record in the transaction blocks it: a stored blocker would have ended the task earlier.
     known = {
-        id_: fact_for(task, fact_of(id_, step.records.get(id_)))
+        id_: state_for(task, state_of(id_, tx.records.get(id_)))
         for id_ in task.depends_on
-        if id_ in step.records
+        if id_ in tx.records
     }
     if _find_blocker(task, known) is not None:
         return ()
     return [id_ for id_ in task.depends_on if id_ not in known]
 
 
-def _find_blocker(task: StoredTask, facts: Mapping[str, Fact]) -> Blocked | None:
+def _find_blocker(task: StoredTask, states: Mapping[str, DependencyState]) -> Blocked | None:
     if task.on_dependency_failure is DependencyFailurePolicy.RUN:
         return None
     for id_ in task.depends_on:
-        fact = facts.get(id_)
-        if fact is not None and fact.did_not_complete:
-            return Blocked(id_, fact)
+        state = states.get(id_)
+        if state is not None and state.did_not_complete:
+            return Blocked(id_, state)
     return None

@@ -10,11 +10,11 @@ from typing import TypeAlias, TypeVar
 import attrs
 
 from durable_queue._core import sentences
-from durable_queue._core.claims import MOST_SKIPPED, ReadyCache
-from durable_queue._core.dependencies import Fact, read_facts
+from durable_queue._core.claims import MAX_SKIPPED, ReadyCache
+from durable_queue._core.dependencies import DependencyState, read_states
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.operations import REOPENABLE, retries_for
-from durable_queue._core.transaction import CHECKPOINT_EVERY, Step, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
 from durable_queue.clock import EPOCH
 from durable_queue.errors import CorruptRecordError
@@ -88,26 +88,26 @@ class Situation:
     refused_writes: Mapping[str, int] = attrs.Factory(dict)
 
 
-async def explain(step: Step, task_id: str, situation: Situation) -> Explanation:
+async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explanation:
     """Explain one task; the step is for trying out the advice, and must not be written.
 
     Raises:
         TaskNotFoundError: the id is not stored.
     """
-    task = await step.require(task_id)
-    explained = await _explain(step, task, situation)
-    if names := tuple(await step.step_names(task)):
+    task = await tx.require(task_id)
+    explained = await _explain(tx, task, situation)
+    if names := tuple(await tx.step_names(task)):
         explained = attrs.evolve(
             explained, steps=names, sentence=f"{explained} {sentences.about_steps(names)}"
         )
     if task.status not in REOPENABLE:
         return explained
-    retries = await retries_for(step, task, MAX_RETRIES)
+    retries = await retries_for(tx, task, MAX_RETRIES)
     advice = sentences.retry_advice(explained, retries)
     return attrs.evolve(explained, sentence=f"{explained.sentence} {advice}", retries=tuple(retries))
 
 
-async def explain_group(step: Step, group: str, situation: Situation) -> GroupExplanation:
+async def explain_group(tx: Transaction, group: str, situation: Situation) -> GroupExplanation:
     """Explain a group: all of it in numbers, the first unfinished members one by one."""
     statuses = dict.fromkeys(TaskStatus, 0)
     kinds: Counter[ReasonKind] = Counter()
@@ -115,17 +115,17 @@ async def explain_group(step: Step, group: str, situation: Situation) -> GroupEx
     backlogs: dict[str, _Backlog | None] = {}
     for status in TaskStatus:
         # One status at a time: a group may be large.
-        members = await step.group(group, status)
+        members = await tx.group(group, status)
         statuses[status] = len(members)
         if status.is_terminal:
             continue
         for number, task in enumerate(members, start=1):
-            reasons = await _reasons_in_line(step, task, situation, backlogs)
+            reasons = await _reasons_in_line(tx, task, situation, backlogs)
             kinds[reasons[0].kind] += 1
             if number % CHECKPOINT_EVERY == 0:
                 await checkpoint()
         first = sorted([*first, *members[:MAX_MEMBERS]], key=order_key)[:MAX_MEMBERS]
-    explained = [await _explain(step, task, situation) for task in first]
+    explained = [await _explain(tx, task, situation) for task in first]
     return GroupExplanation(
         statuses=statuses,
         reasons=dict(kinds.most_common()),
@@ -143,18 +143,18 @@ def unanswered(found: _Explained, consumer: Consumer, silence: str = "did not an
     return attrs.evolve(found, sentence=sentence, is_unanswered=True)
 
 
-async def _explain(step: Step, task: StoredTask, situation: Situation) -> Explanation:
-    reasons = await _reasons_with_position(step, task, situation)
+async def _explain(tx: Transaction, task: StoredTask, situation: Situation) -> Explanation:
+    reasons = await _reasons_with_position(tx, task, situation)
     cause: StoredTask | None = None
     if task.status is TaskStatus.WAITING and reasons[0].kind is ReasonKind.DEPENDENCY:
-        path, cause = await _find_bottleneck(step, task)
+        path, cause = await _find_bottleneck(tx, task)
         reasons = [path, *reasons[1:]]
     elif task.status.is_terminal and reasons and reasons[0].task_ids:
-        cause = await _get_readable(step, reasons[0].task_ids[-1])
+        cause = await _get_readable(tx, reasons[0].task_ids[-1])
     if cause is None:
         return _explanation(task, reasons)
     # The cause is the end of the path, so its dependencies are not followed.
-    return _explanation(task, reasons, (cause, await _reasons_with_position(step, cause, situation)))
+    return _explanation(task, reasons, (cause, await _reasons_with_position(tx, cause, situation)))
 
 
 def _explanation(
@@ -174,15 +174,15 @@ def _explanation(
 
 
 async def _reasons_with_position(
-    step: Step, task: StoredTask, situation: Situation
+    tx: Transaction, task: StoredTask, situation: Situation
 ) -> list[ExplanationReason]:
     reasons = (
         _terminal_reasons(task)
         if task.status.is_terminal
-        else await _reasons_in_line(step, task, situation, {})
+        else await _reasons_in_line(tx, task, situation, {})
     )
     if reasons and reasons[0].kind is ReasonKind.SLOTS:
-        ready = await ReadyCache(step.storage).get(step.now, MAX_POSITION)
+        ready = await ReadyCache(tx.storage).get(tx.now, MAX_POSITION)
         ids = [other.id for other in ready]
         ahead = ids.index(task.id) if task.id in ids else None
         return [attrs.evolve(reasons[0], ahead=ahead), *reasons[1:]]
@@ -190,22 +190,22 @@ async def _reasons_with_position(
 
 
 async def _reasons_in_line(
-    step: Step, task: StoredTask, situation: Situation, backlogs: dict[str, _Backlog | None]
+    tx: Transaction, task: StoredTask, situation: Situation, backlogs: dict[str, _Backlog | None]
 ) -> list[ExplanationReason]:
     """Return the reasons of an unfinished task, given the tasks before it; `backlogs` is a cache by type name."""
     reasons = _active_reasons(task, situation)
     if reasons[0].kind in (ReasonKind.NEXT, ReasonKind.SLOTS) and situation.has_keyed_rate(task.type):
         if task.type not in backlogs:
-            backlogs[task.type] = await _find_backlog(step, task.type, situation)
+            backlogs[task.type] = await _find_backlog(tx, task.type, situation)
         if (backlog := backlogs[task.type]) and ready_key(backlog[0]) < ready_key(task):
             return [backlog[1]]
     return reasons
 
 
-async def _find_backlog(step: Step, task_type: str, situation: Situation) -> _Backlog | None:
+async def _find_backlog(tx: Transaction, task_type: str, situation: Situation) -> _Backlog | None:
     """Return the rate-limited tasks at the head of a type, if they are more than a claim looks past (S14.4)."""
-    head = await step.storage.get_ready(step.now, MOST_SKIPPED + 1, types=[task_type])
-    if len(head) <= MOST_SKIPPED:
+    head = await tx.storage.get_ready(tx.now, MAX_SKIPPED + 1, types=[task_type])
+    if len(head) <= MAX_SKIPPED:
         return None
     rates = [[one for one in situation.obstacles(task) if one.kind is ReasonKind.RATE] for task in head]
     if not all(rates):
@@ -301,14 +301,14 @@ def _type_reasons(task: StoredTask, situation: Situation) -> list[ExplanationRea
     return reasons
 
 
-async def _get_readable(step: Step, task_id: str) -> StoredTask | None:
+async def _get_readable(tx: Transaction, task_id: str) -> StoredTask | None:
     try:
-        return await step.get(task_id)
+        return await tx.get(task_id)
     except CorruptRecordError:
         return None
 
 
-async def _find_bottleneck(step: Step, task: StoredTask) -> tuple[ExplanationReason, StoredTask | None]:
+async def _find_bottleneck(tx: Transaction, task: StoredTask) -> tuple[ExplanationReason, StoredTask | None]:
     """Follow the slowest dependency at each level, down to one that is not waiting.
 
     Returns:
@@ -318,17 +318,17 @@ async def _find_bottleneck(step: Step, task: StoredTask) -> tuple[ExplanationRea
     count: int | None = None
     current = task
     while current.status is TaskStatus.WAITING and len(path) < MAX_DEPTH:
-        facts, active = await _some_active(step, current.depends_on)
-        readable = [task_id for task_id in active if facts[task_id].is_readable]
+        states, active = await _some_active(tx, current.depends_on)
+        readable = [task_id for task_id in active if states[task_id].is_readable]
         if current is task and len(task.depends_on) <= MAX_COUNTED:
             count = len(active)
         if active and not readable:
             return ExplanationReason(
                 kind=ReasonKind.DEPENDENCY, count=count, task_ids=(*path, active[0])
             ), None
-        stored = await step.get_many(readable[:MAX_COMPARED])
+        stored = await tx.get_many(readable[:MAX_COMPARED])
         if not stored:
-            # All dependencies have just ended, and the task is about to be judged.
+            # All dependencies have just ended, and the task is about to be evaluated.
             break
         current = max((stored[task_id] for task_id in readable if task_id in stored), key=_slowness)
         path.append(current.id)
@@ -337,13 +337,13 @@ async def _find_bottleneck(step: Step, task: StoredTask) -> tuple[ExplanationRea
     ), current if path else None
 
 
-async def _some_active(step: Step, ids: Sequence[str]) -> tuple[dict[str, Fact], list[str]]:
-    """Return the facts and ids of unfinished tasks; of very many only the last, which are likely to run last."""
+async def _some_active(tx: Transaction, ids: Sequence[str]) -> tuple[dict[str, DependencyState], list[str]]:
+    """Return the states and ids of unfinished tasks; of very many only the last, which are likely to run last."""
     for end in range(len(ids), 0, -MAX_COUNTED):
         part = ids[max(0, end - MAX_COUNTED) : end]
-        facts = await read_facts(step, part)
-        if active := [task_id for task_id in part if facts[task_id].is_active]:
-            return facts, active
+        states = await read_states(tx, part)
+        if active := [task_id for task_id in part if states[task_id].is_active]:
+            return states, active
     return {}, []
 
 

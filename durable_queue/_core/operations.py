@@ -11,16 +11,16 @@ from durable_queue._core.admission import find_holder
 from durable_queue._core.dependencies import (
     EDGES_PER_SLICE,
     Blocked,
-    Fact,
-    Free,
-    fact_for,
-    judge,
-    judge_waiting,
-    read_facts,
+    DependencyState,
+    Verdict,
+    evaluate,
+    evaluate_waiting,
+    read_states,
     settle,
+    state_for,
 )
 from durable_queue._core.failures import is_dependency_failure, reason_of, status_of
-from durable_queue._core.transaction import CHECKPOINT_EVERY, Step, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, order_key
 from durable_queue._util.checks import check_kind
@@ -37,38 +37,38 @@ MAX_REFUSALS = 100
 """How many refusals a `ReplayResult` lists, to bound its size."""
 
 
-async def cancel(step: Step, task_id: str) -> bool:
+async def cancel(tx: Transaction, task_id: str) -> bool:
     """Cancel one task, or ask it to stop; return False if it has completed or failed, and is left alone.
 
     Raises:
         TaskNotFoundError: the id is not stored.
     """
-    task = await step.require(task_id)
-    await _cancel_all(step, [task])
+    task = await tx.require(task_id)
+    await _cancel_all(tx, [task])
     return task.status not in (TaskStatus.COMPLETED, TaskStatus.FAILED)
 
 
-async def cancel_group(step: Step, group: str) -> int:
+async def cancel_group(tx: Transaction, group: str) -> int:
     """Cancel every active member of a group, settle what depends on them, and return their number."""
-    active = [task for task in await step.group(group) if not task.status.is_terminal]
-    await _cancel_all(step, active)
+    active = [task for task in await tx.group(group) if not task.status.is_terminal]
+    await _cancel_all(tx, active)
     return len(active)
 
 
-async def _cancel_all(step: Step, tasks: Sequence[StoredTask]) -> None:
+async def _cancel_all(tx: Transaction, tasks: Sequence[StoredTask]) -> None:
     ended: list[StoredTask] = []
     for index, task in enumerate(tasks, 1):
         if task.status is TaskStatus.RUNNING and task.hand_off_reference is None:
             if not task.cancel_requested:
-                step.put(transitions.request_cancel(task, step.now))
+                tx.put(transitions.request_cancel(task, tx.now))
         elif not task.status.is_terminal:
-            ended.append(step.finish(transitions.cancel(task, step.now)))
+            ended.append(tx.finish(transitions.cancel(task, tx.now)))
         if index % CHECKPOINT_EVERY == 0:
             await checkpoint()
-    await settle(step, ended)
+    await settle(tx, ended)
 
 
-async def hold(step: Step, task_id: str | None, group: str | None) -> int:
+async def hold(tx: Transaction, task_id: str | None, group: str | None) -> int:
     """Hold one task or the active members of a group.
 
     Returns:
@@ -77,19 +77,19 @@ async def hold(step: Step, task_id: str | None, group: str | None) -> int:
     Raises:
         TaskNotFoundError: the id is not stored.
     """
-    tasks = await _select(step, task_id, group)
+    tasks = await _select(tx, task_id, group)
     count = 0
     for task in tasks:
         # A parked task becomes held on request, so that a program that can run it does not unpark it.
         if task.hold_reason in (None, "parked") and not task.status.is_terminal:
-            step.put(transitions.hold(task, step.now))
+            tx.put(transitions.hold(task, tx.now))
             count += 1
             if count % CHECKPOINT_EVERY == 0:
                 await checkpoint()
     return count
 
 
-async def release(step: Step, task_id: str | None, group: str | None) -> int:
+async def release(tx: Transaction, task_id: str | None, group: str | None) -> int:
     """Release one held task, or the held members of a group.
 
     Returns:
@@ -98,29 +98,29 @@ async def release(step: Step, task_id: str | None, group: str | None) -> int:
     Raises:
         TaskNotFoundError: the id is not stored.
     """
-    tasks = await _select(step, task_id, group)
+    tasks = await _select(tx, task_id, group)
     count = 0
     for task in tasks:
         if task.held and task.status in REOPENABLE:
             # It has ended while it was held, and would be held again after a retry.
-            step.put(changed(task, held=False))
+            tx.put(changed(task, held=False))
         # A run without a time would start at once: `schedule` has to plan it first.
         if task.held and not task.status.is_terminal and task.hold_reason != "unplanned":
-            step.put(transitions.end_hold(task, step.now))
+            tx.put(transitions.end_hold(task, tx.now))
             count += 1
             if count % CHECKPOINT_EVERY == 0:
                 await checkpoint()
     return count
 
 
-async def _select(step: Step, task_id: str | None, group: str | None) -> Sequence[StoredTask]:
+async def _select(tx: Transaction, task_id: str | None, group: str | None) -> Sequence[StoredTask]:
     if group is not None:
-        return await step.group(group)
-    return [await step.require(task_id or "")]
+        return await tx.group(group)
+    return [await tx.require(task_id or "")]
 
 
 async def reopen(
-    step: Step, task_id: str, *, retry_policy: RetryPolicy | None, dependents: bool, causes: bool = False
+    tx: Transaction, task_id: str, *, retry_policy: RetryPolicy | None, dependents: bool, causes: bool = False
 ) -> str:
     """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
 
@@ -131,9 +131,9 @@ async def reopen(
         TaskStateError: the task is not failed, cancelled or scheduled for a retry, its key is held by another
             active task, or a dependency did not complete; nothing has changed then.
     """
-    task = await step.require(task_id)
+    task = await tx.require(task_id)
     if task.status is TaskStatus.RETRY_SCHEDULED:
-        step.put(transitions.bring_forward(task, step.now, retry_policy))
+        tx.put(transitions.bring_forward(task, tx.now, retry_policy))
         return task_id
     if task.status not in REOPENABLE:
         raise TaskStateError(
@@ -141,16 +141,16 @@ async def reopen(
             "are scheduled for a retry"
         )
     if causes:
-        needed = await _with_causes(step, changed(task, retry_policy=retry_policy or task.retry_policy))
-        cascaded = await _cascaded_from(step, needed, without=needed)
-        await _reopen_unblocked(step, needed | cascaded, is_strict=True)
+        needed = await _with_causes(tx, changed(task, retry_policy=retry_policy or task.retry_policy))
+        cascaded = await _cascaded_from(tx, needed, without=needed)
+        await _reopen_unblocked(tx, needed | cascaded, is_strict=True)
         # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
-        if not (await step.require(task_id)).status.is_terminal:
+        if not (await tx.require(task_id)).status.is_terminal:
             return task_id
-    verdict = judge(task, await _facts_of(step, task))
+    verdict = evaluate(task, await _states_of(tx, task))
     if isinstance(verdict, Blocked):
-        state = "missing" if verdict.fact.status is None else verdict.fact.status.value
-        first = await _first_to_retry(step, task)
+        state = "missing" if verdict.state.status is None else verdict.state.status.value
+        first = await _first_to_retry(tx, task)
         advice = (
             "a task that it needs is deleted, so enqueue it anew"
             if first is None
@@ -159,14 +159,14 @@ async def reopen(
         raise TaskStateError(
             f"task {task_id!r} cannot be retried: its dependency {verdict.by!r} is {state}; {advice}"
         )
-    await _reopen_one(step, task, verdict, retry_policy)
+    await _reopen_one(tx, task, verdict, retry_policy)
     if dependents:
-        cascaded = await _cascaded_from(step, [task_id], without=[task_id])
-        await _reopen_unblocked(step, cascaded, is_strict=True)
+        cascaded = await _cascaded_from(tx, [task_id], without=[task_id])
+        await _reopen_unblocked(tx, cascaded, is_strict=True)
     return task_id
 
 
-async def _with_causes(step: Step, task: StoredTask) -> dict[str, StoredTask]:
+async def _with_causes(tx: Transaction, task: StoredTask) -> dict[str, StoredTask]:
     """Return, in order, a task and the dependencies at any depth that must be reopened before it.
 
     Raises:
@@ -177,9 +177,9 @@ async def _with_causes(step: Step, task: StoredTask) -> dict[str, StoredTask]:
         dependent = left.pop()
         if dependent.on_dependency_failure is DependencyFailurePolicy.RUN or not dependent.depends_on:
             continue
-        facts = await _facts_of(step, dependent)
-        ids = [id_ for id_, fact in facts.items() if fact.did_not_complete and id_ not in found]
-        blockers = await step.get_many(ids)
+        states = await _states_of(tx, dependent)
+        ids = [id_ for id_, state in states.items() if state.did_not_complete and id_ not in found]
+        blockers = await tx.get_many(ids)
         if missing := [id_ for id_ in ids if id_ not in blockers]:
             raise TaskStateError(
                 f"task {task.id!r} cannot be retried: it needs {missing[0]!r}, which is deleted, so enqueue it anew"
@@ -191,74 +191,74 @@ async def _with_causes(step: Step, task: StoredTask) -> dict[str, StoredTask]:
 
 
 async def replay_batch(
-    step: Step, reason: DeadReason, so_far: ReplayResult, *, dependents: bool, after: StoredTask | None
+    tx: Transaction, reason: DeadReason, so_far: ReplayResult, *, dependents: bool, after: StoredTask | None
 ) -> tuple[ReplayResult, StoredTask | None]:
     """Reopen the next dead letters of a reason (S16.10); return the new totals and where the batch ended, or None."""
     replayed, refused, refusals = so_far.replayed, so_far.refused, dict(so_far.refusals)
-    page = await step.page(status_of(reason), REPLAY_BATCH, after)
+    page = await tx.page(status_of(reason), REPLAY_BATCH, after)
     for task in page.tasks:
         # An earlier one of the page may have reopened it as its dependent.
-        if reason_of(step.records.get(task.id) or task) is reason:
-            mark = len(step.journal)
+        if reason_of(tx.records.get(task.id) or task) is reason:
+            mark = len(tx.journal)
             try:
-                await reopen(step, task.id, retry_policy=None, dependents=dependents)
+                await reopen(tx, task.id, retry_policy=None, dependents=dependents)
             except (TaskStateError, CorruptRecordError) as error:
-                step.undo(mark)
+                tx.undo(mark)
                 refused += 1
                 if len(refusals) < MAX_REFUSALS:
                     refusals[task.id] = str(error)
             else:
                 replayed += 1
-                for earlier in await _passed_letters(step, mark, task, reason) if refused else ():
+                for earlier in await _passed_letters(tx, mark, task, reason) if refused else ():
                     if refusals.pop(earlier, None) or refused > len(refusals):
                         refused -= 1
     return ReplayResult(replayed=replayed, refused=refused, refusals=refusals), page.last
 
 
-async def _passed_letters(step: Step, mark: int, current: StoredTask, reason: DeadReason) -> list[str]:
+async def _passed_letters(tx: Transaction, mark: int, current: StoredTask, reason: DeadReason) -> list[str]:
     """Return the ids of the dead letters that a replay had passed, and has reopened since a mark of the journal.
 
     A dependent can come before its dependency in the order: in one graph, or after the clock was set back.
     """
-    ids = [id_ for id_, task, _, _ in step.journal[mark:] if task and order_key(task) < order_key(current)]
-    stored = await step.storage.get_many(ids) if ids else {}
+    ids = [id_ for id_, task, _, _ in tx.journal[mark:] if task and order_key(task) < order_key(current)]
+    stored = await tx.storage.get_many(ids) if ids else {}
     return [task.id for task in stored.values() if reason_of(task) is reason]
 
 
-async def retries_for(step: Step, task: StoredTask, most: int) -> list[str]:
+async def retries_for(tx: Transaction, task: StoredTask, most: int) -> list[str]:
     """Return the ids to retry, in order, to reopen a task; ids of other tasks need `dependents=True`.
 
-    The retries are tried out in the step, which must not be written. The list is empty when one of them would be
+    The retries are tried out in the transaction, which must not be written. The list is empty when one of them would be
     refused, or when it takes more than `most`.
     """
     ids: list[str] = []
-    while len(ids) < most and (first := await _first_to_retry(step, task)):
+    while len(ids) < most and (first := await _first_to_retry(tx, task)):
         try:
-            await reopen(step, first.id, retry_policy=None, dependents=first is not task)
+            await reopen(tx, first.id, retry_policy=None, dependents=first is not task)
         except TaskStateError:
             break
         ids.append(first.id)
-        if task.id in step.records:
+        if task.id in tx.records:
             return ids
     return []
 
 
-async def _first_to_retry(step: Step, task: StoredTask | None) -> StoredTask | None:
+async def _first_to_retry(tx: Transaction, task: StoredTask | None) -> StoredTask | None:
     """Follow the dependencies that block a task to one that nothing blocks; None when one of them is deleted."""
-    while task is not None and isinstance(verdict := judge(task, await _facts_of(step, task)), Blocked):
-        task = await step.get(verdict.by)
+    while task is not None and isinstance(verdict := evaluate(task, await _states_of(tx, task)), Blocked):
+        task = await tx.get(verdict.by)
     return task
 
 
 async def reopen_group(
-    step: Step, group: str, *, newer_than: datetime | None, retry_policy: RetryPolicy | None
+    tx: Transaction, group: str, *, newer_than: datetime | None, retry_policy: RetryPolicy | None
 ) -> tuple[int, list[str]]:
     """Reopen the failed and cancelled members of a group, and the dependents that ended because of them (S6.6).
 
     A member that something blocks, or whose key another task holds, stays as it is.
 
     Args:
-        step: takes the changes.
+        tx: takes the changes.
         group: the name of the group.
         newer_than: leaves out members that ended before this time.
         retry_policy: a new policy for the members; their own by default.
@@ -266,7 +266,7 @@ async def reopen_group(
     Returns:
         How many members were reopened, and the running ones that were asked to stop. If any, nothing is changed.
     """
-    members = await step.group(group)
+    members = await tx.group(group)
     if ending := [task.id for task in members if task.status is TaskStatus.RUNNING and task.cancel_requested]:
         return 0, ending
     chosen = {
@@ -274,21 +274,21 @@ async def reopen_group(
         for task in members
         if task.status in REOPENABLE and (newer_than is None or task.updated_at >= newer_than)
     }
-    cascaded = await _cascaded_from(step, chosen, without=[task.id for task in members])
-    await _reopen_unblocked(step, chosen | cascaded, is_strict=False)
-    return sum(
-        task.id in chosen and not task.status.is_terminal for task in step.records.values() if task
-    ), []
+    cascaded = await _cascaded_from(tx, chosen, without=[task.id for task in members])
+    await _reopen_unblocked(tx, chosen | cascaded, is_strict=False)
+    return sum(task.id in chosen and not task.status.is_terminal for task in tx.records.values() if task), []
 
 
-async def _cascaded_from(step: Step, ids: Iterable[str], *, without: Iterable[str]) -> dict[str, StoredTask]:
+async def _cascaded_from(
+    tx: Transaction, ids: Iterable[str], *, without: Iterable[str]
+) -> dict[str, StoredTask]:
     """Return the dependents of these tasks, at any depth, that ended by a dependency failure."""
     cascaded: dict[str, StoredTask] = {}
     seen = set(without)
     causes = deque(ids)
     while causes:
         batch = [causes.popleft() for _ in range(min(len(causes), CHECKPOINT_EVERY))]
-        dependents = await step.dependents_of(batch, without=seen)
+        dependents = await tx.dependents_of(batch, without=seen)
         await checkpoint()
         for task in dependents:
             seen.add(task.id)
@@ -298,7 +298,7 @@ async def _cascaded_from(step: Step, ids: Iterable[str], *, without: Iterable[st
     return cascaded
 
 
-async def _reopen_unblocked(step: Step, tasks: Mapping[str, StoredTask], *, is_strict: bool) -> None:
+async def _reopen_unblocked(tx: Transaction, tasks: Mapping[str, StoredTask], *, is_strict: bool) -> None:
     """Reopen the tasks that no dependency blocks, dependencies first (S6.8).
 
     Raises:
@@ -307,10 +307,10 @@ async def _reopen_unblocked(step: Step, tasks: Mapping[str, StoredTask], *, is_s
     edges = 0
     order = dependencies_first({task.id: task.depends_on for task in tasks.values()})
     for index, task in enumerate(map(tasks.__getitem__, order), 1):
-        verdict = judge(task, await _facts_of(step, task))
+        verdict = evaluate(task, await _states_of(tx, task))
         if not isinstance(verdict, Blocked):
             try:
-                await _reopen_one(step, task, verdict, None)
+                await _reopen_one(tx, task, verdict, None)
             except TaskStateError:
                 if is_strict:
                     raise
@@ -320,18 +320,18 @@ async def _reopen_unblocked(step: Step, tasks: Mapping[str, StoredTask], *, is_s
             await checkpoint()
 
 
-async def _facts_of(step: Step, task: StoredTask) -> dict[str, Fact]:
-    facts: dict[str, Fact] = {}
+async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyState]:
+    states: dict[str, DependencyState] = {}
     for start in range(0, len(task.depends_on), EDGES_PER_SLICE):
         if start:
             await checkpoint()
-        facts |= await read_facts(step, task.depends_on[start : start + EDGES_PER_SLICE])
+        states |= await read_states(tx, task.depends_on[start : start + EDGES_PER_SLICE])
     if task.attempts > 0 or task.started_at is not None:
         # The task has started before, so a dependency that was deleted since counts as completed (S6.7).
-        for id_, fact in facts.items():
-            if fact.status is None:
-                facts[id_] = Fact(TaskStatus.COMPLETED, id_)
-    return {id_: fact_for(task, fact) for id_, fact in facts.items()} if _may_follow(task) else facts
+        for id_, state in states.items():
+            if state.status is None:
+                states[id_] = DependencyState(TaskStatus.COMPLETED, id_)
+    return {id_: state_for(task, state) for id_, state in states.items()} if _may_follow(task) else states
 
 
 def _may_follow(task: StoredTask) -> bool:
@@ -344,40 +344,42 @@ def _may_follow(task: StoredTask) -> bool:
     )
 
 
-async def _reopen_one(step: Step, task: StoredTask, verdict: Free, policy: RetryPolicy | None) -> None:
+async def _reopen_one(
+    tx: Transaction, task: StoredTask, verdict: Verdict, policy: RetryPolicy | None
+) -> None:
     if task.deduplication_key is not None:
-        holder = await find_holder(step, task.deduplication_key)
+        holder = await find_holder(tx, task.deduplication_key)
         if holder is not None and not (holder.id in task.depends_on and _may_follow(task)):
             raise TaskStateError(
                 f"task {task.id!r} cannot be retried: the active task {holder.id!r} holds its deduplication key"
             )
-    status = TaskStatus.WAITING if verdict is Free.WAIT else TaskStatus.PENDING
-    step.put(transitions.reopen(task, status, step.now, policy))
+    status = TaskStatus.WAITING if verdict is Verdict.WAIT else TaskStatus.PENDING
+    tx.put(transitions.reopen(task, status, tx.now, policy))
 
 
-async def delete(step: Step, task_id: str) -> None:
+async def delete(tx: Transaction, task_id: str) -> None:
     """Delete a terminal task that no waiting task depends on; also a record that cannot be read.
 
-    The waiting dependents of an unreadable record are judged in the same step, with that dependency missing.
+    The waiting dependents of an unreadable record are evaluated in the same transaction, with that dependency missing.
 
     Raises:
         TaskNotFoundError: the id is not stored.
         TaskStateError: the task is active or needed.
     """
     try:
-        task = await step.require(task_id)
+        task = await tx.require(task_id)
     except CorruptRecordError:
-        step.remove(task_id)
-        stranded = await step.waiting_dependents((task_id,))
-        ended = await judge_waiting(step, stranded)
-        await settle(step, ended)
+        tx.remove(task_id)
+        stranded = await tx.waiting_dependents((task_id,))
+        ended = await evaluate_waiting(tx, stranded)
+        await settle(tx, ended)
         return
     if not task.status.is_terminal:
         raise TaskStateError(f"task {task_id!r} is {task.status.value}; cancel it before deleting it")
-    waiting = await step.waiting_dependents((task_id,))
+    waiting = await tx.waiting_dependents((task_id,))
     if waiting:
         raise TaskStateError(f"task {task_id!r} cannot be deleted: task {waiting[0].id!r} waits for it")
-    step.remove(task_id)
+    tx.remove(task_id)
 
 
 def purgeable(statuses: Collection[TaskStatus]) -> list[TaskStatus]:
@@ -390,12 +392,12 @@ def purgeable(statuses: Collection[TaskStatus]) -> list[TaskStatus]:
 
 
 async def purge_batch(
-    step: Step, status: TaskStatus, *, not_after: datetime | None, after: StoredTask | None
+    tx: Transaction, status: TaskStatus, *, not_after: datetime | None, after: StoredTask | None
 ) -> tuple[int, StoredTask | None]:
     """Delete the next terminal tasks of a status that no active task depends on.
 
     Args:
-        step: takes the deletions.
+        tx: takes the deletions.
         status: a terminal status.
         not_after: only tasks last changed by then, when given.
         after: where the previous batch ended.
@@ -403,21 +405,21 @@ async def purge_batch(
     Returns:
         How many are deleted, and where this batch ended; None at the end.
     """
-    page = await step.page(status, PURGE_BATCH, after)
+    page = await tx.page(status, PURGE_BATCH, after)
     old = [
         task.id
         for task in page.tasks
         if task.status is status and (not_after is None or task.updated_at <= not_after)
     ]
-    dependents = await step.dependents_of(old, without=set(old)) if old else []
+    dependents = await tx.dependents_of(old, without=set(old)) if old else []
     needed = {task_id for task in dependents if not task.status.is_terminal for task_id in task.depends_on}
     deleted = [task_id for task_id in old if task_id not in needed]
     for task_id in deleted:
-        step.remove(task_id)
+        tx.remove(task_id)
     return len(deleted), page.last
 
 
-async def find_reported(step: Step, task_id: str, reference: str | None) -> StoredTask | None:
+async def find_reported(tx: Transaction, task_id: str, reference: str | None) -> StoredTask | None:
     """Return the handed-off task that a report is about; a `reference` of None matches any.
 
     Returns:
@@ -427,7 +429,7 @@ async def find_reported(step: Step, task_id: str, reference: str | None) -> Stor
         TaskNotFoundError: the id is not stored.
         HandOffError: the task is not handed off, or under another reference.
     """
-    task = await step.require(task_id)
+    task = await tx.require(task_id)
     if task.hand_off_reference is None:
         raise HandOffError(f"task {task_id!r} is {task.status.value} and not handed off")
     if reference not in (None, task.hand_off_reference):

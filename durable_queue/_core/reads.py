@@ -1,7 +1,7 @@
-"""What a step has read and another queue can change before the write: keys, dependencies and dependents (S7.14).
+"""What a transaction has read and another queue can change before the write: keys, dependencies and dependents (S7.14).
 
-Only the consumer changes stored tasks, but every queue inserts. No lock is held while a step decides: the event loop
-runs the application's code meanwhile, which may wait for the same lock. The storage checks these reads instead.
+Only the consumer changes stored tasks, but every queue inserts. No lock is held while a transaction decides: the event
+loop runs the application's code meanwhile, which may wait for the same lock. The storage checks these reads instead.
 """
 
 from __future__ import annotations

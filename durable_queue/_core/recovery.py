@@ -9,10 +9,10 @@ import attrs
 
 from durable_queue._core import transitions
 from durable_queue._core.concluding import conclude
-from durable_queue._core.dependencies import judge_waiting, settle
+from durable_queue._core.dependencies import evaluate_waiting, settle
 from durable_queue._core.failures import stopped_failure
 from durable_queue._core.scheduling import TaskFactory, replan_runs
-from durable_queue._core.transaction import Page, Step
+from durable_queue._core.transaction import Page, Transaction
 from durable_queue._core.transitions import changed
 from durable_queue.clock import later
 from durable_queue.outcomes import Completed, Interrupted, Outcome
@@ -22,7 +22,7 @@ RECOVERY_BATCH = 100
 
 
 async def recover_batch(
-    step: Step,
+    tx: Transaction,
     after: StoredTask | None,
     *,
     rule_for: Callable[[str], Interrupted],
@@ -32,7 +32,7 @@ async def recover_batch(
     """Conclude the next interrupted tasks.
 
     Args:
-        step: takes the records and events.
+        tx: takes the records and events.
         after: the last record of the previous batch.
         rule_for: how an interruption counts for a type name.
         random_fraction: the source of jitter.
@@ -42,14 +42,14 @@ async def recover_batch(
         The page of running tasks before recovery, handed-off ones included, and the new status of each
         interrupted one.
     """
-    page = await step.page(TaskStatus.RUNNING, RECOVERY_BATCH, after)
+    page = await tx.page(TaskStatus.RUNNING, RECOVERY_BATCH, after)
     interrupted = [
         task
         for task in page.tasks
-        # A call in the same step may have ended it, or asked it to stop.
+        # A call in the same transaction may have ended it, or asked it to stop.
         if task.status is TaskStatus.RUNNING and task.hand_off_reference is None
     ]
-    markers = await step.storage.get_markers(interrupted) if interrupted and step.storage.has_markers else {}
+    markers = await tx.storage.get_markers(interrupted) if interrupted and tx.storage.has_markers else {}
     statuses = []
     ended = []
     for task in interrupted:
@@ -57,29 +57,29 @@ async def recover_batch(
         if task.id in markers:
             # The process ended between the effect and the write of the outcome.
             outcome = Completed(result_text=markers[task.id], skipped=True)
-        record = conclude(
-            step, task, outcome, at=step.now, jitter=random_fraction(), keep_failures=keep_failures
-        )
+        record = conclude(tx, task, outcome, at=tx.now, jitter=random_fraction(), keep_failures=keep_failures)
         statuses.append(record.status)
         if record.status.is_terminal:
             ended.append(record)
-    await settle(step, ended)
+    await settle(tx, ended)
     return page, statuses
 
 
-async def note_stopped(step: Step, ids: Collection[str]) -> None:
+async def note_stopped(tx: Transaction, ids: Collection[str]) -> None:
     """Mark tasks that a stop has left running, so that recovery counts no interruption (S7.12)."""
-    tasks = await step.get_many(ids)
+    tasks = await tx.get_many(ids)
     for task in tasks.values():
         if task.status is TaskStatus.RUNNING:
-            step.put(changed(task, last_failure=stopped_failure(task, at=step.now), updated_at=step.now))
+            tx.put(changed(task, last_failure=stopped_failure(task, at=tx.now), updated_at=tx.now))
 
 
-async def replan_batch(step: Step, after: StoredTask | None, factories: Mapping[str, TaskFactory]) -> Page:
+async def replan_batch(
+    tx: Transaction, after: StoredTask | None, factories: Mapping[str, TaskFactory]
+) -> Page:
     """Correct times set by a clock that ran ahead: the schedules first, then a page of retries (S12.5).
 
     Args:
-        step: takes the changes.
+        tx: takes the changes.
         after: where the previous batch ended; None for the first.
         factories: the task factories by schedule name.
 
@@ -87,8 +87,8 @@ async def replan_batch(step: Step, after: StoredTask | None, factories: Mapping[
         The page of retries, as it was.
     """
     if after is None:
-        await replan_runs(step, factories)
-    page = await step.page(TaskStatus.RETRY_SCHEDULED, RECOVERY_BATCH, after)
+        await replan_runs(tx, factories)
+    page = await tx.page(TaskStatus.RETRY_SCHEDULED, RECOVERY_BATCH, after)
     for task in page.tasks:
         due, failure = task.next_attempt_at, task.last_failure
         if (
@@ -97,23 +97,25 @@ async def replan_batch(step: Step, after: StoredTask | None, factories: Mapping[
             and not task.is_postponed
             and due
             and failure
-            and min(due, failure.failed_at) > step.now
+            and min(due, failure.failed_at) > tx.now
         ):
             # Keep the delay, counted from now. The failure's time is corrected too, so that this happens once.
-            at = later(step.now, max(timedelta(0), due - failure.failed_at))
-            failure = attrs.evolve(failure, failed_at=step.now)
-            step.put(changed(task, next_attempt_at=at, last_failure=failure, updated_at=step.now))
+            at = later(tx.now, max(timedelta(0), due - failure.failed_at))
+            failure = attrs.evolve(failure, failed_at=tx.now)
+            tx.put(changed(task, next_attempt_at=at, last_failure=failure, updated_at=tx.now))
     return page
 
 
-async def review(step: Step, ids: Collection[str], can_run: Callable[[StoredTask], bool]) -> list[StoredTask]:
-    """Unpark the tasks that this program can run (S16.4), and judge waiting ones that others have inserted (S7.14).
+async def review(
+    tx: Transaction, ids: Collection[str], can_run: Callable[[StoredTask], bool]
+) -> list[StoredTask]:
+    """Unpark the tasks that this program can run (S16.4), and evaluate waiting ones that others have inserted (S7.14).
 
     Returns:
         The tasks that have ended by their verdict; the caller settles them.
     """
-    tasks = (await step.get_many(ids)).values()
+    tasks = (await tx.get_many(ids)).values()
     for task in tasks:
         if task.hold_reason == "parked" and can_run(task):
-            step.put(transitions.end_hold(task, step.now))
-    return await judge_waiting(step, [task for task in tasks if task.status is TaskStatus.WAITING])
+            tx.put(transitions.end_hold(task, tx.now))
+    return await evaluate_waiting(tx, [task for task in tasks if task.status is TaskStatus.WAITING])

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 
 from durable_queue._core.operations import PURGE_BATCH
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import COMPLETED
 from durable_queue.tasks import StoredTask
 
@@ -15,7 +15,7 @@ class Sweep:
     """The repeated walk through the completed tasks.
 
     A failed dependent can stay for years, and so do its dependencies. They gather at the front of the order, so each
-    walk begins behind them, until a stored step gives a reason to go back.
+    walk begins behind them, until a stored transaction gives a reason to go back.
 
     Attributes:
         start: the place in the order up to which every completed task is old and needed; None for the beginning.
@@ -32,18 +32,18 @@ class Sweep:
         self._keeps_from.clear()
 
     async def purge_batch(
-        self, step: Step, *, not_after: datetime, after: StoredTask | None
+        self, tx: Transaction, *, not_after: datetime, after: StoredTask | None
     ) -> StoredTask | None:
         """Delete the next tasks that completed by a time and are not needed; return where the batch ended, or None."""
-        page = await step.page(COMPLETED, PURGE_BATCH, after)
+        page = await tx.page(COMPLETED, PURGE_BATCH, after)
         old = [task for task in page.tasks if task.updated_at <= not_after]
         if not old:
             return page.last
-        needs = await _needs_of_dependents(step, {task.id for task in old})
+        needs = await _needs_of_dependents(tx, {task.id for task in old})
         needed = {task_id for ids in needs.values() for task_id in ids}
         for task in old:
             if task.id not in needed:
-                step.remove(task.id)
+                tx.remove(task.id)
         since = old[0].created_at
         for dependent in needs:
             self._keeps_from[dependent] = min(since, self._keeps_from.get(dependent, since))
@@ -55,9 +55,9 @@ class Sweep:
                 self.start = task
         return page.last
 
-    def observe(self, step: Step) -> None:
-        """Go back to a task that a stored step has completed, and to those that it has freed."""
-        for task_id, task in step.records.items():
+    def observe(self, tx: Transaction) -> None:
+        """Go back to a task that a stored transaction has completed, and to those that it has freed."""
+        for task_id, task in tx.records.items():
             if task is None or task.status is COMPLETED:
                 if (since := self._keeps_from.pop(task_id, None)) is not None:
                     self._go_back(since)
@@ -71,15 +71,15 @@ class Sweep:
             )
 
 
-async def _needs_of_dependents(step: Step, ids: set[str]) -> dict[str, Collection[str]]:
+async def _needs_of_dependents(tx: Transaction, ids: set[str]) -> dict[str, Collection[str]]:
     """Return, for each dependent of some completed tasks that can still run, which of them it depends on."""
-    stored = set(await step.stored_dependent_ids(ids)) - ids
-    found = await step.get_many(stored.union(*(step.by_dependency.get(task_id, ()) for task_id in ids)))
+    stored = set(await tx.stored_dependent_ids(ids)) - ids
+    found = await tx.get_many(stored.union(*(tx.by_dependency.get(task_id, ()) for task_id in ids)))
     needs: dict[str, Collection[str]] = {
         task.id: ids.intersection(task.depends_on) for task in found.values() if task.status is not COMPLETED
     }
     # An unreadable record may be repaired (S7.3), and only the storage knows what it depends on.
-    if unreadable := stored - found.keys() - step.records.keys():
-        needed = [one for one in ids if unreadable.intersection(await step.storage.get_dependent_ids([one]))]
+    if unreadable := stored - found.keys() - tx.records.keys():
+        needed = [one for one in ids if unreadable.intersection(await tx.storage.get_dependent_ids([one]))]
         needs |= dict.fromkeys(unreadable, needed)
     return needs

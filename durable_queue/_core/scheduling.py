@@ -1,6 +1,6 @@
 """Schedules (S18). A schedule is stored only as its pending run, which carries the rule.
 
-The step that starts or ends a run also stores the next one, so a crash can neither lose nor duplicate a schedule.
+The transaction that starts or ends a run also stores the next one, so a crash cannot lose or duplicate a schedule.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import settle
 from durable_queue._core.failures import failure_of
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue.clock import later
 from durable_queue.errors import CorruptRecordError
@@ -32,12 +32,12 @@ TaskFactory: TypeAlias = Callable[[datetime], StoredTask]
 
 
 async def set_up(
-    step: Step, rule: ScheduleRule, factory: TaskFactory, expires_in: timedelta | None
+    tx: Transaction, rule: ScheduleRule, factory: TaskFactory, expires_in: timedelta | None
 ) -> StoredTask:
     """Create a schedule, or update the next run of the one with this name.
 
     Args:
-        step: takes the run.
+        tx: takes the run.
         rule: the name and the times. A planned time is kept while the rule stays the same.
         factory: makes the task of a planned time.
         expires_in: how late a run may start; None for whenever it can.
@@ -45,18 +45,18 @@ async def set_up(
     Returns:
         The next run.
     """
-    runs = await _runs_of(step, rule.name)
+    runs = await _runs_of(tx, rule.name)
     current = runs[-1] if runs else None
     at = current.next_attempt_at if current is not None and current.schedule == rule else None
-    if at is None or (current is not None and _is_misplanned(rule, current, step.now)):
-        at = rule.next_after(step.now)
+    if at is None or (current is not None and _is_misplanned(rule, current, tx.now)):
+        at = rule.next_after(tx.now)
     draft = factory(at)
-    before = current or StoredTask(id=draft.id, type=draft.type, created_at=step.now)
+    before = current or StoredTask(id=draft.id, type=draft.type, created_at=tx.now)
     run = changed(
         before,
         **_content(draft),
         **_time_fields(rule, at, expires_in),
-        created_at=min(before.created_at, step.now),
+        created_at=min(before.created_at, tx.now),
         group=GROUP,
         schedule=rule,
         # This program may be able to run a parked run or plan an unplanned one; only a requested hold stays.
@@ -65,21 +65,21 @@ async def set_up(
         failures=(),
     )
     if current is None:
-        step.put(run, TaskEnqueued)
+        tx.put(run, TaskEnqueued)
     elif run != current:
-        run = changed(run, updated_at=step.now)
-        step.put(run)
+        run = changed(run, updated_at=tx.now)
+        tx.put(run)
     return run
 
 
-async def replan_runs(step: Step, factories: Mapping[str, TaskFactory]) -> None:
+async def replan_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) -> None:
     """Correct the times of misplanned runs, whose schedules would otherwise stall until then."""
-    members = await step.group(GROUP, TaskStatus.PENDING)
+    members = await tx.group(GROUP, TaskStatus.PENDING)
     for rule, run in next_runs(members):
-        if _is_misplanned(rule, run, step.now):
-            at = rule.next_after(step.now)
-            restamped = changed(run, created_at=step.now, updated_at=step.now)
-            step.put(_rescheduled(rule, restamped, at, run.next_attempt_at, factories))
+        if _is_misplanned(rule, run, tx.now):
+            at = rule.next_after(tx.now)
+            restamped = changed(run, created_at=tx.now, updated_at=tx.now)
+            tx.put(_rescheduled(rule, restamped, at, run.next_attempt_at, factories))
 
 
 def _is_misplanned(rule: ScheduleRule, run: StoredTask, now: datetime) -> bool:
@@ -101,27 +101,27 @@ def _is_misplanned(rule: ScheduleRule, run: StoredTask, now: datetime) -> bool:
     return at > latest
 
 
-async def remove(step: Step, name: str) -> bool:
+async def remove(tx: Transaction, name: str) -> bool:
     """Cancel the next run of a schedule without a successor; return whether the schedule existed."""
-    runs = await _runs_of(step, name)
-    ended = [step.finish(transitions.cancel(changed(run, schedule=None), step.now)) for run in runs]
-    await settle(step, ended)
+    runs = await _runs_of(tx, name)
+    ended = [tx.finish(transitions.cancel(changed(run, schedule=None), tx.now)) for run in runs]
+    await settle(tx, ended)
     return bool(ended)
 
 
-async def plan_next_runs(step: Step, factories: Mapping[str, TaskFactory]) -> None:
-    """Store the next run of every schedule whose run starts or ends in a step.
+async def plan_next_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) -> None:
+    """Store the next run of every schedule whose run starts or ends in a transaction.
 
     Args:
-        step: has the used runs, and takes their successors.
+        tx: has the used runs, and takes their successors.
         factories: the task factories by schedule name; a schedule without one repeats its last task.
     """
-    runs, step.used_runs = step.used_runs, []
+    runs, tx.used_runs = tx.used_runs, []
     for rule, run in runs:
-        # A deterministic id: a step that is decided again after a partial write finds the successor already stored.
+        # A deterministic id: a transaction that is repeated after a partial write finds the successor stored.
         next_id = blake2b(run.id.encode(), digest_size=16).hexdigest()
-        if not await _is_stored(step, next_id):
-            step.put(_next_run(rule, run, next_id, step.now, factories), TaskEnqueued)
+        if not await _is_stored(tx, next_id):
+            tx.put(_next_run(rule, run, next_id, tx.now, factories), TaskEnqueued)
 
 
 def _next_run(
@@ -196,13 +196,13 @@ def next_runs(members: Iterable[StoredTask]) -> list[tuple[ScheduleRule, StoredT
     return sorted(runs, key=lambda pair: (pair[1].created_at, pair[1].next_attempt_at or pair[1].created_at))
 
 
-async def _runs_of(step: Step, name: str) -> list[StoredTask]:
-    members = await step.group(GROUP, TaskStatus.PENDING)
+async def _runs_of(tx: Transaction, name: str) -> list[StoredTask]:
+    members = await tx.group(GROUP, TaskStatus.PENDING)
     return [run for rule, run in next_runs(members) if rule.name == name]
 
 
-async def _is_stored(step: Step, task_id: str) -> bool:
+async def _is_stored(tx: Transaction, task_id: str) -> bool:
     try:
-        return await step.get(task_id) is not None
+        return await tx.get(task_id) is not None
     except CorruptRecordError:
         return True

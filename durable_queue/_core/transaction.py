@@ -1,4 +1,4 @@
-"""A step: the changes that will be stored by one write, and reads that already show them."""
+"""A transaction: the changes that will be stored by one write, and reads that already show them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class Page(NamedTuple):
     """Some tasks of a walk through one status.
 
     Attributes:
-        tasks: in order, as the step has them: their status may have changed.
+        tasks: in order, as the transaction has them: their status may have changed.
         last: the stored record after which the next page begins; None at the end of the walk.
     """
 
@@ -55,18 +55,18 @@ class Page(NamedTuple):
     last: StoredTask | None
 
 
-class Step:
+class Transaction:
     """An overlay of unwritten changes on a storage (S3.6).
 
     Attributes:
         storage: what lies under the changes.
-        now: the time of the step, read once.
+        now: the time of the transaction, read once.
         records: the changed records by id; None for a deleted one.
         new: the ids among them that are not stored yet.
         journal: every change in causal order; one record may change several times.
         by_dependency: for an id, the changed records that depend on it.
-        used_runs: the planned runs that the step starts or ends, until `scheduling.plan_next_runs` replaces them.
-        requests: the requests that the step answers or advances, by id.
+        used_runs: the planned runs that it starts or ends, until `scheduling.plan_next_runs` replaces them.
+        requests: the requests that the transaction answers or advances, by id.
         forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
     """
 
@@ -102,7 +102,7 @@ class Step:
 
     @property
     def reads(self) -> Reads:
-        """What has to be unchanged when the step is written."""
+        """What has to be unchanged when the transaction is written."""
         if self._reads is None:
             self._reads = Reads()
         return self._reads
@@ -142,9 +142,9 @@ class Step:
         self.records[task_id] = None
         self.journal.append((task_id, None, None, None))
 
-    def only(self, entries: Iterable[Entry]) -> Step:
-        """Return a step with a part of the journal."""
-        part = Step(self.storage, self.now)
+    def only(self, entries: Iterable[Entry]) -> Transaction:
+        """Return a transaction with a part of the journal."""
+        part = Transaction(self.storage, self.now)
         for task_id, task, event, duration in entries:
             if task is None:
                 part.remove(task_id)
@@ -319,7 +319,7 @@ class Step:
         return [dependent for task_id in ids for dependent in self.by_dependency.get(task_id, ())]
 
     def _overlay(self, stored: Iterable[StoredTask], changed_ids: Iterable[str] = ()) -> list[StoredTask]:
-        """Return stored records and some changed ones, each once and as the step has it."""
+        """Return stored records and some changed ones, each once and as the transaction has it."""
         found = {task.id: self.records.get(task.id, task) for task in stored}
         for task_id in changed_ids:
             found[task_id] = self.records[task_id]
@@ -343,12 +343,12 @@ def _safe_order(updates: dict[str, StoredTask]) -> list[StoredTask]:
 def _event(kind: type[QueueEvent], task: StoredTask, duration: timedelta | None, now: datetime) -> QueueEvent:
     """Make an event from the record that its change has left; each class takes the facts that it has fields for."""
     # An attempt that does not count has left the task pending, with one attempt less.
-    is_put_back = task.status is TaskStatus.PENDING
+    is_requeued = task.status is TaskStatus.PENDING
     facts: dict[str, Any] = {
         "task_id": task.id,
         "task_type": task.type,
         "at": now if kind is TaskEnqueued else task.updated_at,
-        "attempt": task.attempts + is_put_back,
+        "attempt": task.attempts + is_requeued,
         "failure": task.last_failure,
         "next_attempt_at": task.next_attempt_at or task.updated_at,
         "reference": task.hand_off_reference,

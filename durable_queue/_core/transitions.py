@@ -35,8 +35,8 @@ MOVES: dict[str, tuple[frozenset[TaskStatus], frozenset[TaskStatus]]] = {
     "expire": (frozenset({WAITING, PENDING, RETRY_SCHEDULED}), frozenset({CANCELLED})),
     "request_cancel": (frozenset({RUNNING}), frozenset({RUNNING})),
     "hand_off": (frozenset({RUNNING}), frozenset({RUNNING})),
-    "release": (frozenset({WAITING}), frozenset({PENDING})),
-    "put_back": (frozenset({RUNNING}), frozenset({PENDING})),
+    "unblock": (frozenset({WAITING}), frozenset({PENDING})),
+    "requeue": (frozenset({RUNNING}), frozenset({PENDING})),
     "reopen": (frozenset({FAILED, CANCELLED}), frozenset({PENDING, WAITING})),
 }
 """For each function below, the statuses that it starts from and those that it leads to."""
@@ -114,16 +114,16 @@ def bring_forward(task: StoredTask, now: datetime, retry_policy: RetryPolicy | N
     return changed(task, next_attempt_at=due, updated_at=now, retry_policy=retry_policy or task.retry_policy)
 
 
-def release(task: StoredTask, now: datetime) -> StoredTask:
+def unblock(task: StoredTask, now: datetime) -> StoredTask:
     """Make a waiting task pending; a `run_at` that it has still counts."""
-    return _move("release", task, PENDING, now)
+    return _move("unblock", task, PENDING, now)
 
 
-def put_back(
+def requeue(
     task: StoredTask, now: datetime, expires_at: datetime | None = None, **changes: Any
 ) -> StoredTask:
     """Make a running task pending without counting the attempt; `expires_at` replaces its expiry."""
-    return _move("put_back", task, PENDING, now, attempts=task.attempts - 1, expires_at=expires_at, **changes)
+    return _move("requeue", task, PENDING, now, attempts=task.attempts - 1, expires_at=expires_at, **changes)
 
 
 def count_interruption(task: StoredTask) -> StoredTask:

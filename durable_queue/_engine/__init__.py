@@ -1,5 +1,5 @@
 """Runs the rules of `_core` with an event loop, a clock, a storage and handlers.
 
-The way of a task: `drafts` checks it, `ledger` stores it, `worker` claims it, `attempt` calls its handler, and `worker`
-hands the outcome back to `ledger`.
+The way of a task: `drafts` checks it, `writer` stores it, `worker` claims it, `attempt` calls its handler, and `worker`
+hands the outcome back to `writer`.
 """

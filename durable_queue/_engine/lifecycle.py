@@ -13,17 +13,17 @@ from datetime import timedelta
 from functools import partial
 
 from durable_queue._core.recovery import note_stopped, recover_batch
-from durable_queue._core.transaction import Step, checkpoint
-from durable_queue._engine.attempts.attempt import LAST_SECOND, Attempt, Stopped
+from durable_queue._core.transaction import Transaction, checkpoint
+from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
 from durable_queue._engine.attempts.runner import RemoteProcess
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Ledger
-from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.retention import Retention
-from durable_queue._engine.standby import Standby, outwait_calls
+from durable_queue._engine.standby import Standby, acquire_with_retry
 from durable_queue._engine.status import Status
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
@@ -54,9 +54,9 @@ class Lifecycle:
         storage: QueueStorage,
         clock: QueueClock,
         *,
-        ledger: Ledger,
+        writer: Writer,
         worker: Worker,
-        listeners: Listeners,
+        notifier: Notifier,
         faults: Faults,
         retention: Retention,
         status: Status,
@@ -74,9 +74,9 @@ class Lifecycle:
         self.process = Process.current
         self._storage = storage
         self._clock = clock
-        self._ledger = ledger
+        self._writer = writer
         self._worker = worker
-        self._listeners = listeners
+        self._notifier = notifier
         self._faults = faults
         self._retention = retention
         self._is_starting = self._is_stop_asked = False
@@ -85,12 +85,12 @@ class Lifecycle:
         self._grace_timers: list[TimerHandle] = []
         self._is_grace_over = False
         # Handlers that a stop could not end. While one runs, the consumer claim is kept (S7.12).
-        self._survivors: list[Attempt] = []
+        self._abandoned: list[Attempt] = []
 
     @property
     def is_forked(self) -> bool:
         """Whether this is a forked child's copy of a queue that its parent uses."""
-        return self.loop is not None and self.process.is_parent
+        return self.loop is not None and self.process.in_forked_child
 
     def bind(self) -> None:
         """Bind the queue to the running event loop; QueueStateError if it belongs to another loop or process (S2.8)."""
@@ -100,7 +100,7 @@ class Lifecycle:
         if self.loop is None:
             RemoteProcess.check_first_use(loop)
             self.loop, self.process = loop, Process.current
-            self._ledger.leave_loop()
+            self._writer.leave_loop()
         elif self.loop is not loop:
             raise QueueStateError(
                 "the queue belongs to another event loop; from another thread use "
@@ -109,16 +109,16 @@ class Lifecycle:
 
     async def start(self, *, paused: bool) -> None:
         """Become the consumer, or a standby."""
-        if self._ledger.is_closing:
+        if self._writer.is_closing:
             raise QueueClosedError("the queue is being closed; make a new DurableQueue over the same storage")
-        self._survivors = [attempt for attempt in self._survivors if attempt.is_running]
-        if self._survivors:
-            names = ", ".join(repr(attempt.task.id) for attempt in self._survivors)
+        self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
+        if self._abandoned:
+            names = ", ".join(repr(attempt.task.id) for attempt in self._abandoned)
             raise QueueStateError(f"handlers that ignored the last stop are still running: tasks {names}")
         if self._status.state is not RunState.IDLE or self._is_starting:
             state = "being started already" if self._is_starting else self._status.state.value
             raise QueueStateError(f"the queue is {state}; only an idle queue can be started")
-        self._ledger.context = contextvars.copy_context()
+        self._writer.context = contextvars.copy_context()
         try:
             await self._consume(paused=paused)
         except Exception as error:
@@ -136,7 +136,7 @@ class Lifecycle:
         standby = self.standby
 
         async def take_over() -> None:
-            if any(attempt.is_running for attempt in self._survivors):
+            if any(attempt.is_running for attempt in self._abandoned):
                 raise QueueInUseError("handlers from before the claim was lost are still running")
             await self._consume(paused=True)
             if not standby.is_paused:
@@ -154,20 +154,20 @@ class Lifecycle:
         self._is_starting, self._is_stop_asked = True, False
         mailbox = self._storage.consumer_mailbox
         try:
-            acquire = partial(self._ledger.exclusive, self._acquire_claim)
+            acquire = partial(self._writer.exclusive, self._acquire_lock)
             await (
                 acquire()
                 if mailbox is None or self._status.state is RunState.STANDBY
-                else outwait_calls(acquire, mailbox, self._gives_up_waiting)
+                else acquire_with_retry(acquire, mailbox, self._gives_up_waiting)
             )
             await self._recover()
-            # Another process may have inserted waiting tasks while there was no consumer to judge them.
-            self._worker.chores.to_review += await self._storage.changes_elsewhere() or ()
+            # Another process may have inserted waiting tasks while there was no consumer to evaluate them.
+            self._worker.housekeeping.to_review += await self._storage.changes_elsewhere() or ()
             if mailbox is not None and any(news.has_requests for news in mailbox.news.copy()):
                 # Before the first claim: a request that was left behind may be to cancel or hold a task.
                 await self.dispatcher.serve()
         except BaseException:
-            await self._ledger.exclusive(self._release_claim)
+            await self._writer.exclusive(self._release_lock)
             raise
         else:
             self._status.state = RunState.PAUSED if paused else RunState.RUNNING
@@ -175,7 +175,7 @@ class Lifecycle:
             self._retention.start()
         finally:
             self._is_starting = False
-            self._listeners.check_conditions()
+            self._notifier.check_conditions()
 
     async def _recover(self) -> None:
         worker = self._worker
@@ -190,10 +190,10 @@ class Lifecycle:
         after = None
         worker.outages.clear()
         while True:
-            (tasks, after), became = await self._ledger.submit(partial(recover, after=after))
+            (tasks, after), became = await self._writer.submit(partial(recover, after=after))
             statuses.update(became)
             for task in tasks:
-                worker.wakeups.add_deadline(task)
+                worker.timers.add_deadline(task)
                 worker.outages.check_watched(task, worker.registry.types.get(task.type))
             if after is None:
                 break
@@ -208,16 +208,16 @@ class Lifecycle:
 
     async def pause(self) -> None:
         """Return once no claim can follow (S7.4)."""
-        self._require(RunState.RUNNING, RunState.PAUSED, verb="paused")
+        self._require(RunState.RUNNING, RunState.PAUSED, method="paused")
         self._enter(RunState.PAUSED)
-        await self._ledger.exclusive(checkpoint)
+        await self._writer.exclusive(checkpoint)
 
     def resume(self) -> None:
         """Claim again; for a standby that was started paused, once it takes over."""
         if self._status.state is RunState.STANDBY and self.standby.is_paused:
             self.standby.is_paused = False
             return
-        self._require(RunState.RUNNING, RunState.PAUSED, verb="resumed")
+        self._require(RunState.RUNNING, RunState.PAUSED, method="resumed")
         self._enter(RunState.RUNNING)
         self._worker.claim_again()
 
@@ -227,7 +227,7 @@ class Lifecycle:
         if self._is_in_use:
             self.bind()
             self._end_standby()
-            await self._listeners.until(lambda: not self._is_starting)
+            await self._notifier.until(lambda: not self._is_starting)
             # A start that was under way may have made it one.
             self._end_standby()
         self._retention.stop()
@@ -260,34 +260,34 @@ class Lifecycle:
         # They count real time, which a fake clock may have overtaken.
         self._tell_runners(timedelta(0))
         self._is_grace_over = True
-        self._listeners.check_conditions()
+        self._notifier.check_conditions()
 
     async def _stop(self) -> list[str]:
         worker = self._worker
         try:
             try:
-                self._ledger.wake()
-                await self._listeners.until(lambda: self._is_grace_over or self._is_all_written())
+                self._writer.wake()
+                await self._notifier.until(lambda: self._is_grace_over or self._is_all_written())
                 left = [] if self._is_all_written() else await self._interrupt()
-                interrupted = list(dict.fromkeys([*worker.put_back, *left]))
+                interrupted = list(dict.fromkeys([*worker.requeued, *left]))
             finally:
                 worker.stop()
                 self.dispatcher.stop()
             for runner in worker.registry.runners:
                 await runner.wait_stopped()
-            if self._survivors:
+            if self._abandoned:
                 with suppress(TimeoutError):
-                    await within(self._clock, LAST_SECOND, worker.outages.publish(is_stopped=True), "")
-            if any(attempt.is_running for attempt in self._survivors):
-                for attempt in self._survivors:
-                    attempt.when_done(partial(self._ledger.exclusive, self._release_unused_claim))
-            elif self._ledger.is_changing:
+                    await within(self._clock, CLEANUP_GRACE, worker.outages.publish(is_stopped=True), "")
+            if any(attempt.is_running for attempt in self._abandoned):
+                for attempt in self._abandoned:
+                    attempt.when_done(partial(self._writer.exclusive, self._release_unused_lock))
+            elif self._writer.is_changing:
                 # That call has read under the claim, and must write under it.
-                released = self._ledger.exclusive(self._release_claim)
-                released.add_done_callback(lambda _: self._listeners.check_conditions())
-                await self._listeners.until(lambda: self._is_grace_over or released.done())
+                released = self._writer.exclusive(self._release_lock)
+                released.add_done_callback(lambda _: self._notifier.check_conditions())
+                await self._notifier.until(lambda: self._is_grace_over or released.done())
             else:
-                await self._release_claim()
+                await self._release_lock()
             return interrupted
         finally:
             while self._grace_timers:
@@ -301,31 +301,31 @@ class Lifecycle:
         worker.is_grace_over = True
         for attempt in worker.running:
             attempt.stop(Stopped.GRACE)
-        await self._listeners.holds_within(self._is_all_written, LAST_SECOND)
+        await self._notifier.holds_within(self._is_all_written, CLEANUP_GRACE)
         if any(attempt.is_spared for attempt in worker.attempts.values()):
-            # They were cancelled again just now; those that end at once are still put back.
+            # They were cancelled again just now; those that end at once are still requeued.
             await checkpoint()
-            await self._listeners.holds_within(
-                lambda: len(worker.running) == len(worker.attempts), LAST_SECOND
+            await self._notifier.holds_within(
+                lambda: len(worker.running) == len(worker.attempts), CLEANUP_GRACE
             )
-        self._survivors = worker.running
+        self._abandoned = worker.running
         left = self._abandon_work()
         # An attempt past its timeout may hang each time, so it has to count towards `max_interruptions`.
-        if ids := [attempt.task.id for attempt in self._survivors if not attempt.is_late]:
+        if ids := [attempt.task.id for attempt in self._abandoned if not attempt.is_late]:
             with suppress(Exception):
                 await within(
-                    self._clock, LAST_SECOND, self._ledger.submit(partial(note_stopped, ids=ids)), ""
+                    self._clock, CLEANUP_GRACE, self._writer.submit(partial(note_stopped, ids=ids)), ""
                 )
         return left
 
     def _is_all_written(self) -> bool:
-        return not self._worker.attempts and self._ledger.batch is None
+        return not self._worker.attempts and self._writer.batch is None
 
     def _abandon_work(self) -> list[str]:
         """Stop the worker without writing, and return the ids of the tasks that may be left running."""
         worker = self._worker
         self.dispatcher.stop()
-        left = [*worker.attempts, *self._ledger.abandon()]
+        left = [*worker.attempts, *self._writer.abandon()]
         for attempt in worker.attempts.values():
             attempt.answer_early_report(written=False)
         worker.attempts.clear()
@@ -337,7 +337,7 @@ class Lifecycle:
         if self._is_in_use:
             self.bind()
         if self._closing is None:
-            self._ledger.is_closing = True
+            self._writer.is_closing = True
             self._closing = asyncio.Task(self._close(grace), name="durable_queue close")
         elif grace is not None:
             await self.stop(grace)
@@ -350,20 +350,20 @@ class Lifecycle:
             await self.dispatcher.close()
         finally:
             self.is_closed = True
-            self._listeners.close()
+            self._notifier.close()
 
     async def crash(self) -> None:
         """Leave everything as the end of the process would, for tests."""
         self._end_standby()
         self._abort()
         self._enter(RunState.IDLE)
-        await self._release_claim()
+        await self._release_lock()
 
     def _abort(self) -> list[str]:
         attempts, left = self._worker.running, self._abandon_work()
         self._retention.stop()
         for attempt in attempts:
-            if attempt in self._survivors:
+            if attempt in self._abandoned:
                 attempt.stop(Stopped.GRACE)
             else:
                 attempt.abort()
@@ -371,50 +371,50 @@ class Lifecycle:
 
     # The consumer claim
 
-    async def _acquire_claim(self) -> None:
-        if not self._ledger.has_consumer:
+    async def _acquire_lock(self) -> None:
+        if not self._writer.has_consumer:
             await self._storage.acquire_consumer()
-            self._ledger.has_consumer = True
+            self._writer.has_consumer = True
             # Weak: a queue that is dropped without a stop must not live on in its storage.
             self._storage.consumed_by = weakref.ref(self)
 
-    async def _release_claim(self) -> None:
-        if self._ledger.has_consumer:
-            self._ledger.has_consumer = False
+    async def _release_lock(self) -> None:
+        if self._writer.has_consumer:
+            self._writer.has_consumer = False
             self._storage.consumed_by = None
             # The claim ends with the process anyway, so a stop does not fail over it.
             with suppress(Exception):
                 await self._storage.release_consumer()
 
-    async def _release_unused_claim(self) -> None:
-        self._survivors = [attempt for attempt in self._survivors if attempt.is_running]
-        if self._status.state is RunState.IDLE and not self._is_starting and not self._survivors:
-            await self._release_claim()
+    async def _release_unused_lock(self) -> None:
+        self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
+        if self._status.state is RunState.IDLE and not self._is_starting and not self._abandoned:
+            await self._release_lock()
 
     def lose_claim(self, *, stays_open: bool = False) -> Callable[[], bool]:
         """Stop consuming at once; see `QueueStorage.end_claim` (S7.9)."""
         self._stop_consuming(stands_by=stays_open or self._starts_as_standby)
-        threads, loop, survivors = self._worker.threads, self._worker.loop, self._survivors
+        threads, loop, abandoned = self._worker.threads, self._worker.loop, self._abandoned
 
         def is_working() -> bool:
             # A coroutine ends with its event loop, and a thread does not.
             has_loop = loop is not None and not loop.is_closed()
-            return threads.is_busy or (has_loop and any(attempt.is_running for attempt in survivors))
+            return threads.is_busy or (has_loop and any(attempt.is_running for attempt in abandoned))
 
         return is_working
 
     def _stop_consuming(self, *, stands_by: bool) -> None:
-        self._ledger.has_consumer = False
+        self._writer.has_consumer = False
         if (
             self._status.state in (RunState.IDLE, RunState.STANDBY)
             or self._worker.loop is not asyncio.get_running_loop()
         ):
-            # The claim was left over from a stop with survivors, or from an event loop that has ended.
+            # The claim was left over from a stop with abandoned, or from an event loop that has ended.
             return
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
-        self._survivors = [attempt for attempt in self._worker.running if attempt.has_threads]
+        self._abandoned = [attempt for attempt in self._worker.running if attempt.has_threads]
         # For the answer of a stop that is under way.
-        self._worker.put_back += self._abort()
+        self._worker.requeued += self._abort()
         if not stands_by or self._stopping is not None:
             self._enter(RunState.IDLE if self._stopping is None else RunState.STOPPING)
         else:
@@ -428,36 +428,34 @@ class Lifecycle:
             is_final=is_final,
         )
 
-    def written_elsewhere(self, step: Step) -> None:
-        """Wake the worker for a step that another queue has written through the same storage object."""
+    def written_elsewhere(self, tx: Transaction) -> None:
+        """Wake the worker for a transaction that another queue has written through the same storage object."""
         if self._worker.loop is not None:
-            waiting = [
-                task.id for task in step.records.values() if task and task.status is TaskStatus.WAITING
-            ]
-            new = [(task.id, task.type) for task in step.records.values() if task and task.id in step.new]
+            waiting = [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
+            new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
             call_in(
                 self._worker.loop,
-                self._listeners.announce,
+                self._notifier.announce,
                 News(new[:MOST_ARRIVALS], len(new[MOST_ARRIVALS:])),
             )
             call_in(self._worker.loop, self._worker.invalidate, waiting)
 
     @property
     def _is_in_use(self) -> bool:
-        return self._status.state is not RunState.IDLE or self._is_starting or not self._ledger.is_idle
+        return self._status.state is not RunState.IDLE or self._is_starting or not self._writer.is_idle
 
     def _enter(self, state: RunState) -> None:
         self._status.state = state
         self._worker.is_claiming = state is RunState.RUNNING
         self._waits.poll_if_needed()
-        self._listeners.check_conditions()
+        self._notifier.check_conditions()
 
-    def _require(self, *states: RunState, verb: str) -> None:
+    def _require(self, *states: RunState, method: str) -> None:
         if self._status.state is RunState.STANDBY:
-            raise QueueStateError(f"a standby cannot be {verb}; hold and release work from every process")
+            raise QueueStateError(f"a standby cannot be {method}; hold and release work from every process")
         if self._status.state not in states:
             raise QueueStateError(
-                f"the queue is {self._status.state.value}; only a started one can be {verb}"
+                f"the queue is {self._status.state.value}; only a started one can be {method}"
             )
 
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import QueueClosedError, TaskNotFoundError
@@ -43,14 +43,14 @@ class Waiter:
             self.done.set_result(error)
 
 
-class Listeners:
-    """Tells those who wait about each stored step; the queue itself never waits for them (S11.1).
+class Notifier:
+    """Tells those who wait about each stored transaction; the queue itself never waits for them (S11.1).
 
     Attributes:
         conditions: what the callers of `until` wait for.
         waits: who waits for a task, by its id.
         is_closed: whether the streams have ended.
-        on_stored: called with each stored step, if it is set.
+        on_stored: called with each stored transaction, if it is set.
     """
 
     def __init__(self, clock: QueueClock) -> None:
@@ -59,18 +59,18 @@ class Listeners:
         # Weak, so that a subscriber that never leaves its `with` block can be collected with its buffer.
         self._subscriptions: set[weakref.ref[Subscription]] = set()
         self.waits: dict[str, set[Waiter]] = {}
-        self.on_stored: Callable[[Step], None] | None = None
+        self.on_stored: Callable[[Transaction], None] | None = None
         self.is_closed = False
 
-    def publish(self, step: Step) -> None:
-        """Deliver the events of a stored step, and end the waits for the tasks that it has ended."""
+    def publish(self, tx: Transaction) -> None:
+        """Deliver the events of a stored transaction, and end the waits for the tasks that it has ended."""
         if self._subscriptions:
-            for event in step.events():
+            for event in tx.events():
                 self.emit(event)
         if self.on_stored is not None:
-            self.on_stored(step)
+            self.on_stored(tx)
         if self.waits:
-            for task_id, task, _, _ in step.journal:
+            for task_id, task, _, _ in tx.journal:
                 if task is None or task.status in TERMINAL_STATUSES:
                     self.end_waits(
                         task_id, task or TaskNotFoundError(task_id, f"task {task_id!r} was deleted")

@@ -9,8 +9,8 @@ from functools import partial
 
 from durable_queue._core.retention import Sweep
 from durable_queue._engine.faults import Faults
-from durable_queue._engine.loop.writer import Ledger
-from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.notifier import Notifier
 from durable_queue._util.checks import instant_before
 from durable_queue.clock import QueueClock, TimerHandle
 
@@ -25,8 +25,8 @@ class Retention:
     Args:
         clock: the source of time.
         keep: how long completed tasks are kept; None keeps them for ever.
-        ledger: stores the deletions.
-        listeners: shows the stored steps, which may free a task that was kept.
+        writer: stores the deletions.
+        notifier: shows the stored transactions, which may free a task that was kept.
         is_idle: whether no task is running; otherwise this purge is skipped.
         faults: where a failure of the storage is reported.
     """
@@ -36,17 +36,17 @@ class Retention:
         clock: QueueClock,
         keep: timedelta | None,
         *,
-        ledger: Ledger,
-        listeners: Listeners,
+        writer: Writer,
+        notifier: Notifier,
         is_idle: Callable[[], bool],
         faults: Faults,
     ) -> None:
         self._clock = clock
         self._keep = keep
-        self._ledger = ledger
+        self._writer = writer
         self._sweep = Sweep()
         if keep is not None:
-            listeners.on_stored = self._sweep.observe
+            notifier.on_stored = self._sweep.observe
         self._is_idle = is_idle
         self._faults = faults
         self._epoch = self._read_epoch()
@@ -108,7 +108,7 @@ class Retention:
         not_after = instant_before(self._clock.now(), keep, "retention")
         assert not_after is not None
         after = self._sweep.start
-        while after := await self._ledger.change(
+        while after := await self._writer.change(
             partial(self._sweep.purge_batch, not_after=not_after, after=after)
         ):
             pass

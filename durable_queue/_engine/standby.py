@@ -22,7 +22,7 @@ CONFIRMATIONS, CONFIRM_AFTER = 5, 0.02
 has taken the claim."""
 
 
-async def outwait_calls(
+async def acquire_with_retry(
     acquire: Callable[[], Awaitable[None]], mailbox: Mailbox, gives_up: Callable[[float], bool]
 ) -> None:
     """Take the claim, waiting while it is held for one call.

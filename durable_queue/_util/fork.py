@@ -19,15 +19,15 @@ class Process:
 
     Attributes:
         current: this process.
-        is_parent: whether the caller is a child that was forked from it.
+        in_forked_child: whether the caller is a child that was forked from it.
     """
 
     current: ClassVar[Process]
-    is_parent = False
+    in_forked_child = False
 
     def check(self) -> None:
         """Raise QueueStateError in a forked child."""
-        if self.is_parent:
+        if self.in_forked_child:
             raise QueueStateError(
                 "the queue was opened in another process, the one that this was forked from; "
                 "make a queue and open a storage in a process of its own, or enqueue in the parent"
@@ -35,12 +35,12 @@ class Process:
 
     def exit_child(self, error: BaseException | None = None) -> None:
         """Exit a child that was forked inside a handler when the handler ends, as `multiprocessing` does."""
-        if self.is_parent and not _has_reentered_loop():
+        if self.in_forked_child and not _has_reentered_loop():
             _exit_process(error)
 
 
 def _after_fork() -> None:
-    Process.current.is_parent = True
+    Process.current.in_forked_child = True
     Process.current = Process()
 
 

@@ -134,10 +134,10 @@ async def advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta) 
         other = clock.next_timer_at(ignoring=polls)
         attempt = None if standby is None or has_tried else standby.timer
         when = clock.next_timer_at(ignoring=[poll for poll in polls if poll is not attempt])
-        if when is None or (step := when - clock.now()) > left:
+        if when is None or (tx := when - clock.now()) > left:
             break
-        clock.advance(step)
-        left -= step
+        clock.advance(tx)
+        left -= tx
         has_tried = when != other
         await _settle(queue)
     clock.advance(left)
@@ -147,11 +147,11 @@ async def advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta) 
 async def _settle(queue: DurableQueue) -> None:
     """Wait until a started queue has done all that its run state allows."""
     queue._check_can_wait("advance")
-    standby, worker, ledger = queue._lifecycle.standby, queue._worker, queue._ledger
+    standby, worker, writer = queue._lifecycle.standby, queue._worker, queue._writer
     if standby is not None and standby._trying is not None:
         await asyncio.wait([standby._trying])
     if queue.run_state is RunState.PAUSED:
-        ledger.wake()
-        await queue._listeners.until(lambda: not worker.attempts and ledger.is_idle)
+        writer.wake()
+        await queue._notifier.until(lambda: not worker.attempts and writer.is_idle)
     if queue.run_state not in (RunState.PAUSED, RunState.STANDBY):
         await queue.drain()

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import attrs
 
-MOST_ROWS: Final = 1024
+MAX_ROWS: Final = 1024
 MOST_TEXT: Final = 4 * 1024 * 1024
 """The limit on cached payloads, in characters. They are kept to detect that an update changes one."""
 
@@ -64,7 +64,7 @@ class RowCache:
             self.drop(task_id)
         self._known[task_id] = known
         self._text += len(known.payload or "")
-        while len(self._known) > MOST_ROWS or self._text > MOST_TEXT:
+        while len(self._known) > MAX_ROWS or self._text > MOST_TEXT:
             self._text -= len(self._known.popitem(last=False)[1].payload or "")
 
     def drop(self, task_id: str) -> None:

@@ -14,7 +14,7 @@ from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import preconditions
 from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.reading import as_json, get
-from durable_queue_sqlite._sql.row_cache import MOST_ROWS, NOTHING, Known
+from durable_queue_sqlite._sql.row_cache import MAX_ROWS, NOTHING, Known
 from durable_queue_sqlite._sql.row_format import Row, fixed_columns, fixed_fields, state_columns
 
 
@@ -173,7 +173,7 @@ class _Writer:
         rows: list[Row] = []
         payloads: list[Row] = []
         results: list[Row] = []
-        first_cached = first_row + len(tasks) - MOST_ROWS
+        first_cached = first_row + len(tasks) - MAX_ROWS
         for row, (old, task) in enumerate(tasks, first_row):
             rows.append((row, task.id, *fixed_columns(task), *state_columns(task, boundary), writer))
             payloads.append((row, task.payload_text))

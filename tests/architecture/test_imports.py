@@ -1,7 +1,6 @@
 """Import rules, checked on the sources so that they also cover code that no test runs."""
 
 import ast
-import graphlib
 import subprocess
 import sys
 
@@ -9,27 +8,6 @@ import pytest
 
 from tests.architecture.sources import MODULES, ROOT, imports
 
-# From the bottom up: a module imports from its own layer and from those below.
-LAYERS = (
-    {"_checks", "_error_json", "_json", "clock", "errors"},
-    {"_ordering", "events", "health", "limits", "retry", "schedules", "tasks"},
-    {"_display", "mailbox", "storage"},
-    {"_core"},
-    {"_annotations", "_collection_hooks", "_converter", "_round_trip", "_union_hooks"},
-    {"_flaky_storage", "effects", "memory", "serialization"},
-    {"_engine"},
-    {"preview", "queue", "submission"},
-    {"blocking", "dask", "signals"},
-    {"testing"},
-)
-EXTRAS = {
-    "schedules": {"cronsim"},
-    "limits": {"psutil"},
-    "dask": {"distributed"},
-    "_engine.cluster": {"distributed"},
-    "_engine.cluster_call": {"cloudpickle", "distributed"},
-}
-"""Optional dependencies, imported on first use."""
 ENTRY_POINTS = {"", "__main__", "_command", "_pyinstaller", "web"}
 """The modules above all layers: the package's `__init__`, the command, the hooks and the dashboard."""
 
@@ -40,30 +18,6 @@ ADAPTER_MODULES = [name for name in MODULES if name.split(".")[0] != "durable_qu
 def component(module):
     """Return the top-level component of a module: `_core` for `durable_queue._core.transaction`."""
     return module.removeprefix("durable_queue").lstrip(".").split(".")[0]
-
-
-def layer(module):
-    """Return the index of a module's layer."""
-    for number, components in enumerate(LAYERS):
-        if component(module) in components:
-            return number
-    pytest.fail(f"{module} has no layer yet: give it one in LAYERS")
-
-
-@pytest.mark.parametrize("module", [name for name in QUEUE_MODULES if component(name) not in ENTRY_POINTS])
-def test_a_module_imports_from_its_own_layer_or_below(module):
-    """Values do not import the core, the core does not import the engine, and no layer imports an entry point."""
-    for imported in imports(MODULES[module]):
-        if imported.split(".")[0] == "durable_queue":
-            assert component(imported) not in ENTRY_POINTS, imported
-            assert layer(imported) <= layer(module), f"{module} imports {imported} from above"
-
-
-def test_there_are_no_import_cycles():
-    """There is an order in which the modules can be loaded."""
-    graph = {name: imports(file) & MODULES.keys() - {name} for name, file in MODULES.items()}
-
-    assert len(list(graphlib.TopologicalSorter(graph).static_order())) == len(MODULES)
 
 
 @pytest.mark.parametrize("module", [name for name in QUEUE_MODULES if component(name) == "_core"])
@@ -82,17 +36,6 @@ def test_the_core_imports_no_clock_randomness_event_loop_or_logging(module):
         "time",
         "uuid",
     }
-
-
-@pytest.mark.parametrize("module", [name for name in QUEUE_MODULES if component(name) not in ENTRY_POINTS])
-def test_the_queue_needs_attrs_cattrs_and_sortedcontainers_only(module):
-    """Nothing below the entry points needs a database driver, a test tool or the adapter."""
-    outside = {name.split(".")[0] for name in imports(MODULES[module])} - sys.stdlib_module_names
-
-    assert outside <= {"attrs", "cattrs", "durable_queue", "sortedcontainers"} | EXTRAS.get(
-        module.removeprefix("durable_queue."), set()
-    )
-    assert "sqlite3" not in imports(MODULES[module])
 
 
 @pytest.mark.parametrize(

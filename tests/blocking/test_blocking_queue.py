@@ -189,9 +189,9 @@ def test_a_coroutine_is_told_to_await(make_queue):
 
     @queue.handler(Work)
     async def work(task, context):
-        with pytest.raises(QueueStateError, match=r"await the same verb"):
+        with pytest.raises(QueueStateError, match=r"await the same method"):
             queue.enqueue(Other())
-        with pytest.raises(QueueStateError, match=r"await the same verb"):
+        with pytest.raises(QueueStateError, match=r"await the same method"):
             queue.close()
         # This verb does not wait.
         queue.register(Other, lambda task, context: None)

@@ -15,7 +15,7 @@ from durable_queue import (
 from durable_queue._core.admission import Draft, admit
 from durable_queue._core.transitions import PENDING
 from durable_queue._ordering import dependencies_first
-from tests.core.world import FAIL, NOW, RUN, World, new_step, record
+from tests.core.world import FAIL, NOW, RUN, World, new_transaction, record
 
 COMPLETED, FAILED, CANCELLED = TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED
 
@@ -27,20 +27,20 @@ def draft(name, *depends_on, **fields):
 
 def submit(world, *drafts):
     """Decide and store; return the ids, the new records in order of the write, and the events."""
-    step = new_step()
-    ids = world.run(admit(step, drafts, created_at=NOW, first_sequence=10), step)
+    tx = new_transaction()
+    ids = world.run(admit(tx, drafts, created_at=NOW, first_sequence=10), tx)
     before = set(world.stored)
-    world.write(step)
+    world.write(tx)
     new = {task_id: task for task_id, task in world.stored.items() if task_id not in before}
-    return ids, new, step.events()
+    return ids, new, tx.events()
 
 
 def refused(kind, *drafts):
     """Return the error of a submission, which must have decided nothing."""
-    step = new_step()
+    tx = new_transaction()
     with pytest.raises(kind) as caught:
-        World().run(admit(step, drafts, created_at=NOW, first_sequence=10), step)
-    assert (step.records, step.events()) == ({}, [])
+        World().run(admit(tx, drafts, created_at=NOW, first_sequence=10), tx)
+    assert (tx.records, tx.events()) == ({}, [])
     return caught.value
 
 

@@ -18,8 +18,8 @@ from durable_queue import (
 )
 from durable_queue._core.concluding import conclude
 from durable_queue._util.json_text import JsonText
-from durable_queue.outcomes import Completed, Failed, HandedOff, Interrupted, PutBack
-from tests.core.world import EARLIER, NOW, new_step, record
+from durable_queue.outcomes import Completed, Failed, HandedOff, Interrupted, Requeued
+from tests.core.world import EARLIER, NOW, new_transaction, record
 
 PENDING, RUNNING, RETRY = TaskStatus.PENDING, TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED
 COMPLETED, FAILED, CANCELLED = TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED
@@ -33,11 +33,11 @@ def running(**fields):
 
 
 def after(task, outcome):
-    step = new_step()
-    concluded = conclude(step, task, outcome, at=NOW)
-    assert step.records == {"t": concluded}
+    tx = new_transaction()
+    concluded = conclude(tx, task, outcome, at=NOW)
+    assert tx.records == {"t": concluded}
     assert concluded.updated_at == NOW
-    return concluded, step.events()
+    return concluded, tx.events()
 
 
 @pytest.mark.parametrize(
@@ -107,10 +107,10 @@ def test_a_hand_off_with_a_request_to_cancel_is_cancelled_and_keeps_the_referenc
 
 
 def test_a_put_back_is_as_if_the_attempt_had_not_been_unless_a_cancellation_was_asked_for():
-    """S7.11: put back without counting the attempt and without an event; cancelled if a request is stored."""
-    concluded, events = after(running(attempts=2), PutBack())
+    """S7.11: requeued without counting the attempt and without an event; cancelled if a request is stored."""
+    concluded, events = after(running(attempts=2), Requeued())
     assert (concluded.status, concluded.attempts, events) == (PENDING, 1, [])
-    concluded, (event,) = after(running(attempts=2, cancel_requested=True), PutBack())
+    concluded, (event,) = after(running(attempts=2, cancel_requested=True), Requeued())
     assert (concluded.status, concluded.attempts, type(event)) == (CANCELLED, 2, TaskCancelled)
 
 
@@ -137,7 +137,7 @@ def test_a_put_back_is_as_if_the_attempt_had_not_been_unless_a_cancellation_was_
     ],
 )
 def test_an_interruption(attempts, interruptions, *, requested, rule, expected):
-    """S7.2, S7.10: counted, then retried, failed, cancelled or put back."""
+    """S7.2, S7.10: counted, then retried, failed, cancelled or requeued."""
     task = running(
         attempts=attempts,
         interruptions=interruptions,
@@ -163,8 +163,8 @@ def test_an_interruption(attempts, interruptions, *, requested, rule, expected):
 @pytest.mark.parametrize("status", [status for status in TaskStatus if status is not RUNNING])
 def test_an_outcome_of_a_task_that_is_not_running_changes_nothing(status):
     """S6.1, S7.12: a late outcome is refused, whatever it says."""
-    for outcome in (Completed(), HandedOff(reference="ref"), PutBack()):
-        step = new_step()
+    for outcome in (Completed(), HandedOff(reference="ref"), Requeued()):
+        tx = new_transaction()
         with pytest.raises(TaskStateError):
-            conclude(step, record("t", "dep", status=status), outcome, at=NOW)
-        assert (step.records, step.events()) == ({}, [])
+            conclude(tx, record("t", "dep", status=status), outcome, at=NOW)
+        assert (tx.records, tx.events()) == ({}, [])

@@ -9,7 +9,7 @@ from durable_queue._core import dependencies, transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
 from durable_queue.outcomes import Completed, Failed
-from tests.core.world import CANCEL, NOW, POLICIES, World, expected_status, new_step, record, stranded
+from tests.core.world import CANCEL, NOW, POLICIES, World, expected_status, new_transaction, record, stranded
 
 NAMES = "abcd"
 
@@ -42,19 +42,19 @@ def make_world(edges, policies):
     )
 
 
-def end(step, task, outcome):
+def end(tx, task, outcome):
     """End a task as its handler, or a user, would."""
     if outcome == "cancelled":
-        return step.finish(transitions.cancel(task, NOW))
+        return tx.finish(transitions.cancel(task, NOW))
     running = transitions.claim(task, NOW)
     if outcome == "completed":
-        return conclude(step, running, Completed(), at=NOW)
+        return conclude(tx, running, Completed(), at=NOW)
     failure = TaskFailure(error="no", error_type="ValueError", failed_at=NOW, attempt=1)
-    return conclude(step, running, Failed(failure=failure), at=NOW)
+    return conclude(tx, running, Failed(failure=failure), at=NOW)
 
 
 def steps(statuses, *, users_cancel, pairs):
-    """Everything that can happen next: one end, or two in one step."""
+    """Everything that can happen next: one end, or two in one transaction."""
     ready = [name for name, status in statuses.items() if status == "pending"]
     for name in ready:
         for outcome in ("completed", "failed"):
@@ -71,7 +71,7 @@ def steps(statuses, *, users_cancel, pairs):
 
 
 def walk(edges, policies, *, users_cancel, pairs, alone):
-    """Go every way through a world and compare each step with the oracle; return how many steps there were."""
+    """Go every way through a world and compare each transaction with the oracle; return their number."""
     seen = set()
     todo = [({}, make_world(edges, policies).stored)]
     count = 0
@@ -80,13 +80,13 @@ def walk(edges, policies, *, users_cancel, pairs, alone):
         statuses = {name: task.status.value for name, task in stored.items()}
         for ends in steps(statuses, users_cancel=users_cancel, pairs=pairs):
             world = World(*stored.values())
-            step = new_step()
-            finished = [end(step, stored[name], outcome) for name, outcome in ends.items()]
-            world.run(settle(step, finished, alone=alone), step)
-            check_writes(world, step)
+            tx = new_transaction()
+            finished = [end(tx, stored[name], outcome) for name, outcome in ends.items()]
+            world.run(settle(tx, finished, alone=alone), tx)
+            check_writes(world, tx)
             now_ended = ended | ends
             expected = {name: expected_status(name, edges, policies, now_ended) for name in edges}
-            check_step(world, step, stored, expected=expected, ended=now_ended, ends=ends)
+            check_step(world, tx, stored, expected=expected, ended=now_ended, ends=ends)
             count += 1
             key = tuple(sorted(now_ended.items()))
             if key not in seen:
@@ -95,14 +95,14 @@ def walk(edges, policies, *, users_cancel, pairs, alone):
     return count
 
 
-def check_writes(world, step):
+def check_writes(world, tx):
     """S4.7: wherever the write stops, no task waits although its verdict is due."""
-    for change in step.changes():
+    for change in tx.changes():
         world.write_one(change)
-        assert not list(stranded(world.stored)), [change.task.id for change in step.changes()]
+        assert not list(stranded(world.stored)), [change.task.id for change in tx.changes()]
 
 
-def check_step(world, step, before, *, expected, ended, ends):
+def check_step(world, tx, before, *, expected, ended, ends):
     for name, task in world.stored.items():
         assert task.status.value == expected[name]
         if task.status == before[name].status:
@@ -111,7 +111,7 @@ def check_step(world, step, before, *, expected, ended, ends):
         elif name not in ends:
             assert task.attempts == 0
             check_cause(task, world.stored, ended)
-    check_events(step, before, world.stored, ends)
+    check_events(tx, before, world.stored, ends)
 
 
 def check_cause(task, stored, ended):
@@ -131,10 +131,10 @@ def check_cause(task, stored, ended):
     assert possible[failure.error] == failure.cause_task_id
 
 
-def check_events(step, before, stored, ends):
+def check_events(tx, before, stored, ends):
     """S4.8: one event for each end and no more, each after that of the task that it was settled by."""
     announced = []
-    for event in step.events():
+    for event in tx.events():
         name = event.task_id
         status = stored[name].status
         assert {TaskStatus.CANCELLED: TaskCancelled, TaskStatus.FAILED: TaskFailed}.get(
@@ -150,7 +150,7 @@ def check_events(step, before, stored, ends):
 
 @pytest.fixture(params=["whole levels", "slices of one"])
 def slices(request, monkeypatch):
-    """Lets cascades be judged a level at once, or task by task."""
+    """Lets cascades be evaluated a level at once, or task by task."""
     if request.param == "slices of one":
         monkeypatch.setattr(dependencies, "EDGES_PER_SLICE", 1)
 

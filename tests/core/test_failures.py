@@ -56,7 +56,7 @@ def ended(status, error_type, error="", **fields):
     ),
 )
 def test_the_record_tells_the_reason(task, reason):
-    """S16.9: by status, last failure, attempts and policy, so that old records and new ones are judged alike."""
+    """S16.9: by status, last failure, attempts and policy, so that old records and new ones are evaluated alike."""
     assert reason_of(attrs.evolve(task, type="work")) is reason
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from durable_queue import RetryPolicy, TaskFailure, TaskStateError, TaskStatus
 from durable_queue._core.operations import reopen
-from tests.core.world import EARLIER, FAIL, NOW, RUN, World, new_step, record, stranded
+from tests.core.world import EARLIER, FAIL, NOW, RUN, World, new_transaction, record, stranded
 
 COMPLETED, FAILED, CANCELLED = TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED
 
@@ -28,10 +28,10 @@ def cascaded(task_id, *depends_on, cause, **fields):
 
 def retry(world, task_id, *, dependents=True):
     """Decide and store; return the ids in the order of the write, which must be safe wherever it stops."""
-    step = new_step()
-    assert world.run(reopen(step, task_id, retry_policy=None, dependents=dependents), step) == task_id
+    tx = new_transaction()
+    assert world.run(reopen(tx, task_id, retry_policy=None, dependents=dependents), tx) == task_id
     written = []
-    for change in step.changes():
+    for change in tx.changes():
         world.write_one(change)
         assert not list(stranded(world.stored))
         written.append(change.task.id)
@@ -40,9 +40,9 @@ def retry(world, task_id, *, dependents=True):
 
 def refused(world, task_id, *, dependents=True):
     """Return why a retry is refused; the stored records are as they were."""
-    step, before = new_step(), dict(world.stored)
+    tx, before = new_transaction(), dict(world.stored)
     with pytest.raises(TaskStateError) as caught:
-        world.run(reopen(step, task_id, retry_policy=None, dependents=dependents), step)
+        world.run(reopen(tx, task_id, retry_policy=None, dependents=dependents), tx)
     assert world.stored == before
     return str(caught.value)
 
@@ -63,7 +63,7 @@ def test_only_failed_and_cancelled_tasks_are_reopened(status):
 
 
 def test_it_waits_while_a_dependency_is_active_and_is_refused_while_one_has_not_completed():
-    """S6.3, S4.1: judged again at retry; the message names the dependency and its status."""
+    """S6.3, S4.1: evaluated again at retry; the message names the dependency and its status."""
     active = [status for status in TaskStatus if not status.is_terminal]
     for status in active:
         world = World(record("z"), record("a", "z", status=status), failed("t", "a"))
@@ -139,9 +139,9 @@ def test_a_diamond_comes_back_whole():
 def test_a_new_policy_is_for_the_task_and_not_for_its_dependents():
     """S6.3: `retry_policy` replaces that of the task asked for."""
     fixed = RetryPolicy.fixed(max_attempts=4, delay=NOW - EARLIER)
-    world, step = World(failed("p"), cascaded("c", "p", cause="p")), new_step()
-    world.run(reopen(step, "p", retry_policy=fixed, dependents=True), step)
-    world.write(step)
+    world, tx = World(failed("p"), cascaded("c", "p", cause="p")), new_transaction()
+    world.run(reopen(tx, "p", retry_policy=fixed, dependents=True), tx)
+    world.write(tx)
     assert [world.stored[name].retry_policy for name in "pc"] == [fixed, RetryPolicy.none()]
 
 
@@ -171,9 +171,9 @@ def test_a_join_of_many_branches_is_judged_when_it_is_met_and_when_all_are_back(
         *(cascaded(name, dependency, cause="p") for dependency, name in zip(before, branches, strict=False)),
         cascaded("join", *branches, *(["q"] if is_blocked else []), cause="p"),
     )
-    step = new_step()
-    world.run(reopen(step, "p", retry_policy=None, dependents=True), step)
-    world.write(step)
+    tx = new_transaction()
+    world.run(reopen(tx, "p", retry_policy=None, dependents=True), tx)
+    world.write(tx)
 
     assert world.statuses()["join"] == ("cancelled" if is_blocked else "waiting")
     assert all(world.statuses()[name] == "waiting" for name in branches)
@@ -185,13 +185,16 @@ def test_a_join_of_many_branches_is_judged_when_it_is_met_and_when_all_are_back(
 
 @pytest.mark.parametrize(("joins", "width"), [(1, 3500), (20, 500)])
 def test_wide_joins_are_judged_in_slices(joins, width):
-    """S4.9: the loop has turns while tasks with thousands of dependencies are judged."""
+    """S4.9: the loop has turns while tasks with thousands of dependencies are evaluated."""
     others = [f"o{n}" for n in range(width)]
     names = [f"join{n}" for n in range(joins)]
-    world, step = World(failed("p"), *(cascaded(name, "p", *others, cause="p") for name in names)), new_step()
+    world, tx = (
+        World(failed("p"), *(cascaded(name, "p", *others, cause="p") for name in names)),
+        new_transaction(),
+    )
     world.stored.update({name: record(name, status=COMPLETED, attempts=1) for name in others})
-    world.run(reopen(step, "p", retry_policy=None, dependents=True), step)
-    world.write(step)
+    world.run(reopen(tx, "p", retry_policy=None, dependents=True), tx)
+    world.write(tx)
 
     assert all(world.statuses()[name] == "waiting" for name in names)
     assert {world.reads[name] for name in others} == {joins}
@@ -200,7 +203,7 @@ def test_wide_joins_are_judged_in_slices(joins, width):
 
 
 def test_what_an_expired_holder_takes_with_it_does_not_let_a_join_come_back():
-    """S6.8, S8.3: a branch that has come back and is ended in the same step blocks the join again."""
+    """S6.8, S8.3: a branch that has come back and is ended in the same transaction blocks the join again."""
     world = World(
         failed("p"),
         record("h", status=TaskStatus.PENDING, deduplication_key="k", expires_at=EARLIER),

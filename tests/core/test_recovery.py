@@ -7,7 +7,7 @@ from durable_queue import TaskFailure, TaskStatus
 from durable_queue._core import transitions
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.recovery import review
-from tests.core.world import EARLIER, NOW, World, new_step, record
+from tests.core.world import EARLIER, NOW, World, new_transaction, record
 
 
 def parked(name, **fields):
@@ -20,11 +20,11 @@ def test_only_what_can_run_now_is_unparked():
     """S16.4: what still cannot run is not written again at every start, and a hold by the user stays."""
     mine, theirs, held = parked("mine"), parked("theirs"), record("held", held=True)
     held_since = transitions.hold(parked("held since"), EARLIER)
-    world, step = World(mine, theirs, held, held_since), new_step()
+    world, tx = World(mine, theirs, held, held_since), new_transaction()
 
-    world.run(review(step, ["mine", "theirs", "held", "held since"], lambda task: task.id != "theirs"), step)
+    world.run(review(tx, ["mine", "theirs", "held", "held since"], lambda task: task.id != "theirs"), tx)
 
-    assert step.records == {"mine": attrs.evolve(record("mine"), updated_at=NOW)}
+    assert tx.records == {"mine": attrs.evolve(record("mine"), updated_at=NOW)}
 
 
 @pytest.mark.parametrize("kept", [0, 1, 2])

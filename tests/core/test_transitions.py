@@ -24,8 +24,8 @@ MOVES = {
     "expire": (lambda task: transitions.expire(task, NOW), {W, P, S}, CANCELLED),
     "request_cancel": (lambda task: transitions.request_cancel(task, NOW), {R}, R),
     "hand_off": (lambda task: transitions.hand_off(task, "ref", None, NOW), {R}, R),
-    "release": (lambda task: transitions.release(task, NOW), {W}, P),
-    "put_back": (lambda task: transitions.put_back(task, NOW), {R}, P),
+    "unblock": (lambda task: transitions.unblock(task, NOW), {W}, P),
+    "requeue": (lambda task: transitions.requeue(task, NOW), {R}, P),
     "reopen to pending": (lambda task: transitions.reopen(task, P, NOW), {FAILED, CANCELLED}, P),
     "reopen to waiting": (lambda task: transitions.reopen(task, W, NOW), {FAILED, CANCELLED}, W),
 }
@@ -77,14 +77,14 @@ def test_a_claim_counts_the_attempt_and_ends_the_last_hand_off():
 def test_a_release_keeps_the_earliest_start():
     """S4.2, S2.5: a released task stays scheduled until its run_at."""
     later = NOW + timedelta(hours=1)
-    released = transitions.release(record("t", "dep", next_attempt_at=later), NOW)
+    released = transitions.unblock(record("t", "dep", next_attempt_at=later), NOW)
     assert (released.status, released.next_attempt_at) == (P, later)
 
 
 def test_a_task_that_is_put_back_has_not_used_the_attempt_and_no_longer_expires():
-    """S7.11, S8.1: a put-back takes the attempt off again and clears expires_at."""
+    """S7.11, S8.1: a requeueing takes the attempt off again and clears expires_at."""
     task = record("t", status=R, attempts=1, expires_at=NOW + timedelta(hours=1))
-    back = transitions.put_back(task, NOW)
+    back = transitions.requeue(task, NOW)
     assert (back.attempts, back.expires_at) == (0, None)
 
 

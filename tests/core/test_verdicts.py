@@ -7,8 +7,15 @@ from itertools import permutations, product
 import pytest
 
 from durable_queue import DependencyFailurePolicy, TaskFailure, TaskStatus
-from durable_queue._core.dependencies import Blocked, Fact, Free, end_blocked, fact_of, judge
-from tests.core.world import CANCEL, FAIL, NOW, POLICIES, RUN, new_step, record
+from durable_queue._core.dependencies import (
+    Blocked,
+    DependencyState,
+    Verdict,
+    end_blocked,
+    evaluate,
+    state_of,
+)
+from tests.core.world import CANCEL, FAIL, NOW, POLICIES, RUN, new_transaction, record
 
 # None stands for a dependency that is not stored.
 STATES = (*TaskStatus, None)
@@ -24,7 +31,7 @@ def verdict_by_the_clauses(policy: DependencyFailurePolicy, states: tuple[TaskSt
     return "release" if ACTIVE.isdisjoint(states) else "wait"
 
 
-def name_of(verdict: Free | Blocked) -> str:
+def name_of(verdict: Verdict | Blocked) -> str:
     return "end" if isinstance(verdict, Blocked) else verdict.value
 
 
@@ -34,23 +41,23 @@ def test_every_combination_of_states_has_the_verdict_of_the_clauses(
     policy: DependencyFailurePolicy, size: int
 ) -> None:
     """S4.2, S4.3, S4.4: for every state of every dependency, in every order of depends_on."""
-    for states in product(STATES, repeat=size):
+    for statuses in product(STATES, repeat=size):
         names = [f"d{n}" for n in range(size)]
-        facts = {name: Fact(state, name) for name, state in zip(names, states, strict=True)}
+        states = {name: DependencyState(state, name) for name, state in zip(names, statuses, strict=True)}
         for order in permutations(names):
             task = record("t", *order, on_dependency_failure=policy)
-            verdict = judge(task, facts)
-            assert name_of(verdict) == verdict_by_the_clauses(policy, states)
+            verdict = evaluate(task, states)
+            assert name_of(verdict) == verdict_by_the_clauses(policy, statuses)
             if isinstance(verdict, Blocked):
-                blocking = [name for name in order if facts[name].status in NOT_COMPLETED]
-                assert (verdict.by, verdict.fact) == (blocking[0], facts[blocking[0]])
+                blocking = [name for name in order if states[name].status in NOT_COMPLETED]
+                assert (verdict.by, verdict.state) == (blocking[0], states[blocking[0]])
 
 
 def test_the_state_of_the_dependent_itself_does_not_matter() -> None:
-    """S4.1: judged when waiting and again at retry, by the same rule."""
-    facts = {"a": Fact(TaskStatus.COMPLETED, "a")}
+    """S4.1: evaluated when waiting and again at retry, by the same rule."""
+    states = {"a": DependencyState(TaskStatus.COMPLETED, "a")}
     for status in TaskStatus:
-        assert judge(record("t", "a", status=status), facts) is Free.RELEASE
+        assert evaluate(record("t", "a", status=status), states) is Verdict.RELEASE
 
 
 @pytest.mark.parametrize("status", STATES)
@@ -58,9 +65,9 @@ def test_the_failure_names_the_dependency_its_status_and_the_root(status: TaskSt
     """S4.5: DependencyFailedError with the blocking dependency, its status and the root; no attempt is counted."""
     if status not in NOT_COMPLETED:
         return
-    step = new_step()
+    tx = new_transaction()
     task = record("t", "a", on_dependency_failure=FAIL)
-    ended = end_blocked(step, task, Blocked("a", Fact(status, "root")))
+    ended = end_blocked(tx, task, Blocked("a", DependencyState(status, "root")))
     assert ended.last_failure == TaskFailure(
         error=f"dependency 'a' is {'missing' if status is None else status.value}",
         error_type="DependencyFailedError",
@@ -79,7 +86,7 @@ def test_the_root_is_inherited_only_from_a_dependency_failure() -> None:
     )
     other = TaskFailure(error="x", error_type="ValueError", failed_at=NOW, attempt=1, cause_task_id="root")
     causes = {
-        failure.error_type + str(failure.cause_task_id): fact_of(
+        failure.error_type + str(failure.cause_task_id): state_of(
             "a", record("a", status=TaskStatus.FAILED, last_failure=failure)
         ).cause
         for failure in (own, inherited, other)
@@ -89,14 +96,14 @@ def test_the_root_is_inherited_only_from_a_dependency_failure() -> None:
         "DependencyFailedErrorroot": "root",
         "ValueErrorroot": "a",
     }
-    assert fact_of("gone", None) == Fact(None, "gone")
+    assert state_of("gone", None) == DependencyState(None, "gone")
 
 
 def test_run_is_the_only_policy_that_waits_past_a_failure() -> None:
     """S4.3: cancel and fail do not wait for the other dependencies, run does."""
-    facts = {"a": Fact(TaskStatus.FAILED, "a"), "b": Fact(TaskStatus.RUNNING, "b")}
+    states = {"a": DependencyState(TaskStatus.FAILED, "a"), "b": DependencyState(TaskStatus.RUNNING, "b")}
     verdicts = {
-        policy: name_of(judge(record("t", "a", "b", on_dependency_failure=policy), facts))
+        policy: name_of(evaluate(record("t", "a", "b", on_dependency_failure=policy), states))
         for policy in POLICIES
     }
     assert verdicts == {CANCEL: "end", FAIL: "end", RUN: "wait"}
@@ -105,8 +112,8 @@ def test_run_is_the_only_policy_that_waits_past_a_failure() -> None:
 @pytest.mark.parametrize("policy", POLICIES)
 def test_a_dependency_whose_record_cannot_be_read_is_waited_for(policy: DependencyFailurePolicy) -> None:
     """S7.3: nobody can say how it ended, so nothing is decided because of it; another one may still decide."""
-    unreadable = Fact(None, "a", is_readable=False)
+    unreadable = DependencyState(None, "a", is_readable=False)
     task = record("t", "a", "b", on_dependency_failure=policy)
-    assert judge(task, {"a": unreadable, "b": Fact(TaskStatus.COMPLETED, "b")}) is Free.WAIT
-    verdict = judge(task, {"a": unreadable, "b": Fact(TaskStatus.FAILED, "b")})
+    assert evaluate(task, {"a": unreadable, "b": DependencyState(TaskStatus.COMPLETED, "b")}) is Verdict.WAIT
+    verdict = evaluate(task, {"a": unreadable, "b": DependencyState(TaskStatus.FAILED, "b")})
     assert name_of(verdict) == ("wait" if policy is RUN else "end")

@@ -4,8 +4,8 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 
 from durable_queue import DependencyFailurePolicy, Save, StoredTask, TaskStatus, Update
-from durable_queue._core.dependencies import Fact
-from durable_queue._core.transaction import Step
+from durable_queue._core.dependencies import DependencyState
+from durable_queue._core.transaction import Transaction
 from durable_queue.errors import CorruptRecordError
 
 CANCEL, FAIL, RUN = DependencyFailurePolicy.CANCEL, DependencyFailurePolicy.FAIL, DependencyFailurePolicy.RUN
@@ -41,23 +41,23 @@ class World:
         self.reads = Counter()
         self.checkpoints = self.longest_run = self.dependent_queries = 0
 
-    def run(self, rule, step):
-        """Run a rule whose step lies over this world, and return what it returns; nothing is stored."""
-        step.storage = self
+    def run(self, rule, tx):
+        """Run a rule whose transaction lies over this world, and return what it returns; nothing is stored."""
+        tx.storage = self
         while True:
-            before = len(step.journal)
+            before = len(tx.journal)
             try:
                 rule.send(None)
             except StopIteration as stop:
                 return stop.value
             finally:
-                self.longest_run = max(self.longest_run, len(step.journal) - before)
+                self.longest_run = max(self.longest_run, len(tx.journal) - before)
             self.checkpoints += 1
 
     def decide(self, rule, *args, **options):
-        """Return the answer of a rule in a step of its own; nothing is stored."""
-        step = Step(self, NOW)
-        return self.run(rule(step, *args, **options), step)
+        """Return the answer of a rule in a transaction of its own; nothing is stored."""
+        tx = Transaction(self, NOW)
+        return self.run(rule(tx, *args, **options), tx)
 
     async def get(self, task_id):
         if task_id in self.unreadable:
@@ -93,9 +93,9 @@ class World:
     async def get_expired(self, now, limit):
         return [task for task in self.stored.values() if _is_overdue(task, now)][:limit]
 
-    def write(self, step):
-        """Store what a step has decided."""
-        for change in step.changes():
+    def write(self, tx):
+        """Store what a transaction has decided."""
+        for change in tx.changes():
             self.write_one(change)
 
     def write_one(self, change):
@@ -114,14 +114,14 @@ class World:
         return {task_id: task.status.name.lower() for task_id, task in self.stored.items()}
 
     def _has_other_active(self, task, ids):
-        # As the storage knows it: it has not seen the step.
+        # As the storage knows it: it has not seen the transaction.
         others = [self.stored.get(other) for other in task.depends_on if other not in ids]
         return any(other is not None and other.status not in TERMINAL for other in others)
 
 
-def new_step():
-    """Make an empty step at `NOW`."""
-    return Step(World(), NOW)
+def new_transaction():
+    """Make an empty transaction at `NOW`."""
+    return Transaction(World(), NOW)
 
 
 def expected_status(name, edges, policies, ended):
@@ -144,9 +144,9 @@ def in_order(task):
     return (task.created_at, task.sequence, task.id)
 
 
-def facts(**statuses):
-    """Make the facts of dependencies that ended by themselves."""
-    return {task_id: Fact(status, task_id) for task_id, status in statuses.items()}
+def states(**statuses):
+    """Make the states of dependencies that ended by themselves."""
+    return {task_id: DependencyState(status, task_id) for task_id, status in statuses.items()}
 
 
 def stranded(stored):

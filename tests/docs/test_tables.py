@@ -8,9 +8,9 @@ from itertools import product
 import pytest
 
 from durable_queue import DependencyFailurePolicy, TaskStatus
-from durable_queue._core.dependencies import Blocked, Fact, Free, end_blocked, judge
+from durable_queue._core.dependencies import Blocked, DependencyState, Verdict, end_blocked, evaluate
 from durable_queue._core.transitions import MOVES
-from tests.core.world import new_step, record
+from tests.core.world import new_transaction, record
 from tests.docs.pages import ROOT, prose_lines
 
 STATES = ROOT / "docs" / "explanation" / "design.md"
@@ -84,18 +84,20 @@ def test_each_verdict_of_the_table_is_that_of_the_code(row: list[str], column: i
         DependencyFailurePolicy.RUN,
     )[column - 2]
     for one, other in product(KINDS[row[0]], KINDS[row[1]]):
-        facts = {"a": Fact(one, "a"), "b": Fact(other, "b")}
+        facts = {"a": DependencyState(one, "a"), "b": DependencyState(other, "b")}
         for order in ("a", "b"), ("b", "a"):
             assert verdict(policy, facts, order) == row[column]
 
 
-def verdict(policy: DependencyFailurePolicy, facts: dict[str, Fact], order: tuple[str, str]) -> str:
+def verdict(
+    policy: DependencyFailurePolicy, facts: dict[str, DependencyState], order: tuple[str, str]
+) -> str:
     """What becomes of a dependent, in the words of the page."""
     task = record("t", *order, on_dependency_failure=policy)
-    judged = judge(task, facts)
+    judged = evaluate(task, facts)
     if isinstance(judged, Blocked):
-        return end_blocked(new_step(), task, judged).status.value
-    return {Free.WAIT: "waits", Free.RELEASE: "released"}[judged]
+        return end_blocked(new_transaction(), task, judged).status.value
+    return {Verdict.WAIT: "waits", Verdict.RELEASE: "released"}[judged]
 
 
 def test_the_columns_are_the_policies() -> None:

@@ -83,7 +83,8 @@ async def test_the_database_of_another_program_is_not_undone(tmp_path):
 
 DIES = """
     import asyncio, os, sys
-    from durable_queue_sqlite import SqliteQueueStorage, _opening
+    from durable_queue_sqlite import SqliteQueueStorage
+    from durable_queue_sqlite._file import opening
 
     def migrate(database, path, migrate=opening.migrate):
         commits = []

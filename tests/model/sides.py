@@ -312,7 +312,7 @@ class Side:
         while True:
             await settle()
             purging = self.queue._retention._purging
-            if self.queue._ledger.is_idle and (purging is None or purging.done()):
+            if self.queue._writer.is_idle and (purging is None or purging.done()):
                 break
             # Comes behind the step that is under way.
             await self.queue.get_tasks(limit=1)

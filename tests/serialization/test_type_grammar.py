@@ -1,4 +1,4 @@
-"""Random task classes and valid values for them come back equal (`type_grammar.py` makes them)."""
+"""Generated task classes come back equal; `python -m tests.serialization.test_type_grammar 10000` tries more."""
 
 import itertools
 import sys

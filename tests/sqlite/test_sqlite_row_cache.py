@@ -14,7 +14,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue_sqlite._sql.row_cache import MOST_ROWS, MOST_TEXT
+from durable_queue_sqlite._sql.row_cache import MAX_ROWS, MOST_TEXT
 from tests.sqlite.support import T0, execute, ids, on_connection, query, save_all, task, waiting
 
 pytestmark = pytest.mark.slow
@@ -310,10 +310,10 @@ async def test_a_save_of_what_is_known(storage, a):
 
 async def test_more_rows_than_are_known(storage):
     """C9.1: lists of more rows than are remembered are written like any other; the memory stays bounded."""
-    count = MOST_ROWS + 300
+    count = MAX_ROWS + 300
     records = [task(f"t{n:05}", sequence=n) for n in range(count)]
     await save_all(storage, records)
-    assert cached(storage) == {record.id for record in records[-MOST_ROWS:]}
+    assert cached(storage) == {record.id for record in records[-MAX_ROWS:]}
     steps = [
         lambda record: attrs.evolve(record, priority=record.sequence % 3),
         lambda record: attrs.evolve(record, payload={"n": record.sequence}, result=1),
@@ -324,7 +324,7 @@ async def test_more_rows_than_are_known(storage):
         records = [step(record) for record in records]
         await storage.apply([Update(record) for record in records])
         assert await storage.get_all() == records
-        assert len(cached(storage)) == MOST_ROWS
+        assert len(cached(storage)) == MAX_ROWS
     # The first ones are not known, the last ones are.
     await storage.apply([Delete(records[0].id), Delete(records[-1].id)])
     with pytest.raises(TaskNotFoundError):

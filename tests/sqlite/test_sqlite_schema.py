@@ -152,7 +152,7 @@ def test_a_migration_that_fails_changes_nothing(old):
 
 _KILLED = """
     import os, shutil, sqlite3, sys
-    from durable_queue_sqlite import _schema
+    from durable_queue_sqlite._sql import schema
 
     class Mortal(sqlite3.Connection):
         left = 0
@@ -204,10 +204,12 @@ def test_a_process_killed_before_any_statement_leaves_a_file_that_opens(old):
 
 _MIGRATE = """
     import asyncio, functools, sys
-    from durable_queue_sqlite import SqliteQueueStorage, _opening, _schema
+    from durable_queue_sqlite import SqliteQueueStorage
+    from durable_queue_sqlite._file import opening
+    from durable_queue_sqlite._sql import schema
 
-    _opening.MIGRATIONS = eval(sys.argv[2])
-    _opening.migrate = functools.partial(schema.migrate, migrations=_opening.MIGRATIONS)
+    opening.MIGRATIONS = eval(sys.argv[2])
+    opening.migrate = functools.partial(schema.migrate, migrations=opening.MIGRATIONS)
 
     async def main():
         print("ready", flush=True)

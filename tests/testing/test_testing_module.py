@@ -186,7 +186,7 @@ def test_the_tools_need_no_test_framework():
         "import durable_queue.testing\n"
         "print(*sorted(durable_queue.testing.__all__))\n"
     )
-    names = subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[1], text=True)
+    names = subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[2], text=True)
 
     assert names.split() == sorted(testing.__all__)
     assert "crash" in testing.__all__

@@ -176,7 +176,7 @@ async def live(folder: Path, script: Script, death: Death, *, patient: bool) -> 
     death.last_words = lambda: journal.note("death", writes=death.writes)
     death.watch()
     # Small, so that a process can die between two batches.
-    recovery.RECOVERY_BATCH = operations.PURGE_BATCH = timers.CHORE_BATCH = 2
+    recovery.RECOVERY_BATCH = operations.PURGE_BATCH = timers.HOUSEKEEPING_BATCH = 2
     # What is committed outlives the process in either mode; FULL would only add the disk's time to each write.
     async with SqliteQueueStorage(folder / "queue.db", synchronous="NORMAL") as storage:
         life = Life(storage, journal, clock, patient=patient)

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from durable_queue._core.failures import no_handler
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._engine.attempts.backend import current_backend
 from durable_queue._engine.attempts.context import TaskContext
@@ -37,14 +37,14 @@ from durable_queue.errors import (
     TaskTimeoutError,
     UnknownTaskTypeError,
 )
-from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed, PutBack
+from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed, Requeued
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import StoredTask
 
-Report: TypeAlias = Callable[[Step], Outcome]
-"""Makes the outcome that outside work has reported early, for the step that stores it."""
+Report: TypeAlias = Callable[[Transaction], Outcome]
+"""Makes the outcome that outside work has reported early, for the transaction that stores it."""
 
-LAST_SECOND = timedelta(seconds=1)
+CLEANUP_GRACE = timedelta(seconds=1)
 """How long a cancelled handler may clean up before it is cancelled again or abandoned."""
 
 
@@ -67,14 +67,14 @@ class Attempt:
     """A claimed task and its handler.
 
     Attributes:
-        task: the record as it is stored; kept current by the ledger, so that an outcome needs no read-back.
+        task: the record as it is stored; kept current by the writer, so that an outcome needs no read-back.
         outcome: how it ended; None while it runs, and if the program exits meanwhile.
         is_being_written: whether the outcome is part of a write under way, so that it cannot change any more.
         early_report: a hand-off report that came before the handler returned, and the future of its answer.
         is_late: whether it has taken longer than the `timeout` of its type.
         raised_at: the file and line where the handler's error was raised; None without one.
         is_in_thread: whether the handler runs or is about to run in a thread, which cannot be cancelled.
-        is_spared: whether a second cancellation is delayed by `LAST_SECOND`.
+        is_spared: whether a second cancellation is delayed by `CLEANUP_GRACE`.
     """
 
     outcome: Outcome | None = None
@@ -101,7 +101,9 @@ class Attempt:
         self._type = task_type
         self._services = services
         self._clock = services.clock
-        self._start = services.flow.expect(task) if services.flow.is_limited or task.expires_at else None
+        self._start = (
+            services.limiter.expect(task) if services.limiter.is_limited or task.expires_at else None
+        )
         self._began = self._clock.monotonic()
         self._runner = asyncio.Task(self._main(), name=f"durable_queue {task.type} {task.id}")
         self._runner.add_done_callback(self._on_runner_done)
@@ -135,7 +137,7 @@ class Attempt:
             try:
                 outcome = await self._run()
             finally:
-                if (backend.steps is not None or backend.new_steps) and not process.is_parent:
+                if (backend.steps is not None or backend.new_steps) and not process.in_forked_child:
                     await self._finish_steps(has_returned=outcome is not None)
             self.outcome = outcome
         except BaseException as error:
@@ -155,7 +157,7 @@ class Attempt:
             raise UnknownTaskTypeError(no_handler(self.task.type))
         instance = task_type.decode(self.task)
         if self._start is not None and self._start.is_late:
-            return PutBack(has_started=False)
+            return Requeued(has_started=False)
         self._in_handler = True
         if task_type.runner is not None:
             value = await task_type.runner.run(
@@ -264,7 +266,7 @@ class Attempt:
         if skipped := skipped_outcome(error):
             return skipped
         if self._stopped is Stopped.GRACE:
-            return PutBack()
+            return Requeued()
         if self._stopped is Stopped.TIMEOUT and self._in_handler:
             limit = task_type.timeout if task_type is not None else None
             timeout = TaskTimeoutError(f"the attempt took longer than {limit}").with_traceback(
@@ -275,7 +277,9 @@ class Attempt:
             error = timeout
         at, duration = self._clock.now(), self._elapsed()
         if self._in_handler and task_type is not None:
-            return handler_outcome(self.task, task_type, error, self._services.flow, at=at, duration=duration)
+            return handler_outcome(
+                self.task, task_type, error, self._services.limiter, at=at, duration=duration
+            )
         kind = own_kind(error)
         # A bad payload, an unencodable result or a missing handler: a retry would fail the same way.
         return failed_outcome(
@@ -291,7 +295,7 @@ class Attempt:
     def stop(self, why: Stopped) -> None:
         """Cancel the handler's coroutine, once for each reason; a thread cannot be stopped and sees the flag (S5.7).
 
-        While the handler cleans up after an earlier cancellation, a further one waits for `LAST_SECOND`.
+        While the handler cleans up after an earlier cancellation, a further one waits for `CLEANUP_GRACE`.
         """
         self._backend.ask_to_end()
         if why in self._stop_reasons:
@@ -303,7 +307,7 @@ class Attempt:
             self._cancel()
         elif self.is_running and not self.is_in_thread:
             self.is_spared = True
-            self._timers += (self._clock.call_later(LAST_SECOND, self._cancel),)
+            self._timers += (self._clock.call_later(CLEANUP_GRACE, self._cancel),)
 
     def _cancel(self) -> None:
         if self.is_in_thread:
@@ -324,7 +328,7 @@ class Attempt:
         self._runner.cancel()
 
     def conclusion(
-        self, step: Step, draw_jitter: Callable[[], float]
+        self, tx: Transaction, draw_jitter: Callable[[], float]
     ) -> tuple[StoredTask, Outcome, datetime, float]:
         """Return the running record, the outcome, its time and its jitter, for a write that begins now.
 
@@ -334,13 +338,13 @@ class Attempt:
         assert outcome is not None
         self.is_being_written = True
         if self._ended_at is None:
-            self._ended_at = step.now
+            self._ended_at = tx.now
             if not isinstance(outcome, Completed):
                 self._jitter = draw_jitter()
         if self.early_report is not None and isinstance(outcome, HandedOff) and not task.cancel_requested:
             # The reference stays on the record, so that a repeated report is recognised.
             task = changed(task, hand_off_reference=outcome.reference, hand_off_deadline=outcome.deadline)
-            outcome = self.early_report[0](step)
+            outcome = self.early_report[0](tx)
         return task, outcome, self._ended_at, self._jitter
 
     def on_written(self) -> None:

@@ -66,7 +66,7 @@ class TaskContext:
         """Raise if the task was asked to stop; call it between two parts of long work.
 
         Raises:
-            TaskCancelledError: it was. Let the error propagate: after a stop of the queue the task is put back,
+            TaskCancelledError: it was. Let the error propagate: after a stop of the queue the task is requeued,
                 after its time-out the attempt fails, and otherwise the task is cancelled.
         """
         if self.cancellation_requested:

@@ -8,7 +8,7 @@ import attrs
 
 from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
-from durable_queue._engine.limits.limiter import Flow
+from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.registry import TaskType
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
 from durable_queue._util.json_text import JsonText
@@ -19,7 +19,7 @@ from durable_queue.errors import (
     TaskCancelledError,
     UnknownTaskTypeError,
 )
-from durable_queue.outcomes import Completed, Deferred, Failed, Outcome
+from durable_queue.outcomes import Completed, Failed, GateClosed, Outcome
 from durable_queue.tasks import StoredTask
 
 
@@ -27,7 +27,7 @@ def handler_outcome(
     task: StoredTask,
     task_type: TaskType,
     error: BaseException,
-    flow: Flow,
+    limiter: Limiter,
     *,
     at: datetime,
     duration: timedelta | None,
@@ -36,12 +36,12 @@ def handler_outcome(
     if skipped := skipped_outcome(error):
         return skipped
     original = original_of(error)
-    outcome: Deferred | Failed
+    outcome: GateClosed | Failed
     if gates := task_type.gates_for(original):
         for gate in gates:
             # Close it now, so that no task that requires it starts before this outcome is written.
-            flow.close_gate(gate)
-        outcome = Deferred(failure=failure_of(original, at=at, attempt=task.attempts), duration=duration)
+            limiter.close_gate(gate)
+        outcome = GateClosed(failure=failure_of(original, at=at, attempt=task.attempts), duration=duration)
     else:
         outcome = failed_outcome(task, task_type, original, at=at, duration=duration)
     if isinstance(error, RaisedElsewhere):

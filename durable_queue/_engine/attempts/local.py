@@ -36,7 +36,7 @@ from durable_queue.tasks import StoredTask
 if TYPE_CHECKING:
     from durable_queue._engine.attempts.step_store import StepStore
     from durable_queue._engine.attempts.steps import Steps
-    from durable_queue._engine.limits.limiter import Flow
+    from durable_queue._engine.limits.limiter import Limiter
 
 T = TypeVar("T")
 
@@ -51,7 +51,7 @@ class Services:
     storage: QueueStorage
     clock: QueueClock
     faults: Faults
-    flow: Flow
+    limiter: Limiter
     progress: ProgressBoard
     converter: cattrs.Converter
     is_started: Callable[[], bool]

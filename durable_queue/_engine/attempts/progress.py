@@ -9,7 +9,7 @@ from datetime import timedelta
 from functools import partial
 from typing import NamedTuple
 
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import storable
 from durable_queue._util.loops import call_in
 from durable_queue.clock import QueueClock, TimerHandle
@@ -108,9 +108,9 @@ class ProgressBoard:
         entry.is_pending = True
         call_in(loop, self._publish_when_due, entry)
 
-    def observe(self, step: Step) -> None:
-        """Publish the pending reports of the tasks in a stored step, and drop the attempts that have ended."""
-        for task_id, task in step.records.items():
+    def observe(self, tx: Transaction) -> None:
+        """Publish the pending reports of the tasks in a stored transaction, and drop the attempts that have ended."""
+        for task_id, task in tx.records.items():
             entry = self.entries.get(task_id)
             if entry is None:
                 continue

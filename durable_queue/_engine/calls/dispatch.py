@@ -1,4 +1,4 @@
-"""Where a verb is carried out: here if the consumer claim is to be had, else by a request to its holder (S19.3)."""
+"""Where an operation runs: here if the consumer lock is free or ours, else by a request to its holder (S19.3)."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from typing import Any, TypeVar, cast, get_args
 
 import cattrs
 
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
-from durable_queue._engine.calls.operations import VERBS, Engine, Progress, Question, Verb
+from durable_queue._engine.calls.operations import OPERATIONS, Engine, Operation, Progress, Query
 from durable_queue._engine.faults import Faults, is_locked
-from durable_queue._engine.loop.writer import Caller, Ledger
+from durable_queue._engine.loop.writer import Caller, Writer
 from durable_queue._util.error_json import error_from_json, error_to_json
 from durable_queue.errors import (
     QueueClosedError,
@@ -33,23 +33,23 @@ from durable_queue.tasks import StoredTask, TaskFailure
 
 T = TypeVar("T")
 
-QUESTION_SECONDS = 1.0
-"""How long the consumer has to answer a question."""
+QUERY_SECONDS = 1.0
+"""How long the consumer has to answer a query."""
 
 PROGRESS_SECONDS = 5.0
 """How long the consumer's answer about progress stays valid."""
 
 
 class Dispatcher:
-    """Sends this queue's verbs, and carries out the requests of others."""
+    """Sends this queue's operations, and carries out the requests of others."""
 
-    def __init__(self, storage: QueueStorage, ledger: Ledger, faults: Faults, engine: Engine) -> None:
+    def __init__(self, storage: QueueStorage, writer: Writer, faults: Faults, engine: Engine) -> None:
         self._storage = storage
-        self._ledger = ledger
+        self._writer = writer
         self._faults = faults
         self._engine = engine
         self._worker = engine.worker
-        self._local = Caller(ledger)
+        self._local = Caller(writer)
         self._jobs: dict[str, asyncio.Task[None]] = {}
         self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
@@ -58,43 +58,43 @@ class Dispatcher:
 
     # The caller's side
 
-    async def call(self, verb: Verb[T], check_open: Callable[[], None]) -> T:
-        """Return the answer of a verb that changes stored tasks."""
+    async def call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
+        """Return the answer of an operation that changes stored tasks."""
         check_open()
         ended = asyncio.get_running_loop().create_future()
         if self._storage.consumer_mailbox is not None and not self._worker.is_started:
             self._calls.add(ended)
         try:
-            return await self._call(verb, check_open)
+            return await self._call(operation, check_open)
         finally:
             self._calls.discard(ended)
             ended.set_result(None)
 
-    async def _call(self, verb: Verb[T], check_open: Callable[[], None]) -> T:
+    async def _call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
         try:
-            while isinstance(answer := await verb.run(self._engine, self._local), Verb):
-                verb = answer
+            while isinstance(answer := await operation.run(self._engine, self._local), Operation):
+                operation = answer
                 check_open()
         except QueueInUseError:
             if self._storage.consumer_mailbox is None:
                 raise
         else:
             return answer
-        await verb.prepare_request(self._engine, self._storage)
-        return await self._send(verb, self._serve_if_possible)
+        await operation.prepare_request(self._engine, self._storage)
+        return await self._send(operation, self._serve_if_possible)
 
     async def close(self) -> None:
         """Give the waiting callers a moment for their answers, then one to withdraw before the storage is closed."""
         for _ in range(2):
             if self._calls:
-                await asyncio.wait(self._calls, timeout=QUESTION_SECONDS)
+                await asyncio.wait(self._calls, timeout=QUERY_SECONDS)
             self._is_closed = True
         self.stop()
 
-    async def ask(self, question: Question[T]) -> tuple[T | None, Consumer | None]:
+    async def ask(self, query: Query[T]) -> tuple[T | None, Consumer | None]:
         """Return the answer of another queue that consumes the store, None if there is none in time, and who it is."""
         mailbox, consumer = self._storage.consumer_mailbox, None
-        if mailbox is None or self._ledger.has_consumer:
+        if mailbox is None or self._writer.has_consumer:
             return None, None
         waited, is_late = Stopwatch(self._engine.clock), False
 
@@ -102,8 +102,8 @@ class Dispatcher:
             nonlocal is_late
             if is_late:
                 raise TimeoutError
-            is_late = waited.seconds >= QUESTION_SECONDS
-            self._wake_neighbour()
+            is_late = waited.seconds >= QUERY_SECONDS
+            self._wake_other_queue()
 
         try:
             consumer = await mailbox.consumer()
@@ -111,7 +111,7 @@ class Dispatcher:
                 return None, None
             if not mailbox.allows_questions:
                 return None, consumer
-            return await self._send(question, meanwhile), consumer
+            return await self._send(query, meanwhile), consumer
         except (TimeoutError, QueueInUseError, StorageError):
             return None, consumer
 
@@ -141,29 +141,29 @@ class Dispatcher:
             return None
         return self._progress[0].get(task_id)
 
-    async def _send(self, verb: Verb[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
+    async def _send(self, operation: Operation[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
         asking = self._mailbox.ask(
-            verb.name,
-            _converter().unstructure(verb),
+            operation.name,
+            _converter().unstructure(operation),
             clock=self._engine.clock,
             meanwhile=meanwhile,
-            is_repeatable=isinstance(verb, Question),
+            is_repeatable=isinstance(operation, Query),
         )
-        answer = await self._ledger.read(asking)
-        [kind] = get_args(vars(type(verb))["__orig_bases__"][0])
+        answer = await self._writer.read(asking)
+        [kind] = get_args(vars(type(operation))["__orig_bases__"][0])
         return cast(T, None if answer is None else _converter().structure(answer, kind))
 
     async def _serve_if_possible(self) -> None:
         """Carry out the open requests here if their consumer has gone (S19.6)."""
         if self._is_closed:
             raise QueueClosedError("the queue was closed before its request was answered")
-        if not self._wake_neighbour() and await self._mailbox.consumer() is None:
+        if not self._wake_other_queue() and await self._mailbox.consumer() is None:
             await self.serve()
             failure, self._failure = self._failure, None
             if failure is not None and not isinstance(failure, QueueInUseError):
                 raise failure
 
-    def _wake_neighbour(self) -> bool:
+    def _wake_other_queue(self) -> bool:
         # A storage does not report a request that came through the same object.
         consumer = claim() if (claim := self._storage.consumed_by) else None
         if consumer is not None:
@@ -184,7 +184,7 @@ class Dispatcher:
         # The first round takes them, and the second carries them out.
         for _ in range(2):
             if self._jobs:
-                await asyncio.wait(self._jobs.values(), timeout=QUESTION_SECONDS / 2)
+                await asyncio.wait(self._jobs.values(), timeout=QUERY_SECONDS / 2)
 
     def stop(self) -> None:
         """Leave the unanswered requests to the next holder of the claim."""
@@ -197,14 +197,14 @@ class Dispatcher:
         jobs, loop = self._jobs, asyncio.get_running_loop()
         if key not in jobs or jobs[key].done():
             job = jobs[key] = asyncio.Task(
-                self._persist(work),
+                self._retry(work),
                 loop=loop,
                 name="durable_queue request",
-                context=self._ledger.context.copy(),
+                context=self._writer.context.copy(),
             )
             job.add_done_callback(lambda _: jobs.get(key) is job and jobs.pop(key))
 
-    async def _persist(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
         while True:
             try:
                 return await work()
@@ -220,16 +220,16 @@ class Dispatcher:
     async def _take(self) -> None:
         while self._has_untaken:
             self._has_untaken = False
-            for request in await self._ledger.change(lambda _: self._mailbox.take()):
-                if self._worker.is_started or not issubclass(VERBS.get(request.verb, Verb), Question):
+            for request in await self._writer.change(lambda _: self._mailbox.take()):
+                if self._worker.is_started or not issubclass(OPERATIONS.get(request.verb, Operation), Query):
                     self._spawn(request.id, partial(self._carry_out, request.id))
 
     async def _carry_out(self, request_id: str) -> None:
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
-            caller = _Requester(self._ledger, self._mailbox, request)
+            caller = _Requester(self._writer, self._mailbox, request)
             with suppress(_OutdatedError):
                 try:
-                    answer = await _verb_of(request).run(self._engine, caller)
+                    answer = await _operation_of(request).run(self._engine, caller)
                 except (_OutdatedError, QueueInUseError, QueueClosedError):
                     raise
                 except Exception as error:
@@ -251,39 +251,36 @@ class _OutdatedError(Exception):
 
 
 class _Requester(Caller):
-    """A caller in another process, whose answer is part of the step.
+    """A caller in another process, whose answer is part of the transaction.
 
-    The step first checks, under the claim, that the request is unchanged. So it takes effect once, whoever has held the
-    claim in between, and also if a write has raised although it was stored (S19.5).
+    The transaction first checks, under the claim, that the request is unchanged. So it takes effect once, whoever has
+    held the claim in between, and also if a write has raised although it was stored (S19.5).
     """
 
     has_recorded = False
 
-    def __init__(self, ledger: Ledger, mailbox: Mailbox, request: Request) -> None:
-        super().__init__(ledger)
+    def __init__(self, writer: Writer, mailbox: Mailbox, request: Request) -> None:
+        super().__init__(writer)
         self._mailbox = mailbox
         self._request = request
 
     async def change(
-        self, decide: Callable[[Step], Awaitable[T]], on_written: Callable[[T], object] | None = None
+        self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
-        async def decide_once(step: Step) -> T:
-            if (
-                self._request.id in step.requests
-                or await self._mailbox.get(self._request.id) != self._request
-            ):
+        async def decide_once(tx: Transaction) -> T:
+            if self._request.id in tx.requests or await self._mailbox.get(self._request.id) != self._request:
                 raise _OutdatedError
-            answer = await decide(step)
-            self.record(step, answer)
+            answer = await decide(tx)
+            self.record(tx, answer)
             return answer
 
         return await super().change(decide_once, on_written)
 
-    def record(self, step: Step, answer: object) -> None:
+    def record(self, tx: Transaction, answer: object) -> None:
         body = _converter().unstructure(answer)
-        if is_final := not isinstance(answer, Verb):
+        if is_final := not isinstance(answer, Operation):
             body = {"error" if isinstance(answer, BaseException) else "value": body}
-        step.requests[self._request.id] = self._request._replace(body=json.dumps(body), is_answered=is_final)
+        tx.requests[self._request.id] = self._request._replace(body=json.dumps(body), is_answered=is_final)
         self.has_recorded = True
 
     async def answer(self, answer: object) -> None:
@@ -291,9 +288,9 @@ class _Requester(Caller):
         await self.change(lambda _: asyncio.sleep(0, answer))
 
 
-def _verb_of(request: Request) -> Verb[Any]:
+def _operation_of(request: Request) -> Operation[Any]:
     with suppress(Exception):
-        kind, arguments = VERBS[request.verb], json.loads(request.body)
+        kind, arguments = OPERATIONS[request.verb], json.loads(request.body)
         if arguments.keys() <= kind.__annotations__.keys():
             return _converter().structure(arguments, kind)
     raise QueueStateError(

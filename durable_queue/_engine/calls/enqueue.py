@@ -12,7 +12,7 @@ import attrs
 
 from durable_queue._core.admission import Draft, Overdue, OverdueHolderError, admit
 from durable_queue._core.scheduling import TaskFactory
-from durable_queue._core.transaction import CHECKPOINT_EVERY, Step, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._engine.calls.options import (
     EnqueueOptions,
@@ -20,7 +20,7 @@ from durable_queue._engine.calls.options import (
     fields_of,
     known_options,
 )
-from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.registry import Registry
 from durable_queue._util.checks import AUTOMATIC, check_name, check_plain
 from durable_queue.clock import EPOCH, QueueClock
@@ -138,7 +138,7 @@ class Drafter:
         return self._newest
 
     async def enqueue(
-        self, nodes: Sequence[Node], ledger: Ledger, check_open: Callable[[], None]
+        self, nodes: Sequence[Node], writer: Writer, check_open: Callable[[], None]
     ) -> dict[str, str]:
         """Store the tasks of one call, and return their ids by name, in order."""
         check_open()
@@ -152,32 +152,32 @@ class Drafter:
             return {}
         created_at, overdue = self.created_at(now), Overdue.REFUSE
 
-        async def decide(step: Step) -> dict[str, str]:
-            first = self._next_sequence or await step.storage.get_max_sequence() + 1
+        async def decide(tx: Transaction) -> dict[str, str]:
+            first = self._next_sequence or await tx.storage.get_max_sequence() + 1
             self._next_sequence = first + len(drafts)
             return await admit(
-                step,
+                tx,
                 drafts,
                 created_at,
                 first,
                 ids_may_repeat=self.id_generator is not None,
-                overdue=Overdue.SETTLE if ledger.has_consumer else overdue,
+                overdue=Overdue.SETTLE if writer.has_consumer else overdue,
             )
 
         try:
-            return await ledger.submit(decide)
+            return await writer.submit(decide)
         except TaskAlreadyExistsError:
             if not drafts[0].is_keyed:
                 raise
             # Another process has stored the graph since the lookup, and the storage checks no preconditions.
-            return await ledger.submit(decide)
+            return await writer.submit(decide)
         except OverdueHolderError:
             # An expired task holds the key, and only the consumer may cancel it.
             overdue = Overdue.PASS_OVER
         try:
-            return await ledger.change(decide)
+            return await writer.change(decide)
         except QueueInUseError:
-            return await ledger.submit(decide)
+            return await writer.submit(decide)
 
     def factory(self, task: Any, options: dict[str, Any]) -> StoredTask | TaskFactory:
         """Return the record that the runs of a schedule copy, or for a function what makes one for each run."""

@@ -9,12 +9,12 @@ from contextlib import suppress
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
 from durable_queue._core.operations import find_reported
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.attempts.progress import Subject
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Caller, Ledger
+from durable_queue._engine.loop.writer import Caller, Writer
 from durable_queue._util.checks import check_name
 from durable_queue.errors import HandOffError, TaskNotFoundError
 from durable_queue.outcomes import Outcome
@@ -24,8 +24,8 @@ from durable_queue.tasks import StoredTask
 class HandOffs:
     """Turns a report into the outcome of the task that it is about."""
 
-    def __init__(self, ledger: Ledger, worker: Worker) -> None:
-        self._ledger = ledger
+    def __init__(self, writer: Writer, worker: Worker) -> None:
+        self._writer = writer
         self._worker = worker
 
     async def progress(
@@ -50,12 +50,12 @@ class HandOffs:
             return
 
         def record(task: StoredTask | None) -> None:
-            # As part of the step, so that the task cannot have ended since.
+            # As part of the transaction, so that the task cannot have ended since.
             if task is not None:
                 board.report(_subject(task), latest, loop=loop, reference=task.hand_off_reference)
 
         if (
-            await self._ledger.submit(lambda step: find_reported(step, task_id, reference), on_written=record)
+            await self._writer.submit(lambda tx: find_reported(tx, task_id, reference), on_written=record)
             is None
         ):
             raise HandOffError(f"the hand-off of task {task_id!r} has ended")
@@ -73,7 +73,7 @@ class HandOffs:
                 if not attempt.is_being_written:
                     return await self._report_early(attempt, outcome_of, caller)
             try:
-                return await caller.change(lambda step: self._decide(step, task_id, reference, outcome_of))
+                return await caller.change(lambda tx: self._decide(tx, task_id, reference, outcome_of))
             except HandOffError:
                 if (
                     attempt is None
@@ -87,14 +87,14 @@ class HandOffs:
     async def end(self, task_id: str, reference: str, outcome: Outcome, raised_at: str | None) -> None:
         """Store what a runner has learned about a stored hand-off, unless that has ended or the queue has stopped."""
 
-        async def decide(step: Step) -> None:
+        async def decide(tx: Transaction) -> None:
             if self._worker.is_started:
-                await self._decide(step, task_id, reference, lambda _: outcome)
+                await self._decide(tx, task_id, reference, lambda _: outcome)
 
         self._worker.raised_elsewhere[task_id] = raised_at
         try:
             with suppress(HandOffError, TaskNotFoundError):
-                await self._ledger.submit(decide, needs_consumer=True)
+                await self._writer.submit(decide, needs_consumer=True)
         finally:
             self._worker.raised_elsewhere.pop(task_id, None)
 
@@ -106,8 +106,8 @@ class HandOffs:
             return False
         answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
 
-        def outcome_in(step: Step) -> Outcome:
-            caller.record(step, True)
+        def outcome_in(tx: Transaction) -> Outcome:
+            caller.record(tx, True)
             return outcome_of(attempt.task)
 
         attempt.early_report = (outcome_in, answer)
@@ -118,15 +118,15 @@ class HandOffs:
         return await answer
 
     async def _decide(
-        self, step: Step, task_id: str, reference: str, outcome_of: Callable[[StoredTask], Outcome]
+        self, tx: Transaction, task_id: str, reference: str, outcome_of: Callable[[StoredTask], Outcome]
     ) -> bool:
-        task = await find_reported(step, task_id, reference)
+        task = await find_reported(tx, task_id, reference)
         if task is None:
             return False
         jitter, keep = self._worker.draw_jitter(), self._worker.keep_failures
-        task = conclude(step, task, outcome_of(task), at=step.now, jitter=jitter, keep_failures=keep)
+        task = conclude(tx, task, outcome_of(task), at=tx.now, jitter=jitter, keep_failures=keep)
         if task.status.is_terminal:
-            await settle(step, [task])
+            await settle(tx, [task])
         return True
 
 

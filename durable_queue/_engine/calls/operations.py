@@ -1,10 +1,10 @@
 """The calls that only the consumer can carry out, as values: the same code serves a local call and a request.
 
-A verb that needs several steps returns its own remainder from each. For a request the remainder is stored with the
-step, so that the next consumer goes on there after a crash. Names and fields are a stored format.
+An operation that needs several transactions returns its own remainder from each. For a request the remainder is stored
+with the transaction, so that the next consumer goes on there after a crash. Names and fields are a stored format.
 """
 
-# ruff: noqa: ARG002 - the verbs share one signature
+# ruff: noqa: ARG002 - the operations share one signature
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Generic, TypeVar, dataclass_transform
 import attrs
 
 from durable_queue._core import explaining, operations, scheduling
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.queries import Queries
@@ -36,13 +36,13 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 T = TypeVar("T")
 
-VERBS: dict[str, type[Verb[Any]]] = {}
-"""The verbs that a request may name."""
+OPERATIONS: dict[str, type[Operation[Any]]] = {}
+"""The operations that a request may name."""
 
 
 @attrs.frozen
 class Engine:
-    """The parts of a queue that verbs use."""
+    """The parts of a queue that operations use."""
 
     clock: QueueClock
     worker: Worker
@@ -52,7 +52,7 @@ class Engine:
 
 
 @dataclass_transform()
-class Verb(Generic[T]):
+class Operation(Generic[T]):
     """A checked call with the answer `T`; the annotations of a subclass are its fields."""
 
     name: ClassVar[str]
@@ -61,119 +61,119 @@ class Verb(Generic[T]):
         super().__init_subclass__()
         if name is not None:
             cls.name = name
-            VERBS[name] = attrs.define(cls, slots=False, repr=False, eq=False)
+            OPERATIONS[name] = attrs.define(cls, slots=False, repr=False, eq=False)
 
-    async def run(self, engine: Engine, caller: Caller) -> T | Verb[T]:
-        """Make at most one step, and return the answer or what remains to be done."""
+    async def run(self, engine: Engine, caller: Caller) -> T | Operation[T]:
+        """Make at most one transaction, and return the answer or what remains to be done."""
         return await caller.change(self.decide, lambda _: self.written(engine.worker))
 
-    async def decide(self, step: Step) -> T | Verb[T]:
-        """Put the changes into the step, for a verb that does not override `run`."""
+    async def decide(self, tx: Transaction) -> T | Operation[T]:
+        """Put the changes into the transaction, for an operation that does not override `run`."""
         raise NotImplementedError
 
     def written(self, worker: Worker) -> None:
-        """Update what is in memory, once the step is stored."""
+        """Update what is in memory, once the transaction is stored."""
 
     async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
-        """Do what only the caller's process can, before the verb is sent."""
+        """Do what only the caller's process can, before the operation is sent."""
 
 
-class Question(Verb[T]):
-    """A verb that reads what a started queue has in memory."""
+class Query(Operation[T]):
+    """An operation that reads what a started queue has in memory."""
 
 
-class Cancel(Verb[bool], name="cancel"):
+class Cancel(Operation[bool], name="cancel"):
     task_id: str
     force: bool
 
-    async def decide(self, step: Step) -> bool:
-        return await operations.cancel(step, self.task_id)
+    async def decide(self, tx: Transaction) -> bool:
+        return await operations.cancel(tx, self.task_id)
 
     def written(self, worker: Worker) -> None:
         worker.notify_cancelled([self.task_id], force=self.force)
 
 
-class CancelGroup(Verb[int], name="cancel_group"):
+class CancelGroup(Operation[int], name="cancel_group"):
     group: str
 
-    async def decide(self, step: Step) -> int:
-        return await operations.cancel_group(step, self.group)
+    async def decide(self, tx: Transaction) -> int:
+        return await operations.cancel_group(tx, self.group)
 
     def written(self, worker: Worker) -> None:
         worker.notify_cancelled(worker.attempts)
 
 
-class Retry(Verb[str], name="retry"):
+class Retry(Operation[str], name="retry"):
     task_id: str
     policy: RetryPolicy | None
     dependents: bool
     fresh: bool = False
     causes: bool = False
 
-    async def decide(self, step: Step) -> str:
+    async def decide(self, tx: Transaction) -> str:
         await operations.reopen(
-            step, self.task_id, retry_policy=self.policy, dependents=self.dependents, causes=self.causes
+            tx, self.task_id, retry_policy=self.policy, dependents=self.dependents, causes=self.causes
         )
-        if self.fresh and step.storage.has_steps:
-            step.forgotten += (self.task_id,)
+        if self.fresh and tx.storage.has_steps:
+            tx.forgotten += (self.task_id,)
         return self.task_id
 
 
-class RetryGroup(Verb[int], name="retry_group"):
+class RetryGroup(Operation[int], name="retry_group"):
     group: str
     since: datetime | None
     policy: RetryPolicy | None
     ending: tuple[str, ...] = ()
 
-    async def run(self, engine: Engine, caller: Caller) -> int | Verb[int]:
+    async def run(self, engine: Engine, caller: Caller) -> int | Operation[int]:
         with suppress(TaskNotFoundError):
             await engine.waits.wait_all(self.ending, None)
         return await super().run(engine, caller)
 
-    async def decide(self, step: Step) -> int | Verb[int]:
+    async def decide(self, tx: Transaction) -> int | Operation[int]:
         count, ending = await operations.reopen_group(
-            step, self.group, newer_than=self.since, retry_policy=self.policy
+            tx, self.group, newer_than=self.since, retry_policy=self.policy
         )
         return RetryGroup(self.group, self.since, self.policy, tuple(ending)) if ending else count
 
 
-class Replay(Verb[ReplayResult], name="replay"):
+class Replay(Operation[ReplayResult], name="replay"):
     reason: DeadReason
     dependents: bool
     so_far: ReplayResult
     after: StoredTask | None = None
 
-    async def decide(self, step: Step) -> ReplayResult | Verb[ReplayResult]:
+    async def decide(self, tx: Transaction) -> ReplayResult | Operation[ReplayResult]:
         result, last = await operations.replay_batch(
-            step, self.reason, self.so_far, dependents=self.dependents, after=self.after
+            tx, self.reason, self.so_far, dependents=self.dependents, after=self.after
         )
         return result if last is None else Replay(self.reason, self.dependents, result, _cursor(last))
 
 
-class Hold(Verb[int], name="hold"):
+class Hold(Operation[int], name="hold"):
     task_id: str | None
     group: str | None
 
-    async def decide(self, step: Step) -> int:
-        return await operations.hold(step, self.task_id, self.group)
+    async def decide(self, tx: Transaction) -> int:
+        return await operations.hold(tx, self.task_id, self.group)
 
 
-class Release(Verb[int], name="release"):
+class Release(Operation[int], name="release"):
     task_id: str | None
     group: str | None
 
-    async def decide(self, step: Step) -> int:
-        return await operations.release(step, self.task_id, self.group)
+    async def decide(self, tx: Transaction) -> int:
+        return await operations.release(tx, self.task_id, self.group)
 
 
-class DeleteTask(Verb[None], name="delete"):
+class DeleteTask(Operation[None], name="delete"):
     task_id: str
 
-    async def decide(self, step: Step) -> None:
-        await operations.delete(step, self.task_id)
+    async def decide(self, tx: Transaction) -> None:
+        await operations.delete(tx, self.task_id)
 
 
-class Purge(Verb[int], name="purge"):
+class Purge(Operation[int], name="purge"):
     statuses: list[TaskStatus]
     not_after: datetime | None
     so_far: int = 0
@@ -183,40 +183,40 @@ class Purge(Verb[int], name="purge"):
     async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
         self.is_request = True
 
-    async def decide(self, step: Step) -> int | Verb[int]:
+    async def decide(self, tx: Transaction) -> int | Operation[int]:
         status, *others = self.statuses
         # A request may go on long after a crash, and must not delete what has ended since.
-        bound = self.not_after or (step.now if self.is_request else None)
-        count, last = await operations.purge_batch(step, status, not_after=bound, after=self.after)
+        bound = self.not_after or (tx.now if self.is_request else None)
+        count, last = await operations.purge_batch(tx, status, not_after=bound, after=self.after)
         count += self.so_far
         if last is not None:
             return Purge(self.statuses, bound, count, _cursor(last))
         return Purge(others, bound, count) if others else count
 
 
-class SetSchedule(Verb[StoredTask], name="schedule"):
+class SetSchedule(Operation[StoredTask], name="schedule"):
     rule: ScheduleRule
     task: StoredTask
     expires_in: timedelta | None
 
-    async def decide(self, step: Step) -> StoredTask:
-        return await scheduling.set_up(step, self.rule, lambda _: self.task, self.expires_in)
+    async def decide(self, tx: Transaction) -> StoredTask:
+        return await scheduling.set_up(tx, self.rule, lambda _: self.task, self.expires_in)
 
     def written(self, worker: Worker) -> None:
-        worker.chores.factories.pop(self.rule.name, None)
+        worker.housekeeping.factories.pop(self.rule.name, None)
 
 
-class Unschedule(Verb[bool], name="unschedule"):
+class Unschedule(Operation[bool], name="unschedule"):
     schedule: str
 
-    async def decide(self, step: Step) -> bool:
-        return await scheduling.remove(step, self.schedule)
+    async def decide(self, tx: Transaction) -> bool:
+        return await scheduling.remove(tx, self.schedule)
 
     def written(self, worker: Worker) -> None:
-        worker.chores.factories.pop(self.schedule, None)
+        worker.housekeeping.factories.pop(self.schedule, None)
 
 
-class CompleteHandOff(Verb[bool], name="complete_hand_off"):
+class CompleteHandOff(Operation[bool], name="complete_hand_off"):
     task_id: str
     reference: str
     result: JsonText | None
@@ -226,7 +226,7 @@ class CompleteHandOff(Verb[bool], name="complete_hand_off"):
         return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller)
 
 
-class FailHandOff(Verb[bool], name="fail_hand_off"):
+class FailHandOff(Operation[bool], name="fail_hand_off"):
     task_id: str
     reference: str
     error: BaseException
@@ -256,33 +256,33 @@ class FailHandOff(Verb[bool], name="fail_hand_off"):
         return await engine.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
 
 
-class Compact(Verb[int], name="compact"):
-    async def decide(self, step: Step) -> int:
-        assert step.storage.consumer_mailbox is not None
-        return await step.storage.consumer_mailbox.compact()
+class Compact(Operation[int], name="compact"):
+    async def decide(self, tx: Transaction) -> int:
+        assert tx.storage.consumer_mailbox is not None
+        return await tx.storage.consumer_mailbox.compact()
 
 
-class Explain(Question[Explanation], name="explain"):
+class Explain(Query[Explanation], name="explain"):
     task_id: str
 
     async def run(self, engine: Engine, caller: Caller) -> Explanation:
         return await engine.queries.explain(explaining.explain, self.task_id)
 
 
-class ExplainGroup(Question[GroupExplanation], name="explain_group"):
+class ExplainGroup(Query[GroupExplanation], name="explain_group"):
     group: str
 
     async def run(self, engine: Engine, caller: Caller) -> GroupExplanation:
         return await engine.queries.explain(explaining.explain_group, self.group)
 
 
-class Health(Question[QueueHealth], name="health"):
+class Health(Query[QueueHealth], name="health"):
     async def run(self, engine: Engine, caller: Caller) -> QueueHealth:
         # The caller counts the tasks itself, which would hold up the consumer's writes.
         return engine.queries.health()
 
 
-class Progress(Question[dict[str, ProgressReport]], name="progress"):
+class Progress(Query[dict[str, ProgressReport]], name="progress"):
     async def run(self, engine: Engine, caller: Caller) -> dict[str, ProgressReport]:
         return engine.worker.progress.latest()
 

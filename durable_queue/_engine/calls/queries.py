@@ -12,12 +12,12 @@ import attrs
 
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import parked_failure, reason_of, status_of
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Ledger
+from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.status import Status
 from durable_queue._ordering import order_key
 from durable_queue.clock import QueueClock, later
@@ -31,13 +31,13 @@ T = TypeVar("T")
 
 
 class Queries:
-    """Reads for the application; see the verbs of the same names in `DurableQueue`."""
+    """Reads for the application; see the methods of the same names in `DurableQueue`."""
 
     def __init__(
         self,
         storage: QueueStorage,
         clock: QueueClock,
-        ledger: Ledger,
+        writer: Writer,
         worker: Worker,
         faults: Faults,
         *,
@@ -46,7 +46,7 @@ class Queries:
         self._status = status
         self._storage = storage
         self._clock = clock
-        self._ledger = ledger
+        self._writer = writer
         self._worker = worker
         self._faults = faults
 
@@ -67,13 +67,13 @@ class Queries:
                 raise error
             return tasks
 
-        # Between two steps, so that unreadable records met by the worker are not attributed to this list.
-        return await self._ledger.exclusive(read)
+        # Between two transactions, so that unreadable records met by the worker are not attributed to this list.
+        return await self._writer.exclusive(read)
 
     async def records_of(self, ids: Awaitable[Collection[str]], limit: int | None) -> list[StoredTask]:
         """Return, in order, the readable records of the first ids that a query finds."""
-        first = sorted(await self._ledger.read(ids))[:limit]
-        return sorted((await self._ledger.read(self._storage.get_many(first))).values(), key=order_key)
+        first = sorted(await self._writer.read(ids))[:limit]
+        return sorted((await self._writer.read(self._storage.get_many(first))).values(), key=order_key)
 
     async def dead_letters(
         self, limit: int, after: DeadLetter | None, reason: DeadReason | None
@@ -115,7 +115,7 @@ class Queries:
 
     async def explain(
         self,
-        rule: Callable[[Step, str, Situation], Awaitable[T]],
+        rule: Callable[[Transaction, str, Situation], Awaitable[T]],
         subject: str,
         *,
         is_elsewhere: bool = False,
@@ -126,7 +126,7 @@ class Queries:
             situation = attrs.evolve(
                 situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
             )
-        return await self._ledger.read(rule(Step(self._storage, situation.now), subject, situation))
+        return await self._writer.read(rule(Transaction(self._storage, situation.now), subject, situation))
 
     def _situation(self) -> Situation:
         worker, now = self._worker, self._clock.now()
@@ -149,7 +149,7 @@ class Queries:
             has_handler=worker.registry.has_handler,
             parked_failure=failure_if_parked,
             obstacles=obstacles,
-            has_keyed_rate=worker.flow.has_keyed_rate,
+            has_keyed_rate=worker.limiter.has_keyed_rate,
             outage=worker.outages.reason_for,
             refused_writes=worker.refused_writes,
         )

@@ -1,4 +1,4 @@
-"""Waiting for tasks to end. The consumer learns it from its own steps; other queues poll (S19.8)."""
+"""Waiting for tasks to end. The consumer learns it from its own transactions; other queues poll (S19.8)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Ledger
-from durable_queue._engine.notifier import Listeners, Waiter
+from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.notifier import Notifier, Waiter
 from durable_queue._engine.status import Status
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
@@ -31,23 +31,23 @@ class Waits:
         self,
         storage: QueueStorage,
         clock: QueueClock,
-        ledger: Ledger,
+        writer: Writer,
         *,
         worker: Worker,
-        listeners: Listeners,
+        notifier: Notifier,
         status: Status,
     ) -> None:
         self._worker = worker
         self._storage = storage
         self._clock = clock
-        self._ledger = ledger
-        self._listeners = listeners
+        self._writer = writer
+        self._notifier = notifier
         self._status = status
         self._poller: asyncio.Task[None] | None = None
 
     async def drain(self, horizon: timedelta, timeout: timedelta | None, *, retries: bool) -> DrainResult:
         """Return what remains once nothing runs and nothing becomes ready within the horizon (S7.8)."""
-        status, ledger, worker, began = self._status, self._ledger, self._worker, self._clock.monotonic()
+        status, writer, worker, began = self._status, self._writer, self._worker, self._clock.monotonic()
         if status.state is not RunState.RUNNING:
             raise QueueStateError(f"the queue is {status.state.value}; only a started one can be drained")
         more_seen_at: int | None = None
@@ -55,12 +55,12 @@ class Waits:
         def is_over() -> bool:
             if status.state is not RunState.RUNNING:
                 return True
-            if worker.attempts or not (ledger.is_idle and worker.is_idle) or more_seen_at == ledger.steps:
+            if worker.attempts or not (writer.is_idle and worker.is_idle) or more_seen_at == writer.steps:
                 return False
             # A postponed task is never waited for, and only the records tell it from others.
-            due = None if worker.wakeups.has_postponed else worker.wakeups.next_due
+            due = None if worker.timers.has_postponed else worker.timers.next_due
             waits = (
-                worker.flow.seconds_left(),
+                worker.limiter.seconds_left(),
                 None if due is None else (due - self._clock.now()).total_seconds(),
             )
             left = horizon.total_seconds() - (self._clock.monotonic() - began)
@@ -68,21 +68,21 @@ class Waits:
 
         async def has_more() -> bool:
             nonlocal more_seen_at
-            left = self._left_of(horizon, began) if worker.wakeups.has_postponed else None
-            more_seen_at = ledger.steps if await self._has_scheduled(retries=retries, horizon=left) else None
+            left = self._left_of(horizon, began) if worker.timers.has_postponed else None
+            more_seen_at = writer.steps if await self._has_scheduled(retries=retries, horizon=left) else None
             return more_seen_at is not None or not worker.is_idle
 
         while True:
-            ledger.wake()
-            if not await self._listeners.holds_within(is_over, self._left_of(timeout, began)):
+            writer.wake()
+            if not await self._notifier.holds_within(is_over, self._left_of(timeout, began)):
                 raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
             if not (
-                (retries or (horizon and worker.wakeups.has_postponed)) and await ledger.exclusive(has_more)
+                (retries or (horizon and worker.timers.has_postponed)) and await writer.exclusive(has_more)
             ):
                 break
-        survey = await ledger.exclusive(lambda: self._storage.survey(self._clock.now()))
+        survey = await writer.exclusive(lambda: self._storage.survey(self._clock.now()))
         # A task that is ready and has not started waits for a gate or a rate.
         scheduled = survey.ready + survey.scheduled
         return DrainResult(
@@ -127,9 +127,9 @@ class Waits:
 
     async def wait_all(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
         """Return the first terminal record that is seen of each task."""
-        waits, waiter = self._listeners.waits, Waiter(ids)
+        waits, waiter = self._notifier.waits, Waiter(ids)
         waiter.needs_consumer = self._status.state in _NOT_CONSUMING
-        # Before the read, because a step may end a task in between.
+        # Before the read, because a transaction may end a task in between.
         for task_id in ids:
             waits.setdefault(task_id, set()).add(waiter)
         began = 0.0 if timeout is None else self._clock.monotonic()
@@ -159,7 +159,7 @@ class Waits:
 
     def poll_if_needed(self) -> None:
         """Begin to poll, if tasks are waited for that another queue may end."""
-        if self._listeners.waits and (self._poller is None or self._poller.done()) and self._relies_on_others:
+        if self._notifier.waits and (self._poller is None or self._poller.done()) and self._relies_on_others:
             self._poller = asyncio.Task(self._poll(), name="durable_queue wait")
 
     @property
@@ -170,9 +170,9 @@ class Waits:
         )
 
     def _check_can_end(self) -> None:
-        if self._listeners.is_closed:
+        if self._notifier.is_closed:
             raise QueueClosedError("the queue is being closed, so the task will not end here")
-        if self._status.state is RunState.IDLE and not (self._relies_on_others or self._ledger.is_closing):
+        if self._status.state is RunState.IDLE and not (self._relies_on_others or self._writer.is_closing):
             raise QueueStateError(
                 "this queue runs no tasks, so the wait would never end; start it first, or poll get_task "
                 "if another program runs the task"
@@ -186,14 +186,14 @@ class Waits:
                 try:
                     task = found.get(task_id) or await self._storage.get(task_id)
                 except CorruptRecordError as error:
-                    self._listeners.end_waits(task_id, error)
+                    self._notifier.end_waits(task_id, error)
                 else:
                     if task is None or task.status.is_terminal:
-                        self._listeners.end_waits(task_id, task or TaskNotFoundError(task_id))
+                        self._notifier.end_waits(task_id, task or TaskNotFoundError(task_id))
 
     async def _poll(self) -> None:
         waits, mailbox, unconsumed = (
-            self._listeners.waits,
+            self._notifier.waits,
             self._storage.consumer_mailbox,
             Stopwatch(self._clock),
         )

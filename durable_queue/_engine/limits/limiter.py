@@ -37,8 +37,8 @@ class Obstacle(NamedTuple):
     until: float
 
 
-class StepLimits:
-    """The rules for the starts of one step; see `durable_queue._core.claims.StartLimits`.
+class ClaimLimits:
+    """The rules for the starts of one transaction; see `durable_queue._core.claims.StartLimits`.
 
     Attributes:
         holds_back: whether ready tasks were met that may not start yet.
@@ -162,7 +162,7 @@ class Start:
             rate.unreserve(key, self)
 
 
-class Flow:
+class Limiter:
     """The limits, rates and gates of one queue.
 
     Args:
@@ -171,7 +171,7 @@ class Flow:
         claim_again: wakes the worker to claim tasks; safe to call from any thread.
 
     Attributes:
-        holds_back: whether the last step has left ready tasks that may not start yet.
+        holds_back: whether the last transaction has left ready tasks that may not start yet.
         handed_off: by type, the open hand-offs of runners, which count for the concurrency limits.
         rates: the rate limits.
         is_limited: whether any limit, rate or gate has been set.
@@ -276,15 +276,15 @@ class Flow:
         self._disarm()
         self.holds_back = False
 
-    def limits(self, running: Iterable[str]) -> StepLimits:
-        """Return the limits for the claims of one step, given the type name of each attempt that keeps its slot."""
+    def limits(self, running: Iterable[str]) -> ClaimLimits:
+        """Return the limits for the claims of a transaction, given the type of each attempt that keeps its slot."""
         if self.handed_off:
             running = Counter(running) + self.handed_off
-        return StepLimits(
+        return ClaimLimits(
             self._registry, self.rates, self._gates, running, microseconds(self._clock), shared=self._shared
         )
 
-    def remember(self, limits: StepLimits) -> None:
+    def remember(self, limits: ClaimLimits) -> None:
         """Remember whether tasks were held back, and wake the worker when the next rate allows a start."""
         self.holds_back = limits.holds_back
         self._disarm()

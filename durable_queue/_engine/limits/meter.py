@@ -35,7 +35,7 @@ _ATTEMPT_ENDS = (
 class Meter:
     """Records the durations and outcomes of recent attempts.
 
-    Attempts that were put back, deferred or postponed are left out.
+    Attempts that were requeued, deferred or postponed are left out.
 
     Args:
         monotonic: the time to measure by.

@@ -83,7 +83,7 @@ class Rate:
 
         Args:
             key: the key.
-            taken: how many starts the current step has admitted and not yet reserved.
+            taken: how many starts the current transaction has admitted and not yet reserved.
             now: the time, in `microseconds`.
         """
         starts = self._recent(key, now)

@@ -12,7 +12,7 @@ from durable_queue.tasks import StoredTask
 
 @attrs.define(eq=False, repr=False)
 class Batch:
-    """The worker's part of one step.
+    """The worker's part of one transaction.
 
     Attributes:
         attempts: the ended attempts whose outcomes it writes.

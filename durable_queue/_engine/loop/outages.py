@@ -111,7 +111,7 @@ class Outages:
         # The next start has to take `is_stopped` back.
         self.has_changed = is_stopped
         if (mailbox := self._storage.consumer_mailbox) is not None:
-            # Neither a step nor a stop may fail over a notice.
+            # Neither a transaction nor a stop may fail over a notice.
             with suppress(Exception):
                 await mailbox.publish(is_stopped=is_stopped, outage=self.oldest())
 

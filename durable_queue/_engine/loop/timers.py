@@ -10,7 +10,7 @@ import heapq
 from collections.abc import Callable
 from datetime import datetime, timedelta
 
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import can_expire
 from durable_queue.clock import EPOCH, QueueClock, TimerHandle
 from durable_queue.errors import CorruptRecordError
@@ -27,16 +27,16 @@ QUICK_POLLS, QUICK_POLL_EVERY = 30, timedelta(milliseconds=50)
 """The polls after a request: a caller often has several, and each would wait for a whole `POLL_EVERY`."""
 
 
-CHORE_BATCH = 100
-"""How many expired, inserted or parked tasks one step handles."""
+HOUSEKEEPING_BATCH = 100
+"""How many expired, inserted or parked tasks one transaction handles."""
 
 
-class Wakeups:
+class Timers:
     """Knows when something is due, and arms one timer for the earliest.
 
     Attributes:
         may_be_ready: whether there may be a task to claim.
-        has_chores: whether `Chores.run` may have something to do.
+        needs_housekeeping: whether `Housekeeping.run` may have something to do.
         has_changed: whether the timer has to be armed anew.
         is_poll_due: whether to ask for commits of other processes.
         has_postponed: whether `next_due` may be the time of a postponed task.
@@ -48,7 +48,9 @@ class Wakeups:
     """
 
     def __init__(self, storage: QueueStorage, clock: QueueClock, wake: Callable[[], object]) -> None:
-        self.may_be_ready = self.has_chores = self.has_changed = self.is_poll_due = self.has_postponed = False
+        self.may_be_ready = self.needs_housekeeping = self.has_changed = self.is_poll_due = (
+            self.has_postponed
+        ) = False
         self.generation = 0
         self.next_due: datetime | None = None
         self.next_expiry: datetime | None = None
@@ -69,7 +71,7 @@ class Wakeups:
 
     def reset(self) -> None:
         """Mark everything unknown: the queue has just started, or another one has written."""
-        self.has_chores = self.has_changed = True
+        self.needs_housekeeping = self.has_changed = True
         self._is_due_known = self._is_expiry_known = False
         self._nothing_ready_at = self._nothing_expired_at = None
         self.arm_poll()
@@ -81,7 +83,7 @@ class Wakeups:
             timer.cancel()
         self._timer = self.poll_timer = self._armed_for = None
         self.deadlines.clear()
-        self.may_be_ready = self.has_chores = self.has_changed = self.is_poll_due = False
+        self.may_be_ready = self.needs_housekeeping = self.has_changed = self.is_poll_due = False
 
     def expect_ready(self) -> None:
         """Make the worker try to claim."""
@@ -98,9 +100,9 @@ class Wakeups:
             self._is_due_known = False
         self._due_until = now
 
-    def observe(self, step: Step) -> None:
-        """Move the bounds by a stored step."""
-        for task in step.records.values():
+    def observe(self, tx: Transaction) -> None:
+        """Move the bounds by a stored transaction."""
+        for task in tx.records.values():
             if task is None or task.status is TaskStatus.CANCELLED:
                 if self.next_due is not None:
                     # `next_due` may have been the time of this task.
@@ -156,18 +158,18 @@ class Wakeups:
             return (await self._storage.read_ahead(checked_at, 1)).until
         return await _due_behind(first, checked_at, self._storage)
 
-    async def find_expired(self, step: Step) -> list[StoredTask]:
+    async def find_expired(self, tx: Transaction) -> list[StoredTask]:
         """Return a batch of expired tasks, without a read where the bound says that there is none (S8.2)."""
         await self._read_expiry()
         first, generation = self.next_expiry, self.generation
-        if first is None or first > step.now or _was_checked(first, self._nothing_expired_at, step.now):
+        if first is None or first > tx.now or _was_checked(first, self._nothing_expired_at, tx.now):
             return []
-        expired = await step.expired(CHORE_BATCH)
+        expired = await tx.expired(HOUSEKEEPING_BATCH)
         self._is_expiry_known, self.has_changed = False, True
         if expired:
-            self.has_chores = True
+            self.needs_housekeeping = True
         elif generation == self.generation:
-            self._nothing_expired_at = step.now
+            self._nothing_expired_at = tx.now
         return expired
 
     def arm(self, *, can_claim: bool) -> None:
@@ -215,9 +217,9 @@ class Wakeups:
             if _was_checked(self.next_expiry, self._nothing_expired_at, now):
                 is_stuck, self._is_expiry_known = True, False
             else:
-                self.has_chores = True
+                self.needs_housekeeping = True
         if self.deadlines and self.deadlines[0][0] <= now:
-            self.has_chores = True
+            self.needs_housekeeping = True
         return is_stuck
 
     def _set_timer(self, when: datetime | timedelta | None) -> None:
@@ -241,7 +243,7 @@ class Wakeups:
         if isinstance(self._armed_for, datetime):
             # Armed anew, the timer reads the wall clock now and needs no wake-up of its own for that.
             self._set_timer(self._armed_for)
-        self.is_poll_due = self.has_chores = True
+        self.is_poll_due = self.needs_housekeeping = True
         self._wake()
 
 

@@ -1,6 +1,6 @@
-"""Slots: the outcomes of ended attempts go into a step, and the next tasks are claimed in the same one.
+"""Slots: the outcomes of ended attempts go into a transaction, and the next tasks are claimed in the same one.
 
-The ledger drives it: `take_batch`, `decide`, and after the write `observe` and `finish`.
+The writer drives it: `take_batch`, `decide`, and after the write `observe` and `finish`.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from durable_queue._core.claims import ReadyCache, claim, claim_next
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
 from durable_queue._core.scheduling import plan_next_runs
-from durable_queue._core.transaction import Step
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.faults import Faults, operation_of
-from durable_queue._engine.limits.limiter import Flow, StepLimits
+from durable_queue._engine.limits.limiter import ClaimLimits, Limiter
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.limits.tuner import SlotTuner
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.failed_writes import Retries
-from durable_queue._engine.loop.housekeeping import Chores
+from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.outages import Outages
-from durable_queue._engine.loop.timers import Wakeups
-from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_log import log_failed
 from durable_queue._ordering import is_eligible, is_expired
@@ -37,11 +37,11 @@ from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.events import TaskFailed
-from durable_queue.outcomes import PutBack
+from durable_queue.outcomes import Requeued
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
 
-OUTCOMES_PER_STEP = 256
+OUTCOMES_PER_WRITE = 256
 """How many outcomes share one write at most."""
 
 SUSPENSION = timedelta(seconds=1)
@@ -58,14 +58,14 @@ class Worker:
         attempts: by task id, from the write of the claim to that of the outcome.
         is_started: whether the queue is started.
         is_claiming: false while it is paused or stopping.
-        is_grace_over: whether a claim that is written now is put back at once.
-        put_back: ids of the attempts that a stop has interrupted so far.
+        is_grace_over: whether a claim that is written now is requeued at once.
+        requeued: ids of the attempts that a stop has interrupted so far.
         raised_elsewhere: by task id, the place of an error whose outcome a runner is storing.
         parts: what is to be written one by one, at once.
         retries: the parts that were refused alone.
         threads: where plain functions run.
         refresh_at: when `refresh` is due at the latest, on the monotonic clock.
-        wake: starts the ledger; set by the queue.
+        wake: starts the writer; set by the queue.
         start_runners: starts those of the registry; set by the queue.
     """
 
@@ -78,7 +78,7 @@ class Worker:
         clock: QueueClock,
         registry: Registry,
         faults: Faults,
-        listeners: Listeners,
+        notifier: Notifier,
         *,
         slots: int | AdaptiveConcurrency,
         keep_failures: int,
@@ -86,7 +86,7 @@ class Worker:
     ) -> None:
         self.attempts: dict[str, Attempt] = {}
         self.is_started = self.is_claiming = self.is_grace_over = False
-        self.put_back: list[str] = []
+        self.requeued: list[str] = []
         self.raised_elsewhere: dict[str, str | None] = {}
         self.parts: deque[Batch] = deque()
         self.retries: Retries[Batch] = Retries(clock, faults.delay, self._end_delay)
@@ -96,21 +96,21 @@ class Worker:
         self.keep_failures = keep_failures
         self.slots, most_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
         self.cache = ReadyCache(storage, most_slots, self.attempts)
-        self.wakeups = Wakeups(storage, clock, self._wake_if_started)
-        self.chores = Chores(self.wakeups, registry, keep_failures, self.invalidate)
-        self.flow = Flow(clock, registry, self.claim_again)
+        self.timers = Timers(storage, clock, self._wake_if_started)
+        self.housekeeping = Housekeeping(self.timers, registry, keep_failures, self.invalidate)
+        self.limiter = Limiter(clock, registry, self.claim_again)
         self.outages = Outages(storage, clock, self._wake_if_started)
         self.meter = Meter(clock.monotonic)
         self.tuner = None if isinstance(slots, int) else SlotTuner(slots, clock, self.meter, self._set_slots)
-        self.progress = ProgressBoard(clock, listeners.emit, self.attempts.keys)
+        self.progress = ProgressBoard(clock, notifier.emit, self.attempts.keys)
         self._services = Services(
-            storage, clock, faults, self.flow, self.progress, registry.converter, lambda: self.is_started
+            storage, clock, faults, self.limiter, self.progress, registry.converter, lambda: self.is_started
         )
         self.threads = self._services.threads
         self._storage = storage
         self._clock = clock
         self._faults = faults
-        self._listeners = listeners
+        self._notifier = notifier
         self._random_fraction = random_fraction
         self._ended: list[Attempt] = []
         # Unlike `retries.parts`, it keeps a part while that is being tried again.
@@ -119,22 +119,22 @@ class Worker:
         self._process = Process.current
 
     def start(self, *, claiming: bool) -> None:
-        """Begin to take part in steps."""
+        """Begin to take part in transactions."""
         self.is_started, self.is_claiming, self.is_grace_over = True, claiming, False
-        self.put_back.clear()
+        self.requeued.clear()
         # The call that has found the claim lost has failed after the stop.
         self.retries.clear()
         self.loop, self._process = asyncio.get_running_loop(), Process.current
-        self.chores.start()
-        self.flow.start()
+        self.housekeeping.start()
+        self.limiter.start()
         self.start_runners()
         self.invalidate()
 
     def stop(self) -> None:
         """Drop all timers and unwritten work; the next start recovers it."""
         self.is_started = self.is_claiming = False
-        self.wakeups.stop()
-        self.flow.stop()
+        self.timers.stop()
+        self.limiter.stop()
         self.outages.clear()
         for runner in self.registry.runners:
             runner.stop()
@@ -150,7 +150,7 @@ class Worker:
     def is_idle(self) -> bool:
         """Whether no attempt is under way or unwritten, and no task is known to be ready."""
         return not (
-            self.attempts or self.retries.parts or self.wakeups.may_be_ready or self.retries.is_backing_off
+            self.attempts or self.retries.parts or self.timers.may_be_ready or self.retries.is_backing_off
         )
 
     @property
@@ -184,20 +184,22 @@ class Worker:
             return self.slots - len(self.attempts) + being_freed
         return 0 if self.retries.blocks_claims(part) else self.slots - self.slots_used + being_freed
 
-    # One step
+    # One transaction
 
     def take_batch(self) -> Batch | None:
         """Return the work that is due, or None."""
-        if not self.is_started or self.retries.is_backing_off or self._process.is_parent:
+        if not self.is_started or self.retries.is_backing_off or self._process.in_forked_child:
             return None
         if self.parts:
             return self.parts.popleft()
-        wakeups = self.wakeups
-        has_work = bool(self._ended) or wakeups.has_chores or (wakeups.may_be_ready and self._claimable() > 0)
+        timers = self.timers
+        has_work = (
+            bool(self._ended) or timers.needs_housekeeping or (timers.may_be_ready and self._claimable() > 0)
+        )
         if self.retries.parts and (part := self.retries.take(has_other_work=has_work)):
             return part
         if has_work:
-            attempts = self._ended[: OUTCOMES_PER_STEP if self._storage.atomic else 1]
+            attempts = self._ended[: OUTCOMES_PER_WRITE if self._storage.atomic else 1]
             del self._ended[: len(attempts)]
             return Batch(attempts)
         if not self.attempts:
@@ -205,39 +207,39 @@ class Worker:
             self.cache.clear()
         return None
 
-    async def decide(self, batch: Batch, step: Step) -> None:
-        """Put outcomes, chores, the cascades of both, and the next claims into the step."""
-        wakeups, is_atomic = self.wakeups, self._storage.atomic
-        generation = wakeups.generation
-        if batch.attempts and self.flow.holds_back:
+    async def decide(self, batch: Batch, tx: Transaction) -> None:
+        """Put outcomes, housekeeping, the cascades of both, and the next claims into the transaction."""
+        timers, is_atomic = self.timers, self._storage.atomic
+        generation = timers.generation
+        if batch.attempts and self.limiter.holds_back:
             # Tasks of their types may wait for these slots.
-            wakeups.may_be_ready = True
+            timers.may_be_ready = True
         finished = {}
         for attempt in batch.attempts:
-            task, outcome, at, jitter = attempt.conclusion(step, self.draw_jitter)
-            task = conclude(step, task, outcome, at=at, jitter=jitter, keep_failures=self.keep_failures)
+            task, outcome, at, jitter = attempt.conclusion(tx, self.draw_jitter)
+            task = conclude(tx, task, outcome, at=at, jitter=jitter, keep_failures=self.keep_failures)
             if task.status in TERMINAL_STATUSES:
                 finished[task.id] = task
-        # A storage that is not atomic gets one thing at a time: an outcome, the chores, or a claim.
+        # A storage that is not atomic gets one thing at a time: an outcome, the housekeeping, or a claim.
         if (
-            (wakeups.has_chores or wakeups.next_expiry)
+            (timers.needs_housekeeping or timers.next_expiry)
             and not batch.is_part
-            and (is_atomic or not step.records)
+            and (is_atomic or not tx.records)
         ):
-            finished |= {task.id: task for task in await self.chores.run(step)}
+            finished |= {task.id: task for task in await self.housekeeping.run(tx)}
         if not self.cache.childless.issuperset(finished):
             parents = [task for task in finished.values() if task.id not in self.cache.childless]
-            await settle(step, parents, alone=True)
+            await settle(tx, parents, alone=True)
         if batch.is_part:
-            batch.claimed = await self._repeat_claim(step, batch) if batch.claimed else []
+            batch.claimed = await self._repeat_claim(tx, batch) if batch.claimed else []
         elif (
-            wakeups.may_be_ready
-            and (is_atomic or not step.records)
+            timers.may_be_ready
+            and (is_atomic or not tx.records)
             and (slots := self._claimable(len(batch.attempts))) > 0
         ):
-            limits = self.limits(batch.attempts) if self.flow.is_limited else None
+            limits = self.limits(batch.attempts) if self.limiter.is_limited else None
             batch.claimed = await claim_next(
-                step,
+                tx,
                 slots if is_atomic else 1,
                 self.cache,
                 reason_to_park=self.registry.reason_to_park,
@@ -245,16 +247,16 @@ class Worker:
                 without=self.refused_claims if self.retries.parts else (),
             )
             if limits is not None:
-                self.flow.remember(limits)
+                self.limiter.remember(limits)
             # Any other change may have hidden ready tasks, and so may whatever has happened during the reads.
-            if len(step.journal) == len(batch.attempts) and wakeups.generation == generation:
-                wakeups.nothing_is_ready(step.now)
-        if step.used_runs:
-            await plan_next_runs(step, self.chores.factories)
+            if len(tx.journal) == len(batch.attempts) and timers.generation == generation:
+                timers.nothing_is_ready(tx.now)
+        if tx.used_runs:
+            await plan_next_runs(tx, self.housekeeping.factories)
 
-    def observe(self, step: Step) -> None:
-        """Follow a stored step, whether or not the worker had a part in it."""
-        for task_id, task, event, _ in step.journal:
+    def observe(self, tx: Transaction) -> None:
+        """Follow a stored transaction, whether or not the worker had a part in it."""
+        for task_id, task, event, _ in tx.journal:
             if task is None:
                 continue
             if task.hand_off_reference is not None and task.status is not TaskStatus.RUNNING:
@@ -269,28 +271,28 @@ class Worker:
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
         if self.progress.entries:
-            self.progress.observe(step)
+            self.progress.observe(tx)
         if self.is_started:
-            self.wakeups.observe(step)
-            self.cache.observe(step)
+            self.timers.observe(tx)
+            self.cache.observe(tx)
 
-    def finish(self, batch: Batch, step: Step) -> None:
+    def finish(self, batch: Batch, tx: Transaction) -> None:
         """Free the slots of the stored outcomes, and call the handlers of the stored claims."""
         if self._faults.is_failing:
-            self._faults.clear(wrote=bool(step.records), quiet=bool(self.retries.parts or self.parts))
-        self.chores.taken = None
+            self._faults.clear(wrote=bool(tx.records), quiet=bool(self.retries.parts or self.parts))
+        self.housekeeping.taken = None
         if batch.is_part:
             self._refused.discard(batch)
         for attempt in batch.attempts:
             self.attempts.pop(attempt.task.id, None)
-            if isinstance(attempt.outcome, PutBack) and attempt.outcome.has_started:
-                self.put_back.append(attempt.task.id)
+            if isinstance(attempt.outcome, Requeued) and attempt.outcome.has_started:
+                self.requeued.append(attempt.task.id)
             attempt.on_written()
         if batch.attempts:
             self.meter.record(batch.attempts)
         for claimed in batch.claimed:
-            # A call in the same step may have asked it to stop.
-            task = step.records.get(claimed.id) or claimed
+            # A call in the same transaction may have asked it to stop.
+            task = tx.records.get(claimed.id) or claimed
             attempt = self.attempts[task.id] = Attempt(
                 task, self.registry.types.get(task.type), self._services, self._attempt_ended
             )
@@ -308,21 +310,21 @@ class Worker:
             attempt.answer_early_report(written=False)
             del self.attempts[attempt.task.id]
             self.suspend_claims()
-        elif not self._process.is_parent:
+        elif not self._process.in_forked_child:
             self._ended.append(attempt)
             self.wake()
             return
-        self._listeners.check_conditions()
+        self._notifier.check_conditions()
 
     async def refresh(self) -> None:
         """Report unreadable records, check what has become due, and arm the timers."""
         self.refresh_at = self._clock.monotonic() + REFRESH_EVERY
-        if not self.is_started or self.retries.is_backing_off or self._process.is_parent:
+        if not self.is_started or self.retries.is_backing_off or self._process.in_forked_child:
             return
-        self.chores.check_clock(self._clock)
+        self.housekeeping.check_clock(self._clock)
         try:
             await self._faults.report_unreadable(self._storage)
-            await self.wakeups.read_bounds()
+            await self.timers.read_bounds()
             while self.outages.has_changed and self.is_started:
                 await self.outages.publish()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
@@ -330,9 +332,9 @@ class Worker:
             self.retries.back_off()
         else:
             if self.is_started:
-                self.wakeups.arm(can_claim=self._claimable() > 0)
+                self.timers.arm(can_claim=self._claimable() > 0)
 
-    # A step that has failed
+    # A transaction that has failed
 
     def report_failure(self, batch: Batch, error: Exception, *, is_write: bool) -> None:
         """Report a failed read or write, and begin the delay (S10.1)."""
@@ -344,12 +346,12 @@ class Worker:
 
     def _end_delay(self) -> None:
         # No timer was armed for tasks that have come due meanwhile.
-        self.wakeups.expect_ready()
-        self._listeners.check_conditions()
+        self.timers.expect_ready()
+        self._notifier.check_conditions()
 
-    def take_back(self, batch: Batch) -> None:
-        """Keep the work of an unwritten batch for a later step."""
-        self.chores.take_back()
+    def restore(self, batch: Batch) -> None:
+        """Keep the work of an unwritten batch for a later transaction."""
+        self.housekeeping.restore()
         self.cache.clear()
         for attempt in batch.attempts:
             attempt.is_being_written = False
@@ -361,7 +363,7 @@ class Worker:
 
     def postpone(self, batch: Batch) -> None:
         """Try a batch again after the delay; other work goes on meanwhile only if it is a part."""
-        self.take_back(batch)
+        self.restore(batch)
         if not batch.is_part:
             self.retries.back_off()
 
@@ -375,7 +377,7 @@ class Worker:
         """
         parts = [Batch([attempt], (), True, batch.failures) for attempt in batch.attempts]
         parts += [Batch([], [task], True, batch.failures) for task in batch.claimed]
-        self.chores.take_back()
+        self.housekeeping.restore()
         if is_locked or batch.is_part or not parts:
             self.postpone(batch)
         elif can_succeed_alone or len(parts) > 1:
@@ -383,12 +385,12 @@ class Worker:
         else:
             self.postpone(parts[0])
 
-    async def _repeat_claim(self, step: Step, part: Batch) -> list[StoredTask]:
-        """Claim a task whose claim was refused, if it still may start: other steps have been written since."""
-        self.wakeups.may_be_ready = True
+    async def _repeat_claim(self, tx: Transaction, part: Batch) -> list[StoredTask]:
+        """Claim a task whose claim was refused, if it still may start: other transactions have been written since."""
+        self.timers.may_be_ready = True
         [claimed] = part.claimed
-        task = (await step.get_many([claimed.id])).get(claimed.id)
-        if task is None or task.id in self.attempts or is_expired(task, step.now):
+        task = (await tx.get_many([claimed.id])).get(claimed.id)
+        if task is None or task.id in self.attempts or is_expired(task, tx.now):
             return []
         if (task.status, task.attempts, task.hand_off_reference) == (
             TaskStatus.RUNNING,
@@ -397,8 +399,8 @@ class Worker:
         ):
             # A storage that is not atomic has stored this much of the write.
             return [task]
-        if is_eligible(task, step.now) and self._claimable(0, part) > 0 and self.limits().admits(task):
-            return [claim(step, task)]
+        if is_eligible(task, tx.now) and self._claimable(0, part) > 0 and self.limits().admits(task):
+            return [claim(tx, task)]
         return []
 
     # News from outside
@@ -406,14 +408,14 @@ class Worker:
     def claim_again(self) -> None:
         """Check for tasks that could not start before; safe to call from any thread."""
         if self.loop is not None:
-            call_in(self.loop, self.wakeups.expect_ready)
+            call_in(self.loop, self.timers.expect_ready)
 
     def invalidate(self, inserted: Iterable[str] = ()) -> None:
-        """Read everything again, because the storage has changed unseen; `inserted` are waiting tasks to judge."""
+        """Read everything again, because the storage has changed unseen; `inserted` are waiting tasks to evaluate."""
         if self.is_started:
             self.cache.clear()
-            self.chores.to_review += inserted
-            self.wakeups.reset()
+            self.housekeeping.to_review += inserted
+            self.timers.reset()
 
     def suspend_claims(self) -> None:
         """Claim nothing for a moment: the program may be exiting."""
@@ -438,9 +440,9 @@ class Worker:
             if attempt.task.cancel_requested:
                 attempt.request_cancellation(force=force)
 
-    def limits(self, ending: Iterable[Attempt] = ()) -> StepLimits:
-        """Return the limits for the claims of a step that also writes the outcomes of some attempts."""
-        return self.flow.limits(
+    def limits(self, ending: Iterable[Attempt] = ()) -> ClaimLimits:
+        """Return the limits for the claims of a transaction that also writes the outcomes of some attempts."""
+        return self.limiter.limits(
             attempt.task.type for attempt in set(self.attempts.values()).difference(ending)
         )
 

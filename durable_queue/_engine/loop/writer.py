@@ -1,8 +1,8 @@
-"""The only place that writes tasks: one step at a time, decided, stored, then published.
+"""The only place that writes tasks: one transaction at a time, decided, stored, then published.
 
-While a write is under way, outcomes and public calls collect, and the next step takes them together. So batches grow
-with the load, and a lone task does not wait. Steps run in the ledger's own asyncio task: cancelling a caller ends its
-wait and never a write (S2.7).
+While a write is under way, outcomes and public calls collect, and the next transaction takes them together. So batches
+grow with the load, and a lone task does not wait. Transactions run in the writer's own asyncio task: cancelling a
+caller ends its wait and never a write (S2.7).
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import Any, TypeVar
 import attrs
 
 from durable_queue._core.scheduling import plan_next_runs
-from durable_queue._core.transaction import Step, checkpoint
+from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.faults import Faults, is_locked, operation_of
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.failed_writes import PATIENCE
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.notifier import Listeners
+from durable_queue._engine.notifier import Notifier
 from durable_queue.changes import WriteConflictError
 from durable_queue.clock import QueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageClosedError
@@ -30,7 +30,7 @@ from durable_queue.storage import QueueStorage
 
 T = TypeVar("T")
 
-CALLS_PER_STEP = 256
+CALLS_PER_WRITE = 256
 """How many public calls share one write at most."""
 
 MAX_REPEATED_CONFLICTS = 20
@@ -41,31 +41,31 @@ _CLOSED = "the queue was closed before the storage had answered"
 
 @attrs.define(repr=False, eq=False)
 class _Call:
-    """A public call on its way through a step; see `Ledger.submit`."""
+    """A public call on its way through a transaction; see `Writer.submit`."""
 
-    decide: Callable[[Step], Awaitable[Any]]
+    decide: Callable[[Transaction], Awaitable[Any]]
     future: asyncio.Future[Any]
     needs_consumer: bool
     on_written: Callable[[Any], object] | None
     answer: Any = None
 
 
-class Ledger:
-    """Runs the steps of one queue.
+class Writer:
+    """Runs the transactions of one queue.
 
     Attributes:
         has_consumer: whether the queue holds the storage's consumer claim.
         is_closing: whether `close` has been called.
-        context: the context variables that steps, and so handlers, start with.
-        batch: the worker's part of the step under way, or None.
-        steps: how many steps have begun.
+        context: the context variables that transactions, and so handlers, start with.
+        batch: the worker's part of the transaction under way, or None.
+        transactions: how many transactions have begun.
         on_requests: called when the storage has unanswered requests; set by the queue.
     """
 
     on_requests: Callable[[], None]
 
     def __init__(
-        self, storage: QueueStorage, clock: QueueClock, worker: Worker, faults: Faults, listeners: Listeners
+        self, storage: QueueStorage, clock: QueueClock, worker: Worker, faults: Faults, notifier: Notifier
     ) -> None:
         self.has_consumer = False
         self.is_closing = False
@@ -77,7 +77,7 @@ class Ledger:
         self._clock = clock
         self._worker = worker
         self._faults = faults
-        self._listeners = listeners
+        self._notifier = notifier
         self._calls: deque[_Call] = deque()
         self._taken: list[_Call] = []
         self._exclusive: deque[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]] = deque()
@@ -86,17 +86,17 @@ class Ledger:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no step is under way or due."""
+        """Whether no transaction is under way or due."""
         return self._task is None
 
     @property
     def is_changing(self) -> bool:
-        """Whether the step under way has a call that relies on the consumer claim."""
+        """Whether the transaction under way has a call that relies on the consumer claim."""
         return any(call.needs_consumer for call in self._taken)
 
     def submit(
         self,
-        decide: Callable[[Step], Awaitable[T]],
+        decide: Callable[[Transaction], Awaitable[T]],
         *,
         needs_consumer: bool = False,
         on_written: Callable[[T], object] | None = None,
@@ -105,7 +105,7 @@ class Ledger:
 
         Args:
             decide: the rule; it is called again when a joint write has failed, or after a conflict.
-            needs_consumer: whether an idle queue has to take the consumer claim for the step (S7.13).
+            needs_consumer: whether an idle queue has to take the consumer claim for the transaction (S7.13).
             on_written: called with the answer after the write, also when the caller no longer waits.
         """
         future = asyncio.get_running_loop().create_future()
@@ -114,7 +114,7 @@ class Ledger:
         return future
 
     async def change(
-        self, decide: Callable[[Step], Awaitable[T]], on_written: Callable[[T], object] | None = None
+        self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
         """Return the answer of a rule that changes stored tasks, which only the consumer may do."""
         future = self.submit(decide, needs_consumer=True, on_written=on_written)
@@ -126,14 +126,14 @@ class Ledger:
                 await self.exclusive(checkpoint)
 
     def exclusive(self, action: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
-        """Return a future of an action that runs between two steps."""
+        """Return a future of an action that runs between two transactions."""
         future = asyncio.get_running_loop().create_future()
         self._exclusive.append((action, future))
         self.wake()
         return future
 
     async def read(self, answer: Awaitable[T]) -> T:
-        """Return the answer of a read that needs no step; QueueClosedError if the storage closed after the queue."""
+        """Return the answer of a direct read; QueueClosedError if the storage closed after the queue."""
         try:
             return await answer
         except StorageClosedError as error:
@@ -142,10 +142,10 @@ class Ledger:
             raise QueueClosedError(_CLOSED) from error
 
     def wake(self) -> None:
-        """Start running steps, unless they run already."""
+        """Start running transactions, unless they run already."""
         if self._task is None:
             # Not `create_task`: an eager task factory could finish it before it is assigned.
-            self._task = asyncio.Task(self._run(), name="durable_queue ledger", context=self.context.copy())
+            self._task = asyncio.Task(self._run(), name="durable_queue writer", context=self.context.copy())
 
     def abandon(self) -> list[str]:
         """Give up a write of the worker that does not return; return the ids that it may have claimed (S7.12)."""
@@ -167,19 +167,19 @@ class Ledger:
         try:
             while True:
                 if self._exclusive:
-                    # One at a time, so that constant readers do not starve the steps.
+                    # One at a time, so that constant readers do not starve the transactions.
                     await self._run_exclusive(*self._exclusive.popleft())
                     is_refreshed = False
                 self.batch = worker.take_batch()
                 if self.batch is not None or self._calls:
-                    await self._step()
+                    await self._tx()
                     has_yielded = is_refreshed = False
                     if worker.is_started and self._clock.monotonic() >= worker.refresh_at:
                         await worker.refresh()
                 elif self._exclusive:
                     continue
-                elif not has_yielded and not worker.wakeups.has_changed:
-                    # The handlers and callers of the last step run in this turn, and often bring the next one.
+                elif not has_yielded and not worker.timers.has_changed:
+                    # The handlers and callers of the last transaction run in this turn, and often bring the next one.
                     has_yielded = True
                     await checkpoint()
                 elif not is_refreshed:
@@ -191,14 +191,14 @@ class Ledger:
             if self._task is asyncio.current_task():
                 # Cancelled, and not by `abandon`: the program may be exiting.
                 if self.batch is not None:
-                    worker.take_back(self.batch)
+                    worker.restore(self.batch)
                     self.batch = None
                 worker.suspend_claims()
             raise
         finally:
             if self._task is asyncio.current_task():
                 self._restart()
-            self._listeners.check_conditions()
+            self._notifier.check_conditions()
 
     def _restart(self) -> None:
         self._task = None
@@ -215,12 +215,12 @@ class Ledger:
         finally:
             future.cancel()
 
-    async def _step(self) -> None:
+    async def _tx(self) -> None:
         """Write the worker's batch and the waiting calls: together, if the storage is atomic."""
         self.steps += 1
         calls = self._taken = []
         needs_consumer = False
-        while self._calls and len(calls) < CALLS_PER_STEP:
+        while self._calls and len(calls) < CALLS_PER_WRITE:
             calls.append(call := self._calls.popleft())
             needs_consumer |= call.needs_consumer
         try:
@@ -243,11 +243,11 @@ class Ledger:
                 await self._return_consumer()
         if self._news:
             self._publish_news()
-        if self._listeners.conditions:
-            self._listeners.check_conditions()
+        if self._notifier.conditions:
+            self._notifier.check_conditions()
 
     async def _write(self, batch: Batch | None, calls: list[_Call]) -> None:
-        """Write a step, and decide it again while other queues change what it has read (S7.14)."""
+        """Write a transaction, and decide it again while other queues change what it has read (S7.14)."""
         rivals: set[str] = set()
         repeats = 0
         while (conflict := await self._try_write(batch, calls, rivals)) is not None:
@@ -266,56 +266,56 @@ class Ledger:
     ) -> WriteConflictError | None:
         """Decide, store, publish; or return a conflict, after which nothing is stored and the batch is given back."""
         worker = self._worker
-        step = Step(self._storage, self._clock.now())
+        tx = Transaction(self._storage, self._clock.now())
         if batch is not None:
             self.batch = batch
             try:
-                await worker.decide(batch, step)
+                await worker.decide(batch, tx)
             except Exception as error:  # noqa: BLE001 - the worker outlives any error of an adapter
                 worker.report_failure(batch, error, is_write=False)
                 worker.postpone(batch)
-                step = step.only([])
+                tx = tx.only([])
             else:
-                if not step.records:
-                    worker.finish(batch, step)
-            if not step.records:
+                if not tx.records:
+                    worker.finish(batch, tx)
+            if not tx.records:
                 batch = self.batch = None
         decided = []
         for call in calls:
             if call.future.done():
                 # Its caller was cancelled before its turn.
                 continue
-            mark, answered = len(step.journal), {**step.requests}
+            mark, answered = len(tx.journal), {**tx.requests}
             try:
                 if rivals:
-                    await step.include_rivals(rivals)
+                    await tx.include_rivals(rivals)
                     rivals = ()
-                call.answer = await call.decide(step)
-                if step.used_runs:
-                    await plan_next_runs(step, worker.chores.factories)
+                call.answer = await call.decide(tx)
+                if tx.used_runs:
+                    await plan_next_runs(tx, worker.housekeeping.factories)
                 decided.append(call)
             except Exception as error:  # noqa: BLE001 - handed to the caller
                 self._fail(call.future, error)
-                step.undo(mark)
-                step.requests = answered
-        if step.records or step.requests:
+                tx.undo(mark)
+                tx.requests = answered
+        if tx.records or tx.requests:
             try:
                 await (
-                    self._apply_with_more(step)
-                    if step.requests or step.forgotten
-                    else self._storage.apply(step.changes())
+                    self._apply_with_more(tx)
+                    if tx.requests or tx.forgotten
+                    else self._storage.apply(tx.changes())
                 )
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 if isinstance(error, WriteConflictError) and decided:
                     if batch is not None:
-                        worker.take_back(batch)
+                        worker.restore(batch)
                         self.batch = None
                     return error
-                if not await self._recover(step, batch, decided, error):
+                if not await self._recover(tx, batch, decided, error):
                     return None
-            self._publish(step)
+            self._publish(tx)
         if batch is not None:
-            worker.finish(batch, step)
+            worker.finish(batch, tx)
             self.batch = None
         for call in decided:
             if call.on_written is not None:
@@ -324,13 +324,13 @@ class Ledger:
                 call.future.set_result(call.answer)
         return None
 
-    async def _apply_with_more(self, step: Step) -> None:
-        token = answers.set(list(step.requests.values()))
+    async def _apply_with_more(self, tx: Transaction) -> None:
+        token = answers.set(list(tx.requests.values()))
         try:
-            if step.forgotten:
-                await self._storage.forget_steps(step.forgotten, step.changes())
+            if tx.forgotten:
+                await self._storage.forget_steps(tx.forgotten, tx.changes())
             else:
-                await self._storage.apply(step.changes())
+                await self._storage.apply(tx.changes())
         finally:
             answers.reset(token)
         if self._faults.is_failing and not self._worker.retries.parts:
@@ -342,8 +342,10 @@ class Ledger:
         for call in calls:
             await self._write(None, [call])
 
-    async def _recover(self, step: Step, batch: Batch | None, calls: list[_Call], error: Exception) -> bool:
-        """Handle a failed write; return True if the step is stored after all, because only the answer was lost.
+    async def _recover(
+        self, tx: Transaction, batch: Batch | None, calls: list[_Call], error: Exception
+    ) -> bool:
+        """Handle a failed write; return True if the transaction is stored after all, because only the answer was lost.
 
         The rule (S10.5): ask what is stored; then write one by one; what is refused alone waits for the delay, or
         raises to its caller. A call that was alone gets the error in either case.
@@ -352,20 +354,20 @@ class Ledger:
         worker.cache.clear()
         self._fail_if_locked(error)
         if batch is not None:
-            stored = await self._ask_until_answered(step, batch, error)
+            stored = await self._ask_until_answered(tx, batch, error)
         else:
             try:
-                stored = await step.stored_ids()
+                stored = await tx.stored_ids()
                 refused = calls if len(calls) == 1 else []
             except Exception:  # noqa: BLE001 - the callers get the first error
                 stored, refused = set(), calls
                 worker.invalidate()
             for call in refused:
                 self._fail(call.future, error)
-        if stored and len(stored) == len(step.records):
+        if stored and len(stored) == len(tx.records):
             return True
         if stored and not self._storage.atomic:
-            self._publish(step.only(entry for entry in step.journal if entry[0] in stored))
+            self._publish(tx.only(entry for entry in tx.journal if entry[0] in stored))
         if batch is not None:
             worker.split(batch, can_succeed_alone=bool(calls), is_locked=is_locked(error))
             self.batch = None
@@ -373,45 +375,41 @@ class Ledger:
             await self._write_one_by_one(calls)
         return False
 
-    async def _ask_until_answered(self, step: Step, batch: Batch, error: Exception) -> set[str]:
+    async def _ask_until_answered(self, tx: Transaction, batch: Batch, error: Exception) -> set[str]:
         """Return the stored ids of a failed write of the worker, which nothing overtakes meanwhile (S10.3)."""
         worker = self._worker
         worker.report_failure(batch, error, is_write=True)
         while True:
             try:
-                stored = await step.stored_ids()
-                if (
-                    self._storage.atomic
-                    or len(stored) in (0, len(step.records))
-                    or batch.failures >= PATIENCE
-                ):
+                stored = await tx.stored_ids()
+                if self._storage.atomic or len(stored) in (0, len(tx.records)) or batch.failures >= PATIENCE:
                     return stored
                 # Half of it is stored: write the rest, so that no dependent starts before its dependency's result.
-                await self._listeners.until(lambda: worker.retries.is_due)
-                await self._storage.apply(step.changes())
-                return set(step.records)
+                await self._notifier.until(lambda: worker.retries.is_due)
+                await self._storage.apply(tx.changes())
+                return set(tx.records)
             except Exception as again:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 self._fail_if_locked(again)
                 worker.report_failure(batch, again, is_write=operation_of(again) == "apply")
-                await self._listeners.until(lambda: worker.retries.is_due)
+                await self._notifier.until(lambda: worker.retries.is_due)
 
-    def _publish(self, step: Step) -> None:
-        """Show a stored step to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""
+    def _publish(self, tx: Transaction) -> None:
+        """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""
         if self._news:
             # First, so that a task from elsewhere is announced before it is started.
             self._publish_news()
-        self._worker.observe(step)
-        self._listeners.publish(step)
+        self._worker.observe(tx)
+        self._notifier.publish(tx)
         # A storage notices other connections, but not another queue that writes through the same object.
         if not self.has_consumer and (claim := self._storage.consumed_by) and (consumer := claim()):
-            consumer.written_elsewhere(step)
+            consumer.written_elsewhere(tx)
 
     def _publish_news(self) -> None:
         while self._news and self._worker.is_started:
             news = self._news.popleft()
-            self._listeners.announce(news)
+            self._notifier.announce(news)
             if news.has_requests:
-                self._worker.wakeups.hurry()
+                self._worker.timers.hurry()
                 self.on_requests()
 
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
@@ -449,16 +447,16 @@ class Ledger:
 
 
 class Caller:
-    """Whom a verb answers: here a caller in this process, who needs nothing stored for that."""
+    """Whom an operation answers: here a caller in this process, who needs nothing stored for that."""
 
-    def __init__(self, ledger: Ledger) -> None:
-        self._ledger = ledger
+    def __init__(self, writer: Writer) -> None:
+        self._writer = writer
 
     async def change(
-        self, decide: Callable[[Step], Awaitable[T]], on_written: Callable[[T], object] | None = None
+        self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
-        """Return the answer of a rule; see `Ledger.change`."""
-        return await self._ledger.change(decide, on_written)
+        """Return the answer of a rule; see `Writer.change`."""
+        return await self._writer.change(decide, on_written)
 
-    def record(self, step: Step, answer: object) -> None:
-        """Take note of the answer that a step will give once it is stored."""
+    def record(self, tx: Transaction, answer: object) -> None:
+        """Take note of the answer that a transaction will give once it is stored."""

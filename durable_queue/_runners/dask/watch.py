@@ -132,7 +132,7 @@ class Watch:
         own = {name: one for name, one in types.items() if one.runner is self._link.runner}
         if own.keys() != self._types.keys():
             self._to_load, self._limit = watches, None
-            self._worker.flow.set_limit(self._link.name, AHEAD, own)
+            self._worker.limiter.set_limit(self._link.name, AHEAD, own)
             self._link.gate.close()
             self._wake.set()
         self._types = own
@@ -148,7 +148,7 @@ class Watch:
         if self.is_stopped:
             return
         self.is_stopped = True
-        self._worker.flow.set_limit(self._link.name, AHEAD, ())
+        self._worker.limiter.set_limit(self._link.name, AHEAD, ())
         self._worker.outages.end(self._link.name)
         self._link.gate.close()
         self._wake.set()
@@ -179,7 +179,7 @@ class Watch:
             async for event in stream:
                 if isinstance(event, events.EventsMissed):
                     self._changed.update(call.record.id for call in self._calls.values())
-                elif self._worker.flow.handed_off[event.task_type]:
+                elif self._worker.limiter.handed_off[event.task_type]:
                     self._changed.add(event.task_id)
                 if self._changed:
                     self._wake.set()
@@ -231,7 +231,7 @@ class Watch:
     def _add(self, call: Call) -> None:
         self._calls[str(call.reference)] = call
         if not self.is_stopped:
-            self._worker.flow.handed_off[call.type.name] += 1
+            self._worker.limiter.handed_off[call.type.name] += 1
             self._worker.outages.discard_unwatched(call.record.id)
 
     def _drop(self, call: Call) -> None:
@@ -241,7 +241,7 @@ class Watch:
             if future is not None:
                 future.release()
             if not self.is_stopped:
-                self._worker.flow.handed_off[call.type.name] -= 1
+                self._worker.limiter.handed_off[call.type.name] -= 1
                 self._worker.claim_again()
                 self._wake.set()
 
@@ -274,7 +274,7 @@ class Watch:
                 failed_outcome(call.record, call.type, error, at=at, kind=own_kind(error), may_retry=False),
             )
             return
-        outcome = handler_outcome(call.record, call.type, error, self._worker.flow, at=at, duration=None)
+        outcome = handler_outcome(call.record, call.type, error, self._worker.limiter, at=at, duration=None)
         if isinstance(error, RaisedElsewhere):
             self._end(
                 call, outcome, raised_at=error.place, is_cut_off=isinstance(error.error, TaskTimeoutError)
@@ -385,7 +385,7 @@ class Watch:
         self._has_workers = identity["total_threads"] > 0
         if limit != self._limit and not self.is_stopped:
             self._limit = limit
-            self._worker.flow.set_limit(self._link.name, limit, self._types)
+            self._worker.limiter.set_limit(self._link.name, limit, self._types)
             self._worker.claim_again()
 
     async def _find_leftovers(self, client: Any) -> None:

@@ -115,7 +115,7 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
         channel.send(("started", None))
         relay.start()
         value = backend.run_handler(handler, task)
-    if process.is_parent:
+    if process.in_forked_child:
         process.exit_child(value.rebuild().error if isinstance(value, RemoteError) else None)
     ended.set()
     relay.join()

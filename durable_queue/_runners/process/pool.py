@@ -213,7 +213,7 @@ class _Child:
         try:
             await call.ended.wait()
         except asyncio.CancelledError:
-            if not self._owner.is_parent:
+            if not self._owner.in_forked_child:
                 self.end(kill=True)
                 await self.gone.wait()
                 # While the queue's process is suspended, a handler can finish and its time-out pass.
@@ -232,7 +232,7 @@ class _Child:
 
     def end(self, *, kill: bool) -> None:
         """Kill the process, or let an idle one exit."""
-        if self._owner.is_parent or self._is_ending:
+        if self._owner.in_forked_child or self._is_ending:
             return
         self._is_ending = True
         self._calls.put(None)

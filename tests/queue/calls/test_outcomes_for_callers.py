@@ -62,7 +62,7 @@ async def test_wait_all_keeps_the_order_and_records_that_are_purged_meanwhile(ru
 async def test_wait_all_takes_the_members_of_a_group_as_they_are(running, clock):
     ids = await running.enqueue_all([Work(), Other()], group="g", delay=SECOND)
     waiting = asyncio.create_task(running.wait_all(group="g"))
-    await until(lambda: running._listeners.waits)
+    await until(lambda: running._notifier.waits)
     await running.enqueue(Work(), group="g", delay=HOUR)
     clock.advance(SECOND)
     assert [task.id for task in await waiting] == ids
@@ -79,7 +79,7 @@ async def test_wait_all_names_what_is_wrong(running):
     for wrong in (None, done, {"name": done}):
         with pytest.raises(TypeError, match="ids"):
             await running.wait_all(wrong)
-    assert running._listeners.waits == {}
+    assert running._notifier.waits == {}
 
 
 @pytest.mark.parametrize("obstacle", [None, "hold", "gate"])
