@@ -3,8 +3,8 @@
 import threading
 from datetime import timedelta
 
-from tests.operate.obstacles import until
-from tests.operate.support import store, task
+from tests.command.operate.obstacles import until
+from tests.command.operate.support import store, task
 from tests.support import Other
 
 REFRESH = {"X-Refresh": "1"}

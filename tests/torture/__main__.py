@@ -124,7 +124,7 @@ def random_scenarios(stage: Stage) -> bool:
 
 def jobs_of_the_command(stage: Stage) -> bool:
     """Kill ``python -m durable_queue run`` at random moments."""
-    script = Path(__file__).parents[1] / "command" / "kill_sweep.py"
+    script = Path(__file__).parents[1] / "command" / "jobs" / "kill_sweep.py"
     return stage.command(sys.executable, str(script), "--kills", "50", "--seed", str(stage.seed))
 
 

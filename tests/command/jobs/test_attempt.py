@@ -8,7 +8,7 @@ import pytest
 from durable_queue._command.jobs.attempt import JobFailedError, JobRunner, ShellJob
 from durable_queue._command.jobs.jobfile import read_job_file
 from durable_queue._command.jobs.process import Processes
-from tests.command.conftest import job
+from tests.command.jobs.conftest import job
 from tests.platforms import (
     needs_linux,
     needs_sh,

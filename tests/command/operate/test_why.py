@@ -7,7 +7,7 @@ import attrs
 import pytest
 
 from durable_queue import ManualGate, RetryPolicy, TaskFailure
-from tests.operate.support import (
+from tests.command.operate.support import (
     DEADLINE,
     FUTURE,
     PAST,

@@ -17,7 +17,7 @@ from durable_queue._command.jobs import attempt
 from durable_queue._command.jobs.jobfile import Job
 from durable_queue._command.jobs.leftovers import TASK_VARIABLE, end_leftovers
 from durable_queue._command.jobs.process import NotStartedError, Processes, describe_status
-from tests.command.conftest import WAIT, job, script
+from tests.command.jobs.conftest import WAIT, job, script
 from tests.platforms import (
     IS_WINDOWS,
     needs_linux,

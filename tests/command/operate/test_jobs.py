@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue._command.operate import log
-from tests.operate.support import execute, states, store, task
+from tests.command.operate.support import execute, states, store, task
 from tests.platforms import IS_WINDOWS
 
 JOBS = """

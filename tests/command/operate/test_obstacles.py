@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 
 from durable_queue import ManualGate, RateLimit, RetryPolicy, RunState
-from tests.operate.obstacles import Truth, assert_told, until
-from tests.operate.support import FUTURE, Mail, execute, states, store, task
+from tests.command.operate.obstacles import Truth, assert_told, until
+from tests.command.operate.support import FUTURE, Mail, execute, states, store, task
 
 pytestmark = pytest.mark.slow
 

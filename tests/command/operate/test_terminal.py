@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.operate.support import ROOT, Mail, nightly, store, task
+from tests.command.operate.support import ROOT, Mail, nightly, store, task
 from tests.platforms import needs_pty, needs_sh
 
 

@@ -12,7 +12,7 @@ import attrs
 from durable_queue import Save, StoredTask, TaskFailure, TaskStatus
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAST = datetime(2020, 1, 2, 3, 4, 5, tzinfo=UTC)
 FUTURE = datetime(2200, 1, 1, tzinfo=UTC)
 THEN = f"{PAST.astimezone():%Y-%m-%d %H:%M:%S}"

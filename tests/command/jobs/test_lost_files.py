@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.command.conftest import LONGEST, STOP, WAIT, step
+from tests.command.jobs.conftest import LONGEST, STOP, WAIT, step
 from tests.platforms import (
     needs_linux,
     removes_open_files,

@@ -16,7 +16,7 @@ from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue.mailbox import Request
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file.consumer_lock import ConsumerLock
-from tests.operate.support import execute, states, store, store_earlier_release, task
+from tests.command.operate.support import execute, states, store, store_earlier_release, task
 
 UNSAFE, SAFE = (3, 40, 1), (3, 51, 3)
 

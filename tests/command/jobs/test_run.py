@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import durable_queue
-from tests.command.conftest import job, script
+from tests.command.jobs.conftest import job, script
 from tests.sqlite.support import run_python
 
 THREE_JOBS = (

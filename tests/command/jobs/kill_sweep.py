@@ -1,6 +1,6 @@
 """Kill a run at random moments, start it again, and check that nothing was lost or done twice.
 
-Usage: python tests/command/kill_sweep.py [--kills 20] [--rows 6] [--seed N] [--keep FOLDER]
+Usage: python tests/command/jobs/kill_sweep.py [--kills 20] [--rows 6] [--seed N] [--keep FOLDER]
 
 Each round runs a file of jobs in a fresh folder, kills the command with SIGKILL at a random moment of the time that
 such a run takes, looks at what the database says, and runs the same command to its end. It is checked that
@@ -27,7 +27,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[2]))
+sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from durable_queue import TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
@@ -77,7 +77,7 @@ def write_jobs(folder, rows):
 
 def start(folder):
     """Start the command."""
-    root = str(Path(__file__).parents[2])
+    root = str(Path(__file__).parents[3])
     return subprocess.Popen(
         [sys.executable, "-m", "durable_queue", "run", "jobs.toml", "--jobs", "3"],
         cwd=folder,

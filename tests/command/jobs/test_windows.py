@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.command.conftest import LONGEST, SHELL, WAIT, job, script, step
+from tests.command.jobs.conftest import LONGEST, SHELL, WAIT, job, script, step
 from tests.platforms import needs_windows
 
 pytestmark = needs_windows

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import StorageError, TaskStatus
-from tests.operate.support import DEADLINE, Mail, nightly, states, store, store_earlier_release, task
+from tests.command.operate.support import DEADLINE, Mail, nightly, states, store, store_earlier_release, task
 
 
 @pytest.mark.parametrize("shared", [False, True])

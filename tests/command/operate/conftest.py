@@ -9,7 +9,7 @@ import pytest
 from durable_queue import BlockingQueue
 from durable_queue.__main__ import main
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.operate.support import DEADLINE
+from tests.command.operate.support import DEADLINE
 from tests.platforms import IS_WINDOWS
 
 

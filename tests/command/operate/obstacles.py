@@ -7,7 +7,7 @@ import attrs
 
 from durable_queue import BlockingQueue, ReasonKind
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.operate.support import DEADLINE
+from tests.command.operate.support import DEADLINE
 
 
 @attrs.frozen

@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.command.conftest import KILLED_STATUS, WAIT, job, script, step
+from tests.command.jobs.conftest import KILLED_STATUS, WAIT, job, script, step
 from tests.platforms import (
     IS_WINDOWS,
     needs_linux,

@@ -10,7 +10,16 @@ from pathlib import Path
 import pytest
 
 from durable_queue import TaskFailure
-from tests.operate.support import PAST, THEN, execute, nightly, states, store, store_earlier_release, task
+from tests.command.operate.support import (
+    PAST,
+    THEN,
+    execute,
+    nightly,
+    states,
+    store,
+    store_earlier_release,
+    task,
+)
 
 READS = [
     "list q.db",

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.command.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, step
+from tests.command.jobs.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, step
 from tests.sqlite.support import needs_fork
 from tests.sqlite.test_sqlite_earlier_release import release as release
 

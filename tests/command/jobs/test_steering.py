@@ -4,7 +4,7 @@ import pytest
 
 from durable_queue import TaskStatus
 from durable_queue.tasks import TERMINAL_STATUSES
-from tests.command.conftest import KILLED_STATUS, STOP, WAIT, step
+from tests.command.jobs.conftest import KILLED_STATUS, STOP, WAIT, step
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ import pytest
 
 from durable_queue.__main__ import main
 from durable_queue._command.terminal import command_line
-from tests.operate.support import states, store, task
+from tests.command.operate.support import states, store, task
 
 
 def pasted(line):

@@ -6,7 +6,7 @@ import re
 import subprocess
 import sys
 
-from tests.command.conftest import job, script, step
+from tests.command.jobs.conftest import job, script, step
 from tests.platforms import (
     needs_modes,
     needs_pty,

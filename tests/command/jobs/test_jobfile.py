@@ -8,7 +8,7 @@ import pytest
 
 from durable_queue._command.jobs.jobfile import Job, JobFileError, read_job_file
 from durable_queue.tasks import DependencyFailurePolicy
-from tests.command.conftest import job
+from tests.command.jobs.conftest import job
 from tests.platforms import IS_WINDOWS
 
 BRACKETS = 'jobs.toml:1: a job begins with [[job]], in two pairs of brackets, and then name = "..."'

@@ -4,7 +4,7 @@ import pytest
 
 from durable_queue import StoredTask, SystemQueueClock, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.command.conftest import job, script
+from tests.command.jobs.conftest import job, script
 from tests.platforms import (
     IS_WINDOWS,
     not_on_windows,
