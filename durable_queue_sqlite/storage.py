@@ -394,9 +394,8 @@ class SqliteQueueStorage(QueueStorage):
         await self._consume("forget_steps", writing.apply, list(changes), answers.get(), list(task_ids))
 
     async def get_held_ids(self, error_type: str) -> Collection[str]:
-        """Return the ids of the active held records with a failure of this type."""
-        piece = row_format.error_piece(error_type)
-        rows = await self._run("get_held_ids", Session.fetch, queries.HELD_IDS, (piece,))
+        """Return the ids of the active held records whose last failure is of this type."""
+        rows = await self._run("get_held_ids", Session.fetch, queries.HELD_IDS, (error_type,))
         return [row[0] for row in rows]
 
     async def take_unreadable(self) -> list[CorruptRecordError]:

@@ -196,9 +196,10 @@ COUNT_GROUP: Final = (
 IDS_LIKE: Final = "SELECT id FROM tasks WHERE id GLOB ? ORDER BY id DESC LIMIT ?"
 
 HELD_IDS: Final = """
-SELECT id FROM tasks INDEXED BY by_hold WHERE held = 1 AND status < 4 AND instr(details, ?) > 0
+SELECT id FROM tasks INDEXED BY by_hold WHERE held = 1 AND status < 4
+    AND CASE WHEN json_valid(details) THEN json_extract(details, '$.lastFailure.errorType') END = ?
 """
-"""Matches a substring, so that malformed JSON in one row cannot fail the query."""
+"""Malformed JSON in one row would fail the query. CASE guards against that; the order of an AND is not guaranteed."""
 
 GET_DEPENDENTS: Final = _records(
     'FROM edges AS edge CROSS JOIN tasks AS task ON task."row" = edge.task',

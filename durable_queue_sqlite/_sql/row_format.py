@@ -148,11 +148,6 @@ def _details_of(task: StoredTask) -> str | None:
     return _encode_json(details) if details else None
 
 
-def error_piece(error_type: str) -> str:
-    """Return a substring of the details of every record with a failure of this type."""
-    return _encode_json({"errorType": error_type})[1:-1]
-
-
 def read(row: Row) -> StoredTask:
     """Build the record of a row.
 

@@ -189,3 +189,20 @@ async def test_a_save_over_an_unreadable_record_is_refused(storage, path):
     await storage.update(task("bad", attempts=1))
 
     assert await storage.get("bad") == task("bad", attempts=1)
+
+
+async def test_held_ids_go_by_the_last_failure_and_pass_over_malformed_rows(storage, path):
+    """C4.14: an earlier failure of the type does not count, and the spacing of the JSON does not matter."""
+    wanted = attrs.evolve(_FAILURE, error_type="Wanted")
+    await save_all(
+        storage,
+        [
+            *(task(name, held=True, last_failure=wanted) for name in ("malformed", "plain", "spaced")),
+            task("earlier", held=True, last_failure=_FAILURE, failures=(wanted,)),
+            task("no details", held=True),
+        ],
+    )
+    execute(path, "UPDATE tasks SET details = rtrim(details, '}') WHERE id = 'malformed'")
+    execute(path, """UPDATE tasks SET details = replace(details, '":', '": ') WHERE id = 'spaced'""")
+
+    assert sorted(await storage.get_held_ids("Wanted")) == ["plain", "spaced"]
