@@ -64,7 +64,7 @@ check: lint types test-all ## Everything that must pass before a commit
 build: $(DEV_READY) ## Build the wheel and the source archive
 	$(BIN)/python -m build --outdir $(DIST)
 
-# Some of it: `make torture ONLY="writes lives"`; there are writes, recoveries, random, command, lives, crowd and pool.
+# Some of it: `make torture ONLY="writes model"`, of writes, recoveries, random, command, model, multi-process and pool.
 # The same draws again: `make torture SEED=1234`.
 torture: $(TEST_READY) ## Kill processes at every write and look for what was lost (minutes)
 	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))

@@ -59,7 +59,7 @@ def test_a_verb_takes_the_same_and_is_documented(name):
     assert name == "__init__" or ours.__doc__
 
 
-def test_a_whole_life(make_queue, storage):
+def test_a_task_from_enqueue_to_close(make_queue, storage):
     """S13.1: handlers of both kinds run, calls answer as in `DurableQueue`, and the storage is closed in the end."""
     queue = make_queue(storage, work=None, max_concurrent_tasks=2)
 

@@ -88,7 +88,7 @@ def test_a_task_that_is_put_back_has_not_used_the_attempt_and_no_longer_expires(
     assert (back.attempts, back.expires_at) == (0, None)
 
 
-def test_reopening_resets_what_belongs_to_the_old_life_and_keeps_the_rest():
+def test_reopening_resets_what_belongs_to_earlier_attempts_and_keeps_the_rest():
     """S6.3, S6.7: attempts, interruptions, request, times and result go; id, order, keys and policy stay."""
     task = record(
         "t",

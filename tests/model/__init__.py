@@ -1,4 +1,4 @@
-"""A walk through the lives of whole queues, beside what the clauses say of them."""
+"""Random walks of whole queues, compared with a model of what the clauses say."""
 
 import pytest
 

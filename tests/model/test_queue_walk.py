@@ -1,4 +1,4 @@
-"""Random lives of whole queues, compared with each other and with the clauses after every step."""
+"""Random walks of whole queues, compared with each other and with the clauses after every step."""
 
 import pytest
 

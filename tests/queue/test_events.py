@@ -27,7 +27,7 @@ def queue(make_queue):
     return make_queue(work=succeed)
 
 
-async def test_a_life_in_events(make_queue, clock):
+async def test_the_events_of_a_task_from_enqueue_to_its_end(make_queue, clock):
     """S11.1, S11.2: each write is announced once, in one order, as a frozen value with its details."""
     queue = make_queue()
     queue.register(Work, fail, retry_policy=tries(2, SECOND))

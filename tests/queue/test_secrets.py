@@ -76,7 +76,7 @@ async def everything_about(queue, events, texts):
     texts += [repr(task) for task in asyncio.all_tasks()]
 
 
-async def test_a_life_of_secrets(make_queue, flaky, clock, heard):
+async def test_no_secret_shows_whatever_becomes_of_a_task(make_queue, flaky, clock, heard):
     """S1.8: success, failure, retry, time-out, faults, cancel and stop; the token is in payloads, results, keys."""
     asyncio.get_running_loop().set_debug(True)
     asyncio.get_running_loop().slow_callback_duration = 0

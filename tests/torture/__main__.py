@@ -128,14 +128,14 @@ def jobs_of_the_command(stage: Stage) -> bool:
     return stage.command(sys.executable, str(script), "--kills", "50", "--seed", str(stage.seed))
 
 
-def lives_of_queues(stage: Stage) -> bool:
-    """Go for long walks through the lives of whole queues."""
+def model_walks(stage: Stage) -> bool:
+    """Compare whole queues with the model in long random walks."""
     return stage.command(sys.executable, "-m", "tests.model", "--no-shrink", "--seed", str(stage.seed))
 
 
-def crowd_of_processes(stage: Stage) -> bool:
+def multi_process_load(stage: Stage) -> bool:
     """Kill, stop and restart three processes that share a file, for five minutes."""
-    return stage.command(sys.executable, "-m", "tests.torture.crowd", "--seed", str(stage.seed))
+    return stage.command(sys.executable, "-m", "tests.torture.multi_process", "--seed", str(stage.seed))
 
 
 def pools_of_processes(stage: Stage) -> bool:
@@ -148,8 +148,8 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "recoveries": every_recovery,
     "random": random_scenarios,
     "command": jobs_of_the_command,
-    "lives": lives_of_queues,
-    "crowd": crowd_of_processes,
+    "model": model_walks,
+    "multi-process": multi_process_load,
     "pool": pools_of_processes,
 }
 

@@ -21,14 +21,14 @@ from pathlib import Path
 
 import attrs
 
-from tests.torture import laws
+from tests.torture import invariants
 from tests.torture.death import Death, Kill
+from tests.torture.history import History
 from tests.torture.journal import read
-from tests.torture.life import Script, finish, live
 from tests.torture.look import Look, look
+from tests.torture.process_run import Script, finish, run_process
+from tests.torture.random_scenario import play_random
 from tests.torture.scenario import play
-from tests.torture.story import Story
-from tests.torture.wander import wander
 
 LONGEST = 60
 """Seconds after which a process that hangs is ended."""
@@ -123,9 +123,9 @@ def _play(round_: Round, folder: Path) -> None:
         kill = next(kills, None)
         script = finish
         if before is None:
-            script = play if round_.seed is None else partial(wander, seed=round_.seed)
+            script = play if round_.seed is None else partial(play_random, seed=round_.seed)
         output = folder / "output.txt"
-        child = _fork(output, _live, folder, script, Death(kill))
+        child = _fork(output, _run_child, folder, script, Death(kill))
         _, status = os.waitpid(child, 0)
         is_killed = os.WIFSIGNALED(status) and os.WTERMSIG(status) == signal.SIGKILL
         deaths += is_killed
@@ -135,7 +135,7 @@ def _play(round_: Round, folder: Path) -> None:
         now = look(folder / "queue.db", folder / f"look-{number}")
         findings += _judge(folder, before, now)
         if before is not None and not is_killed:
-            findings += laws.everything_has_ended(now.stored)
+            findings += invariants.everything_has_ended(now.stored)
         if findings or (before is not None and not is_killed):
             break
         before = now
@@ -144,18 +144,18 @@ def _play(round_: Round, folder: Path) -> None:
     (folder / "report.json").write_text(json.dumps(report))
 
 
-def _live(folder: Path, script: Script, death: Death) -> None:
+def _run_child(folder: Path, script: Script, death: Death) -> None:
     signal.alarm(LONGEST)
-    asyncio.run(live(folder, script, death, patient=script is not finish))
+    asyncio.run(run_process(folder, script, death, patient=script is not finish))
 
 
 def _judge(folder: Path, before: Look | None, now: Look) -> Iterator[str]:
     yield from now.faults
-    story = Story(read(folder / "journal"), now.stored)
-    for law in laws.LAWS:
-        yield from (f"{law.__name__}: {finding}" for finding in law(story, now.stored))
+    history = History(read(folder / "journal"), now.stored)
+    for invariant in invariants.INVARIANTS:
+        yield from (f"{invariant.__name__}: {finding}" for finding in invariant(history, now.stored))
     if before is not None:
-        yield from laws.only_what_ran_changes(story, before.stored, now.stored)
+        yield from invariants.only_what_ran_changes(history, before.stored, now.stored)
 
 
 def _fork(output: Path, action: Callable[..., object], *arguments: object) -> int:

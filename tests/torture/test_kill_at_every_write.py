@@ -32,7 +32,7 @@ def test_a_process_that_is_killed_at_a_write_loses_nothing(
 ) -> None:
     """S7.2, S4.7, S2.1, S3.2: SIGKILL just before or after a commit, also during recovery and the one after it.
 
-    `laws.py` has what is checked after each kill, and once the last process has ended what all have begun.
+    `invariants.py` has what is checked after each kill, and once the last process has ended what all have begun.
     """
     chosen = [word for kills in rounds for word in ("--round", kills)]
     done = subprocess.run(

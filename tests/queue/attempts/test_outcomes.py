@@ -34,7 +34,7 @@ NOT_JSON += [(value, "") for value in (math.nan, math.inf, -math.inf, {"a": [1, 
 
 @memory_only
 @pytest.mark.parametrize(("value", "named"), NOT_JSON)
-async def test_pay_03_a_result_that_cannot_be_stored_fails_the_task_once(queue, value, named):
+async def test_a_result_that_cannot_be_stored_fails_the_task_once(queue, value, named):
     """S5.1: one start whatever the policy, also after a restart, and a message that names the type."""
     handler = AsyncMock(return_value=value)
     record = await run(queue, handler, retry_policy=tries(3))

@@ -38,7 +38,7 @@ REFUSED = [
         ({"d": FAKE_START}, "$.value.d"),
     ],
 )
-async def test_pay_05_a_value_that_would_change_is_refused(queue, value, path):
+async def test_a_value_that_would_change_is_refused(queue, value, path):
     """S2.2: what is not JSON, or would not come back equal, is refused with its path, and nothing is stored."""
     queue.register(Anything, succeed)
     queue.register(Work, succeed)
@@ -197,7 +197,7 @@ async def test_a_result_just_within_the_limit_and_above(queue, size, fits):
 @pytest.mark.parametrize(
     ("fits", "above"), [(nested(99), nested(100)), (10**640 - 1, 10**640)], ids=["depth", "digits"]
 )
-async def test_pay_01_depth_and_digits_at_their_limits(queue, fits, above):
+async def test_depth_and_digits_at_their_limits(queue, fits, above):
     """S2.2, S5.1: 100 levels and 640 digits are taken, in payload and result; 101 and 641 are refused."""
     queue.register(Anything, echo)
     queue.register(Work, lambda task, context: {"value": above if task.n else fits})

@@ -22,8 +22,8 @@ from pathlib import Path
 
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.torture import journal
-from tests.torture.crowd_contests import check_contests
-from tests.torture.crowd_member import CALLERS, CANCEL, HAVE_EFFECTS, SCRIPTS
+from tests.torture.multi_process_contests import check_contests
+from tests.torture.multi_process_member import CALLERS, CANCEL, HAVE_EFFECTS, SCRIPTS
 
 TAKE_OVER = 2.0
 """The most seconds from the death of a consumer until a standby runs."""
@@ -59,14 +59,14 @@ class StuckError(Exception):
 
 
 class Process:
-    """A running `crowd_member`."""
+    """A running `multi_process_member`."""
 
     def __init__(self, folder, name, seed):
         self.name = name
         self.path = folder / name
         self.expected_status = None
         with self.path.with_suffix(".log").open("w") as log:
-            command = [sys.executable, "-m", "tests.torture.crowd_member", folder, name, str(seed)]
+            command = [sys.executable, "-m", "tests.torture.multi_process_member", folder, name, str(seed)]
             self.child = subprocess.Popen(command, cwd=Path(__file__).parents[2], stderr=log)
 
     def lines(self, kind):
@@ -77,7 +77,7 @@ class Process:
         return next((line["state"] for line in reversed(self.lines("state"))), None)
 
 
-class Crowd:
+class MultiProcessLoad:
     """Runs the processes in a folder.
 
     Attributes:
@@ -279,20 +279,20 @@ def check_calls(script, lines, changes):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.torture.crowd", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.torture.multi_process", description=__doc__)
     parser.add_argument("--seconds", type=float, default=300, help="how long; 300 by default")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="of the random choices")
     parser.add_argument("--folder", type=Path, help="where the files go; those of a failed run stay there")
     arguments = parser.parse_args()
-    folder = Path(tempfile.mkdtemp(prefix="crowd-", dir=arguments.folder)).resolve()
+    folder = Path(tempfile.mkdtemp(prefix="multi-process-", dir=arguments.folder)).resolve()
     print(f"The same draws again: --seed {arguments.seed}", flush=True)
-    crowd = Crowd(folder, arguments.seed)
-    findings = crowd.run(arguments.seconds)
-    times = crowd.take_overs
+    load = MultiProcessLoad(folder, arguments.seed)
+    findings = load.run(arguments.seconds)
+    times = load.take_overs
     findings += [
         f"a take-over took {took:.2f} s, more than {TAKE_OVER} s" for took in times if took > TAKE_OVER
     ]
-    summary = ", ".join(f"{number:,} {what}" for what, number in crowd.counts.items())
+    summary = ", ".join(f"{number:,} {what}" for what, number in load.counts.items())
     if times:
         summary += (
             f"; {len(times)} take-overs: median {statistics.median(times):.2f} s, longest {max(times):.2f} s"

@@ -1,4 +1,4 @@
-"""The judges of the sweep, judged: each law complains of the fault that it is there for, and of nothing else."""
+"""Each invariant of the sweep reports the fault that it is there for, and nothing else."""
 
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -9,10 +9,10 @@ import pytest
 from durable_queue import Save, StoredTask, TaskFailure, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import execute
-from tests.torture import laws
+from tests.torture import invariants
+from tests.torture.history import History
 from tests.torture.journal import Line
 from tests.torture.look import look
-from tests.torture.story import Story
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 PENDING, WAITING, RUNNING = TaskStatus.PENDING, TaskStatus.WAITING, TaskStatus.RUNNING
@@ -54,122 +54,122 @@ FELL = failure("DependencyFailedError")
 Case = tuple[Callable[..., Iterator[str]], list[Line], list[StoredTask], list[StoredTask]]
 CASES: dict[str, Case] = {
     "an acknowledged task is lost": (
-        laws.enqueued_tasks_are_there,
+        invariants.enqueued_tasks_are_there,
         [enqueue("a", "b"), {"kind": "answer", "call": 1, "answer": ["a", "b"]}],
         [job("a")],
         [job("a"), job("b")],
     ),
     "half of a call is stored": (
-        laws.enqueued_tasks_are_there,
+        invariants.enqueued_tasks_are_there,
         [enqueue("a", "b")],
         [job("a")],
         [],
     ),
     "a task waits for nothing": (
-        laws.no_verdict_is_due,
+        invariants.no_verdict_is_due,
         [],
         [DONE, job("b", WAITING, depends_on=["a"])],
         [job("a"), job("b", WAITING, depends_on=["a"])],
     ),
     "a task is released too early": (
-        laws.statuses_follow_from_dependencies,
+        invariants.statuses_follow_from_dependencies,
         [],
         [job("a"), job("b", depends_on=["a"])],
         [DONE, job("b", depends_on=["a"])],
     ),
     "a task has fallen with nobody": (
-        laws.statuses_follow_from_dependencies,
+        invariants.statuses_follow_from_dependencies,
         [],
         [DONE, job("b", CANCELLED, depends_on=["a"], last_failure=FELL)],
         [job("a", FAILED), job("b", CANCELLED, depends_on=["a"], last_failure=FELL)],
     ),
     "an end is announced and not stored": (
-        laws.announced_ends_are_stored,
+        invariants.announced_ends_are_stored,
         [line("TaskCompleted")],
         [job("a", RUNNING, attempts=1)],
         [DONE],
     ),
     "a start is not counted": (
-        laws.attempts_are_counted,
+        invariants.attempts_are_counted,
         [line("start")],
         [job("a")],
         [job("a", RUNNING, attempts=1)],
     ),
     "an attempt begins twice": (
-        laws.attempts_are_counted,
-        [{"kind": "life"}, line("start"), {"kind": "life"}, line("start")],
+        invariants.attempts_are_counted,
+        [{"kind": "process run"}, line("start"), {"kind": "process run"}, line("start")],
         [DONE],
         [job("b")],
     ),
     "a key has two holders": (
-        laws.a_key_has_one_holder,
+        invariants.a_key_has_one_holder,
         [],
         [job("a", deduplication_key="k"), job("b", deduplication_key="k")],
         [job("a", deduplication_key="k"), job("b", CANCELLED, deduplication_key="k")],
     ),
     "a cancellation is lost": (
-        laws.cancellations_are_kept,
+        invariants.cancellations_are_kept,
         call("cancel"),
         [job("a", RUNNING, attempts=1)],
         [job("a", RUNNING, attempts=1, cancel_requested=True)],
     ),
     "the cancellation of a group is lost": (
-        laws.cancellations_are_kept,
+        invariants.cancellations_are_kept,
         [line("TaskEnqueued"), *call("cancel_group", 1, None, group="g")],
         [job("a", group="g")],
         [job("a", CANCELLED, group="g")],
     ),
     "a retry is lost": (
-        laws.retries_are_kept,
+        invariants.retries_are_kept,
         call("retry", "a"),
         [job("a", FAILED, attempts=1)],
         [job("a")],
     ),
     "the retry of a cancelled task is lost": (
-        laws.retries_are_kept,
+        invariants.retries_are_kept,
         [line("TaskRetryScheduled"), line("TaskCancelled"), *call("retry", "a")],
         [job("a", CANCELLED, attempts=1)],
         [job("a", CANCELLED)],
     ),
     "a scheduled retry is not brought forward": (
-        laws.retries_are_kept,
+        invariants.retries_are_kept,
         [line("TaskRetryScheduled"), *call("retry", "a")],
         [job("a", TaskStatus.RETRY_SCHEDULED, attempts=1, next_attempt_at=NOW.replace(hour=1))],
         [job("a", CANCELLED, attempts=1)],
     ),
-    "a deletion is lost": (laws.deletions_are_kept, call("delete"), [DONE], []),
+    "a deletion is lost": (invariants.deletions_are_kept, call("delete"), [DONE], []),
     "a report is lost": (
-        laws.reports_are_kept,
+        invariants.reports_are_kept,
         call("complete_hand_off", True, reference="r", result="x"),
         [job("a", RUNNING, attempts=1, hand_off_reference="r")],
         [job("a", COMPLETED, attempts=1, hand_off_reference="r", result="x")],
     ),
     "the answer of a wait is wrong": (
-        laws.awaited_ends_are_stored,
+        invariants.awaited_ends_are_stored,
         call("wait", "failed"),
         [DONE],
         [job("a", FAILED, attempts=1)],
     ),
     "a result is not the handler's": (
-        laws.ends_have_a_reason,
+        invariants.ends_have_a_reason,
         [line("return", result="a in attempt 1")],
         [job("a", COMPLETED, attempts=1)],
         [DONE],
     ),
     "a cancellation is nobody's": (
-        laws.ends_have_a_reason,
+        invariants.ends_have_a_reason,
         call("cancel"),
         [job("b", CANCELLED)],
         [job("a", CANCELLED)],
     ),
     "a handler runs before its dependency": (
-        laws.handlers_see_their_dependencies,
+        invariants.handlers_see_their_dependencies,
         [line("saw", ids=["b"])],
         [job("a", RUNNING, depends_on=["b", "c"]), job("b", COMPLETED), job("c")],
         [job("a", RUNNING, depends_on=["b"]), job("b", COMPLETED)],
     ),
     "an ended task is left behind": (
-        lambda _, stored: laws.everything_has_ended(stored),
+        lambda _, stored: invariants.everything_has_ended(stored),
         [],
         [job("a", WAITING, depends_on=["b"])],
         [DONE],
@@ -178,11 +178,11 @@ CASES: dict[str, Case] = {
 
 
 @pytest.mark.parametrize("fault", CASES)
-def test_a_law_complains_of_its_fault(fault):
+def test_an_invariant_reports_its_fault(fault):
     """S7.2: what the sweep would find after a kill: one complaint for the wrong records, none for the right ones."""
-    law, lines, wrong, right = CASES[fault]
+    invariant, lines, wrong, right = CASES[fault]
     complaints = [
-        list(law(Story(lines, stored), stored))
+        list(invariant(History(lines, stored), stored))
         for stored in ({task.id: task for task in tasks} for tasks in (wrong, right))
     ]
 
@@ -211,12 +211,12 @@ def test_a_law_complains_of_its_fault(fault):
     ],
     ids=["ended", "interrupted", "handed off", "asked to stop"],
 )
-def test_the_law_about_recovery_complains_of_its_faults(before, wrong, right):
+def test_the_invariant_of_recovery_reports_its_faults(before, wrong, right):
     """S7.2: the same for what a recovery has done with a task."""
-    story = Story([], {})
+    history = History([], {})
 
-    assert len(list(laws.only_what_ran_changes(story, {"a": before}, {"a": wrong}))) == 1
-    assert list(laws.only_what_ran_changes(story, {"a": before}, {"a": right})) == []
+    assert len(list(invariants.only_what_ran_changes(history, {"a": before}, {"a": wrong}))) == 1
+    assert list(invariants.only_what_ran_changes(history, {"a": before}, {"a": right})) == []
 
 
 @pytest.mark.parametrize(
@@ -247,4 +247,4 @@ def test_a_handler_that_a_stop_has_left_is_no_interruption(interruptions):
     before = {"a": job("a", RUNNING, attempts=1, last_failure=stopped)}
     after = {"a": job("a", FAILED, attempts=1, interruptions=interruptions)}
 
-    assert len(list(laws.only_what_ran_changes(Story([], after), before, after))) == interruptions
+    assert len(list(invariants.only_what_ran_changes(History([], after), before, after))) == interruptions

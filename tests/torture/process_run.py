@@ -26,14 +26,14 @@ SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
 
-Script = Callable[["Life"], Awaitable[None]]
+Script = Callable[["ProcessRun"], Awaitable[None]]
 
 
-class Life:
+class ProcessRun:
     """A queue that is used by a script.
 
     Attributes:
-        clock: moved by the script alone, and never back behind what an earlier life has seen.
+        clock: moved by the script alone, and never back behind what an earlier process run has seen.
         ids: the id of each task by the name of its job; of one that was folded, that of the task it stands for.
         queue: the present queue over the storage.
     """
@@ -167,37 +167,37 @@ def _node(job: Job, options: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-async def live(folder: Path, script: Script, death: Death, *, patient: bool) -> None:
+async def run_process(folder: Path, script: Script, death: Death, *, patient: bool) -> None:
     """Be a process: open the file, play a script, close everything."""
     before = last_time(read(folder / "journal"))
     clock = FakeQueueClock(None if before is None else before + SECOND)
     journal = Journal(folder / "journal", clock.now)
-    journal.note("life")
+    journal.note("process run")
     death.last_words = lambda: journal.note("death", writes=death.writes)
     death.watch()
     # Small, so that a process can die between two batches.
     recovery.RECOVERY_BATCH = operations.PURGE_BATCH = timers.HOUSEKEEPING_BATCH = 2
     # What is committed outlives the process in either mode; FULL would only add the disk's time to each write.
     async with SqliteQueueStorage(folder / "queue.db", synchronous="NORMAL") as storage:
-        life = Life(storage, journal, clock, patient=patient)
-        await script(life)
-        await life.ask("stop", grace=timedelta(0))
-        await life.queue.close()
-        life.close()
+        run = ProcessRun(storage, journal, clock, patient=patient)
+        await script(run)
+        await run.ask("stop", grace=timedelta(0))
+        await run.queue.close()
+        run.close()
     journal.note("end", writes=death.writes)
 
 
-async def finish(life: Life) -> None:
+async def finish(run: ProcessRun) -> None:
     """Start over what is stored, and end all of it: also what was handed off, as its work is reported now."""
-    await life.ask("start")
+    await run.ask("start")
     while True:
-        await life.pass_time(DAY)
-        open_ = await life.queue.hand_offs()
+        await run.pass_time(DAY)
+        open_ = await run.queue.hand_offs()
         if not open_:
             return
         for task in open_:
-            life.ids[task.payload["name"]] = task.id
-            await life.ask(
+            run.ids[task.payload["name"]] = task.id
+            await run.ask(
                 "complete_hand_off",
                 task.payload["name"],
                 reference=task.hand_off_reference,

@@ -44,7 +44,7 @@ class Ask:
         return self.facts.get("task_id")
 
 
-class Story:
+class History:
     """What was asked and seen so far; a place is the number of a line.
 
     Args:
@@ -72,9 +72,9 @@ class Story:
         under_way: dict[int, Ask] = {}
         for place, line in enumerate(self.lines):
             kind = line["kind"]
-            if kind in {"crash", "life"}:
+            if kind in {"crash", "process run"}:
                 self._crashes.append(place)
-            if kind == "life":
+            if kind == "process run":
                 for ask in under_way.values():
                     ask.over = place
                 under_way.clear()

@@ -1,4 +1,4 @@
-"""The part of `crowd` in which all processes make their calls at the same moments, on the same keys and tasks.
+"""The part of `multi_process` in which all processes make their calls at the same moments, on the same keys and tasks.
 
 The answers are not known in advance. But every committed state obeys `INVARIANTS`, and each change has one caller who
 is told that it has made it.

@@ -8,7 +8,7 @@ from typing import Any
 
 from durable_queue import DependencyFailurePolicy, RetryPolicy, TaskStatus
 from tests.torture.jobs import ALWAYS, Chore, Job, Rerun, Until
-from tests.torture.life import HOUR, SECOND, Life
+from tests.torture.process_run import HOUR, SECOND, ProcessRun
 
 ACTS = 60
 """How many things are done."""
@@ -17,16 +17,16 @@ GROUPS = ("red", "blue")
 KEYS = ("one", "two", "three")
 
 
-class Wanderer:
+class RandomScenario:
     """Does one thing after the other.
 
     Args:
-        life: with what.
+        run: whose queue is used.
         seed: the same seed asks for the same things; how far the queue has come meanwhile differs.
     """
 
-    def __init__(self, life: Life, seed: int) -> None:
-        self._life = life
+    def __init__(self, run: ProcessRun, seed: int) -> None:
+        self._run = run
         self._chance = random.Random(seed)
         self._names = count(1)
 
@@ -44,7 +44,7 @@ class Wanderer:
             self._interrupt: 2,
         }
         await self._enqueue_graph()
-        await self._life.ask("start")
+        await self._run.ask("start")
         for _ in range(ACTS):
             await self._chance.choices(list(ways), list(ways.values()))[0]()
 
@@ -57,58 +57,58 @@ class Wanderer:
             needs += [name for name in stored if self._chance.random() < 0.2]
             nodes.append((job, {"depends_on": needs, **self._options()}))
         # A node may stand before what it depends on.
-        await self._life.enqueue_graph(*self._chance.sample(nodes, len(nodes)))
+        await self._run.enqueue_graph(*self._chance.sample(nodes, len(nodes)))
 
     async def _enqueue_others(self) -> None:
         options = self._options()
         if self._chance.random() < 0.3:
-            await self._life.enqueue(self._job(), depends_on=self._some_names(most=2), **options)
+            await self._run.enqueue(self._job(), depends_on=self._some_names(most=2), **options)
             return
         options.pop("deduplication_key", None)
-        enqueue = self._chance.choice([self._life.enqueue_all, self._life.enqueue_chain])
+        enqueue = self._chance.choice([self._run.enqueue_all, self._run.enqueue_chain])
         await enqueue([self._job() for _ in range(3)], depends_on=self._some_names(most=1), **options)
 
     async def _let_things_happen(self) -> None:
         for _ in range(self._chance.randint(1, 8)):
             # The storage answers in the order of the questions.
-            await self._life.queue.counts()
+            await self._run.queue.counts()
 
     async def _pass_time(self) -> None:
-        self._life.clock.advance(self._chance.choice([SECOND, 10 * SECOND, HOUR]))
+        self._run.clock.advance(self._chance.choice([SECOND, 10 * SECOND, HOUR]))
 
     async def _cancel(self) -> None:
         if self._chance.random() < 0.3:
-            await self._life.ask("cancel_group", group=self._chance.choice(GROUPS))
+            await self._run.ask("cancel_group", group=self._chance.choice(GROUPS))
         for name in self._some_names(most=2):
-            await self._life.ask("cancel", name, force=self._chance.random() < 0.3)
+            await self._run.ask("cancel", name, force=self._chance.random() < 0.3)
 
     async def _retry(self) -> None:
         for name in self._some_names(most=6):
-            await self._life.ask("retry", name, dependents=True)
+            await self._run.ask("retry", name, dependents=True)
 
     async def _report(self) -> None:
-        for task in await self._life.queue.hand_offs():
+        for task in await self._run.queue.hand_offs():
             name, reference = task.payload["name"], task.hand_off_reference
             if self._chance.random() < 0.5:
-                await self._life.ask("complete_hand_off", name, reference=reference, result="reported")
+                await self._run.ask("complete_hand_off", name, reference=reference, result="reported")
             else:
-                await self._life.ask("fail_hand_off", name, error="rain", reference=reference)
+                await self._run.ask("fail_hand_off", name, error="rain", reference=reference)
 
     async def _remove(self) -> None:
         for name in self._some_names(most=3):
-            await self._life.ask("delete", name)
+            await self._run.ask("delete", name)
         if self._chance.random() < 0.5:
-            await self._life.ask(
+            await self._run.ask(
                 "purge", statuses=self._chance.choice([{TaskStatus.COMPLETED}, {TaskStatus.FAILED}])
             )
 
     async def _interrupt(self) -> None:
         if self._chance.random() < 0.5:
-            await self._life.ask("stop", grace=timedelta(0))
+            await self._run.ask("stop", grace=timedelta(0))
         else:
-            await self._life.crash()
-            self._life.renew(slots=self._chance.choice([1, 3, 8]))
-        await self._life.ask("start")
+            await self._run.crash()
+            self._run.renew(slots=self._chance.choice([1, 3, 8]))
+        await self._run.ask("start")
 
     def _job(self) -> Job:
         kind = self._chance.choice([Job, Job, Job, Rerun, Chore])
@@ -140,10 +140,10 @@ class Wanderer:
         return options
 
     def _some_names(self, most: int) -> list[str]:
-        names = list(self._life.ids)
+        names = list(self._run.ids)
         return self._chance.sample(names, min(len(names), self._chance.randint(0, most)))
 
 
-async def wander(life: Life, *, seed: int) -> None:
+async def play_random(run: ProcessRun, *, seed: int) -> None:
     """Do random things."""
-    await Wanderer(life, seed).go()
+    await RandomScenario(run, seed).go()

@@ -1,24 +1,24 @@
-"""Twenty seconds of `crowd`; ``make torture`` runs five minutes and also checks the take-over time."""
+"""Twenty seconds of `multi_process`; ``make torture`` runs five minutes and also checks the take-over time."""
 
 import pytest
 
 from tests.platforms import needs_posix
-from tests.torture.crowd import Crowd, check_calls
-from tests.torture.crowd_contests import check_contests
-from tests.torture.crowd_member import ID
+from tests.torture.multi_process import MultiProcessLoad, check_calls
+from tests.torture.multi_process_contests import check_contests
+from tests.torture.multi_process_member import ID
 
 
 @needs_posix
 def test_each_call_takes_effect_once_while_processes_are_killed_and_restarted(tmp_path):
-    crowd = Crowd(tmp_path, seed=1)
+    load = MultiProcessLoad(tmp_path, seed=1)
 
-    findings = crowd.run(seconds=20)
+    findings = load.run(seconds=20)
 
     assert not findings, "\n".join(findings)
-    assert crowd.take_overs
-    assert crowd.counts["calls in a standby"]
-    assert crowd.counts["effects"]
-    assert crowd.counts["contested calls"]
+    assert load.take_overs
+    assert load.counts["calls in a standby"]
+    assert load.counts["effects"]
+    assert load.counts["contested calls"]
 
 
 @pytest.mark.parametrize(

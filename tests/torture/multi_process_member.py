@@ -1,6 +1,6 @@
-"""One process of `crowd`: a standby queue, and callers that journal each call and its answer.
+"""One process of `multi_process`: a standby queue, and callers that journal each call and its answer.
 
-Outside `crowd_contests` a task has one caller, which follows a script, so every answer and change is known in advance.
+Outside the contests a task has one caller, which follows a script, so every answer and change is known in advance.
 SIGTERM closes the queue, SIGUSR1 stops and starts it, and SIGUSR2 kills the process at its next commit of a change.
 """
 
@@ -21,8 +21,8 @@ import attrs
 
 from durable_queue import DurableQueue, DurableQueueError, TaskStateError
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
-from tests.torture.crowd_contests import keep_contesting
 from tests.torture.journal import Journal
+from tests.torture.multi_process_contests import keep_contesting
 
 CALLERS = 8
 GRACE = timedelta(milliseconds=50)
