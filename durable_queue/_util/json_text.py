@@ -111,7 +111,8 @@ def _make_encoder() -> Callable[[object, bool], Iterable[str]]:
         return encoder.iterencode
 
 
-# The json module would build these on every call, which costs more than converting a small payload.
+# The json module would build these on every call, which costs more than converting a small payload: up to 9% of the
+# instructions of an enqueue.
 _chunks = _make_encoder()
 _decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
 
@@ -123,8 +124,13 @@ def check_size(size: int) -> int:
     return size
 
 
-def check(root: object) -> None:
-    """Raise PayloadError if a value would not survive a round trip through JSON, or is certainly too large (S2.2)."""
+def check(root: object, *, type_error: type[PayloadError] = PayloadError) -> None:
+    """Raise PayloadError if a value would not survive a round trip through JSON, or is certainly too large (S2.2).
+
+    Args:
+        root: the value.
+        type_error: the class to raise for a value of a type that JSON does not have.
+    """
     # Counted before any text is made: a value may hold the same long string or list many times.
     size = 0
     # The stack is explicit so that deep nesting cannot raise RecursionError.
@@ -158,7 +164,7 @@ def check(root: object) -> None:
                     raise PayloadError("NaN and infinities are not JSON", _path((where, key)))
                 size += 2
             elif kind is not bool and value is not None:
-                raise PayloadError(_not_json(value), _path((where, key)))
+                raise type_error(_not_json(value), _path((where, key)))
         else:
             stack.pop()
     check_size(size)

@@ -29,6 +29,10 @@ _SMALL_NUMBER = 2**64
 _CONTAINERS = frozenset({list, tuple, dict})
 
 
+class _NotJsonError(PayloadError):
+    """The hooks have passed on a value that JSON has no type for, usually because its annotation names another."""
+
+
 class _AttrsTask(Protocol):
     # Not `attrs.AttrsInstance`, which is empty for pyright and so accepts everything.
     __attrs_attrs__: ClassVar[Any]
@@ -119,7 +123,8 @@ class PayloadCodec(Generic[_T]):
                 f"{task_class.__qualname__} has a field that cannot be stored: {error}; "
                 "change its annotation or register a hook on the converter"
             ) from error
-        # A class of JSON scalars skips the hooks as long as each value has exactly its declared type.
+        # A class of JSON scalars skips the hooks as long as each value has exactly its declared type. With the
+        # hooks, `enqueue_all` takes up to a quarter more instructions.
         self._scalars = scalar_fields(converter, task_class)
 
     def encode(self, task: _T) -> JsonText:
@@ -144,7 +149,8 @@ class PayloadCodec(Generic[_T]):
             else:
                 size_with(self._unstructure, task)
                 value = self._unstructure(task)
-                text = json_text.encode(value)
+                json_text.check(value, type_error=_NotJsonError)
+                text = json_text.encode(value, checked=True)
                 if type(value) is not dict:
                     raise mismatch("an object", value)
                 again = self._structure(json_text.decode(text), self.task_class)
@@ -159,7 +165,7 @@ class PayloadCodec(Generic[_T]):
             problem = found or ("does not come back equal", "$")
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
-            if problem[0].endswith(" is not JSON"):
+            if isinstance(error, _NotJsonError):
                 with suppress(Exception):  # the first message is still true
                     problem = wrong_type(task, self.task_class, "$", problem[1]) or problem
         # Raised outside the handler, so that no chained exception carries the value.

@@ -21,6 +21,7 @@ from pathlib import Path, PurePath
 from typing import Any, NamedTuple, TypeVar, get_args
 from urllib.parse import quote, unquote_to_bytes
 from uuid import UUID
+from weakref import WeakValueDictionary
 
 import attrs
 import cattrs
@@ -91,10 +92,13 @@ class Converter(cattrs.Converter):
 
     Attributes:
         union_readers: the application's read hooks for unions, which cattrs would rank below `union_reader`.
+        class_hooks: the hooks for attrs classes and dataclasses that this module has made; any other is the
+            application's. By `id`, because a hook need not be hashable.
     """
 
     def __init__(self, *args: Any, **options: Any) -> None:
         self.union_readers: dict[Any, Read] = {}
+        self.class_hooks: WeakValueDictionary[int, Read | Write] = WeakValueDictionary()
         super().__init__(*args, **options)
 
     def register_structure_hook(self, cl: Any, func: Any = None) -> Any:
@@ -139,8 +143,8 @@ class Converter(cattrs.Converter):
 
 def configure(converter: Converter) -> None:
     """Register every hook on a new converter."""
-    for kind in SCALARS:
-        converter.register_structure_hook(kind, _scalar_reader(kind))
+    for kind, read in _SCALAR_READERS.items():
+        converter.register_structure_hook(kind, read)
     converter.register_structure_hook(Enum, read_enum)
     # cattrs dispatches an enum derived from str to the hook for str.
     for kind in (Enum, str):
@@ -163,7 +167,7 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
     """
     if type(converter) is not Converter or any(getattr(converter, name, None) for name in _OPTIONS):
         return None
-    if not _are_built_in(converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)):
+    if any(converter.class_hooks.get(id(hook)) is not hook for hook in _hooks_for(converter, kind)):
         return None
     fields = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
     if not all(field.init and getattr(field, "alias", field.name) == field.name for field in fields):
@@ -172,17 +176,13 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
     for hint in declared.values():
         if hint not in (str, int, float, bool):
             return None
-        if not _are_built_in(converter.get_structure_hook(hint), converter.get_unstructure_hook(hint)):
+        if _hooks_for(converter, hint) != (_SCALAR_READERS[hint], _PLAIN.get(hint, identity)):
             return None
     return declared
 
 
-def _are_built_in(*hooks: Any) -> bool:
-    functions = (hook.func if isinstance(hook, partial) else hook for hook in hooks)
-    # Not by `__module__`, which `functools.wraps` copies to an application's wrapper.
-    return all(
-        function is identity or getattr(function, "__globals__", None) is globals() for function in functions
-    )
+def _hooks_for(converter: Converter, kind: type) -> tuple[Read, Write]:
+    return converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
 
 
 def _plain_writer(plain: type, convert: Write) -> Write:
@@ -220,6 +220,9 @@ def _scalar_reader(plain: type) -> Read:
         return kind(value)
 
     return read
+
+
+_SCALAR_READERS = {kind: _scalar_reader(kind) for kind in SCALARS}
 
 
 class _Form(NamedTuple):
@@ -349,7 +352,7 @@ def _reads_itself(field: attrs.Attribute[Any], converter: cattrs.Converter) -> b
     return False
 
 
-def _fields(kind: Any, converter: cattrs.Converter) -> Read:
+def _fields(kind: Any, converter: Converter) -> Read:
     _check_not_under_way(kind, converter)
     origin = origin_of(kind)
     # cattrs insists on a type for each variable, but `attributes` has filled them in.
@@ -366,10 +369,11 @@ def _fields(kind: Any, converter: cattrs.Converter) -> Read:
 
     # cattrs reads this attribute to disambiguate unions.
     read.overrides = getattr(hook, "overrides", {})  # type: ignore[attr-defined]  # functions take attributes
+    converter.class_hooks[id(read)] = read
     return read
 
 
-def _fields_writer(kind: Any, converter: cattrs.Converter) -> Write:
+def _fields_writer(kind: Any, converter: Converter) -> Write:
     _check_not_under_way(kind, converter)
     origin, fields, overrides = origin_of(kind), attributes(kind), _overrides(kind, converter)
     hook = make_dict_unstructure_fn_from_attrs(
@@ -398,7 +402,9 @@ def _fields_writer(kind: Any, converter: cattrs.Converter) -> Write:
             size += measure_field(getattr(value, name))
         return json_text.check_size(size)
 
-    return Writer.of(write, measure)
+    writer = Writer.of(write, measure)
+    converter.class_hooks[id(writer)] = writer
+    return writer
 
 
 _READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, Any], Read]], ...] = (
@@ -409,7 +415,7 @@ _READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, Any], Read]], ...] =
     (has_fields, _fields),
 )
 
-_WRITERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Write]], ...] = (
+_WRITERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, Any], Write]], ...] = (
     (is_anything, lambda _, __: identity),
     (is_alias, _alias_writer),
     (is_union, union_writer),

@@ -81,7 +81,7 @@ class Comparison:
             if len(ours) != len(theirs):
                 return unequal
             parts = () if list(ours) == list(theirs) else _parts(ours, declared)
-        elif kind.__eq__ is object.__eq__:  # type: ignore[comparison-overlap]  # both are functions of the same slot
+        elif kind is type(theirs) and ours.__eq__(theirs) is NotImplemented:
             self.is_complete = False
             return None
         else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import traceback
 from datetime import datetime
 from typing import Any, ClassVar, Literal
@@ -13,6 +14,7 @@ import pytest
 
 from durable_queue import PayloadError
 from durable_queue.serialization import PayloadCodec, make_converter, task_type_name
+from durable_queue.serialization._converter import scalar_fields
 from tests.payload_samples import (
     SECRET,
     Bill,
@@ -220,6 +222,36 @@ def test_hooks_and_options_apply_to_a_class_of_scalars():
     converter = with_hooks(int, lambda number: -number, lambda number: -number)
     assert PayloadCodec(converter, Circle).encode(Circle(1)) == '{"radius":-1}'
     assert PayloadCodec(converter, Circle).decode('{"radius":-1}') == Circle(1)
+
+
+def test_a_class_of_scalars_skips_the_built_in_hooks():
+    """The stored text is the same either way, so only this shows that the faster path is taken."""
+    fields = {"a": str, "b": int, "c": float, "d": bool}
+    flat = attrs.make_class("Flat", {name: attrs.field(type=kind) for name, kind in fields.items()})
+    for converter in (make_converter(), make_converter().copy()):
+        assert scalar_fields(converter, flat) == fields
+
+
+@pytest.mark.parametrize("kind", [Circle, int])
+@pytest.mark.parametrize("direction", ["structure", "unstructure"])
+def test_a_wrapper_of_a_built_in_hook_is_called(kind, direction):
+    """S2.2: it is the application's hook, although it has the name and attributes of the built-in one."""
+    converter = make_converter()
+    built_in = getattr(converter, f"get_{direction}_hook")(kind)
+    wrapper = functools.update_wrapper(Mock(side_effect=built_in), built_in)
+    getattr(converter, f"register_{direction}_hook")(kind, wrapper)
+
+    assert PayloadCodec(converter, Circle).encode(Circle(1)) == '{"radius":1}'
+    wrapper.assert_called_once()
+
+
+def test_a_hook_from_another_converter_keeps_its_options():
+    """S2.2: it is the application's hook, although `make_converter` is behind it."""
+    converter = make_converter()
+    converter.register_unstructure_hook(
+        Point, converter.copy(omit_if_default=True).get_unstructure_hook(Point)
+    )
+    assert PayloadCodec(converter, Point).encode(Point(1)) == '{"x":1}'
 
 
 def test_a_constructor_that_changes_a_scalar_is_noticed():
