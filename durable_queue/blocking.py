@@ -37,6 +37,9 @@ _Event = TypeVar("_Event", bound=QueueEvent)
 _EXIT_SECONDS = 5.0
 """How long an exiting program waits, in total, for the queues that it has not closed."""
 
+LAST_SECONDS = _EXIT_SECONDS
+"""Its name in an earlier release."""
+
 
 @overload
 def _blocking_form(
