@@ -1,9 +1,7 @@
 """Every promise of the documentation has a test that names it, and no test names a promise that does not exist."""
 
 import ast
-import io
 import re
-import tokenize
 from functools import cache
 from pathlib import Path
 
@@ -15,9 +13,6 @@ CLAUSE = re.compile(r"\b[SC]\d+\.\d+\b")
 DEFINED = re.compile(r"\*\*([SC]\d+\.\d+)\*\*")
 PAGES = ("semantics.md", "storage-contract.md")
 
-WITHOUT_BEHAVIOUR: dict[str, str] = {}
-"""Clauses that no test can prove, each with the reason."""
-
 
 def defined(page: str) -> set[str]:
     """The clauses that a page of the reference states."""
@@ -26,15 +21,13 @@ def defined(page: str) -> set[str]:
 
 @cache
 def cited_by_tests(file: Path) -> set[str]:
-    """The clauses that the docstrings of tests and rules, and the comments of a file, cite."""
+    """The clauses that the tests and model rules of a file cite in their own docstrings."""
     source = file.read_text("utf-8")
     texts = [
         ast.get_docstring(node) or ""
         for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and _proves(node)
     ]
-    tokens = tokenize.generate_tokens(io.StringIO(source).readline)
-    texts += [token.string for token in tokens if token.type == tokenize.COMMENT]
     return {clause for text in texts for clause in CLAUSE.findall(text)}
 
 
@@ -53,23 +46,18 @@ def test_every_clause_is_cited_by_a_test(page):
         for file in files(folder)
         for clause in cited_by_tests(file)
     }
-    missing = clauses - cited - WITHOUT_BEHAVIOUR.keys()
+    missing = clauses - cited
 
     assert clauses, "the page states no clause: is its form **S1.1** still?"
     assert not missing, f"no test cites {', '.join(sorted(missing, key=_order))}"
 
 
-def test_no_reason_is_kept_for_a_clause_that_is_gone():
-    """An exception is for a clause that stands on a page."""
-    assert set().union(*map(defined, PAGES)) >= WITHOUT_BEHAVIOUR.keys()
-
-
-@pytest.mark.parametrize("folder", [*PACKAGES, "tests", "docs"])
-def test_every_clause_that_is_cited_stands_on_a_page(folder):
+def test_every_clause_that_is_cited_stands_on_a_page():
     """A number that stands nowhere is a mistake of writing, or a promise that was taken back."""
     clauses = set().union(*map(defined, PAGES))
     wrong = {
         f"{file.relative_to(ROOT)}: {clause}"
+        for folder in (*PACKAGES, "tests", "docs")
         for file in [*files(folder), *(ROOT / folder).rglob("*.md")]
         for clause in CLAUSE.findall(file.read_text("utf-8"))
         if clause not in clauses

@@ -1,11 +1,12 @@
-"""The suite starts on systems that cannot run all of it."""
+"""What has to hold for systems and Python versions that the suite is not running on."""
+
+import ast
+import re
 
 import pytest
 
-from tests.architecture.sources import ROOT
+from tests.architecture.sources import MODULES, ROOT, files
 from tests.sqlite.support import run_python
-
-pytestmark = pytest.mark.integration
 
 IMPORT_WITHOUT_POSIX = """
     import importlib, os, signal, sys, time
@@ -32,9 +33,24 @@ IMPORT_WITHOUT_POSIX = """
 """
 
 
+@pytest.mark.integration
 def test_every_test_module_can_be_imported_without_what_windows_lacks():
     """After one error in collecting, pytest runs no test at all."""
-    files = sorted([*ROOT.glob("tests/**/conftest.py"), *ROOT.glob("tests/**/test_*.py")])
-    modules = [".".join(file.relative_to(ROOT).with_suffix("").parts) for file in files]
+    paths = sorted([*ROOT.glob("tests/**/conftest.py"), *ROOT.glob("tests/**/test_*.py")])
+    modules = [".".join(file.relative_to(ROOT).with_suffix("").parts) for file in paths]
 
     assert run_python(IMPORT_WITHOUT_POSIX, ROOT, *modules).splitlines() == []
+
+
+def test_no_statement_numbers_its_parameters():
+    """Python 3.12.0 to 3.12.3 warn about ``?1``, and where warnings are errors no storage would open."""
+    sources = [file.read_text("utf-8") for file in (*MODULES.values(), *files("docs"))]
+    tree = ast.parse("\n".join(source for source in sources if re.search(r"\?\d", source)))
+    prose = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+    texts = [
+        node.value
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in prose
+    ]
+
+    assert [text for text in texts if re.search(r"\?\d", text)] == []

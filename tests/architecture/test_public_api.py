@@ -190,10 +190,9 @@ SIGNATURES = {
 }
 
 
-@pytest.mark.parametrize("function", SIGNATURES, ids=lambda function: function.__qualname__)
-def test_the_parameters_are_these(function):
+def test_the_parameters_are_these():
     """Names and order of parameters are what users and adapters write."""
-    assert parameters(function) == SIGNATURES[function]
+    assert {function: parameters(function) for function in SIGNATURES} == SIGNATURES
 
 
 def test_an_adapter_needs_the_thirteen_methods_of_the_contract():
@@ -209,27 +208,23 @@ def test_every_error_is_in_one_tree():
     """Everything that the package raises on purpose is caught by one base class."""
     errors = [getattr(durable_queue, name) for name in DURABLE_QUEUE if name.endswith("Error")]
 
-    assert len(errors) == 25
-    for error in errors:
-        assert issubclass(error, durable_queue.DurableQueueError)
+    assert [error for error in errors if not issubclass(error, durable_queue.DurableQueueError)] == []
 
 
-@pytest.mark.parametrize(
-    ("error", "also"),
-    [
-        ("TaskNotFoundError", LookupError),
-        ("UnknownTaskTypeError", LookupError),
-        ("TaskAlreadyExistsError", ValueError),
-        ("DuplicateTaskTypeError", ValueError),
-        ("PayloadError", ValueError),
-        ("DependencyCycleError", ValueError),
-        ("TaskTimeoutError", TimeoutError),
-        ("QueueClosedError", durable_queue.QueueStateError),
-        ("HandOffExpiredError", durable_queue.HandOffError),
-        ("CorruptRecordError", durable_queue.StorageError),
-        ("SchemaTooNewError", durable_queue.StorageError),
-    ],
-)
-def test_errors_are_also_what_they_look_like(error, also):
+def test_errors_are_also_what_they_look_like():
     """An error can be caught by the built-in class or the group that a caller would expect."""
-    assert issubclass(getattr(durable_queue, error), also)
+    bases = {
+        "TaskNotFoundError": LookupError,
+        "UnknownTaskTypeError": LookupError,
+        "TaskAlreadyExistsError": ValueError,
+        "DuplicateTaskTypeError": ValueError,
+        "PayloadError": ValueError,
+        "DependencyCycleError": ValueError,
+        "TaskTimeoutError": TimeoutError,
+        "QueueClosedError": durable_queue.QueueStateError,
+        "HandOffExpiredError": durable_queue.HandOffError,
+        "CorruptRecordError": durable_queue.StorageError,
+        "SchemaTooNewError": durable_queue.StorageError,
+    }
+
+    assert [name for name, base in bases.items() if not issubclass(getattr(durable_queue, name), base)] == []

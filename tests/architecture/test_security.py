@@ -28,30 +28,33 @@ PICKLES_CALLS = {
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}
 
 
-@pytest.mark.parametrize("module", MODULES)
-def test_no_data_can_become_code(module):
+def test_no_data_can_become_code():
     """S1.1: a task is data: nothing here unpickles, evaluates or imports by a name that is not written out."""
-    file = MODULES[module]
-    forbidden = DECODERS_THAT_RUN_CODE - {PICKLES_CALLS.get(module)}
-    assert not {name.split(".")[0] for name in imports(file)} & forbidden
-    for node in ast.walk(ast.parse(file.read_text("utf-8"))):
-        # Also where it is not called: a name can be handed on. `re.compile` is an attribute and no such thing.
-        assert not (isinstance(node, ast.Name) and node.id in RUNS_TEXT), ast.unparse(node)
-        assert not (isinstance(node, ast.Attribute) and node.attr in RUNS_TEXT - {"compile"}), ast.unparse(
-            node
-        )
+    found = []
+    for module, file in MODULES.items():
+        names = {name.split(".")[0] for name in imports(file)} & DECODERS_THAT_RUN_CODE - {
+            PICKLES_CALLS.get(module)
+        }
+        for node in ast.walk(ast.parse(file.read_text("utf-8"))):
+            # Also where it is not called: a name can be handed on. `re.compile` is an attribute and no such thing.
+            if (isinstance(node, ast.Name) and node.id in RUNS_TEXT) or (
+                isinstance(node, ast.Attribute) and node.attr in RUNS_TEXT - {"compile"}
+            ):
+                names.add(ast.unparse(node))
+        found += [f"{module}: {name}" for name in sorted(names)]
+
+    assert found == []
 
 
-@pytest.mark.parametrize("package", PACKAGES)
-def test_statements_are_made_of_literals_constants_and_integers(package):
+def test_statements_are_made_of_literals_constants_and_integers():
     """S1.10: names and payloads reach SQLite as parameters only, never as part of the text of a statement.
 
     That is followed from `execute` back to where the text is made, see `tests.architecture.sql_text`: a rule about
-    the look of strings would miss a text that is put together out of names.
+    the look of strings, such as ruff's S608, misses a statement that is put together out of names.
     """
-    sources = {module_name(file): file.read_text("utf-8") for file in files(package)}
-
-    assert SqlText(sources).built_from_data() == []
+    for package in PACKAGES:
+        sources = {module_name(file): file.read_text("utf-8") for file in files(package)}
+        assert SqlText(sources).built_from_data() == []
 
 
 @pytest.mark.parametrize(
