@@ -226,14 +226,25 @@ async def test_two_that_open_at_once_share_one_connection(path):
 
 async def test_a_close_during_open_does_no_harm(path):
     """S10.8: close of a storage that is not open yet is the no-op that it always is then."""
-    for steps in range(6):
+    threads = own_threads()
+    await (await SqliteQueueStorage.open(path)).close()
+    for turns in range(6):
         storage = SqliteQueueStorage(path)
-        opening = asyncio.create_task(storage.__aenter__())
-        for _ in range(steps):
-            await asyncio.sleep(0)
-        await storage.close()
+        with other_connection(path) as other:
+            # Keeps the opening from finishing, however fast its thread is.
+            other.execute("PRAGMA locking_mode = EXCLUSIVE")
+            other.execute("BEGIN EXCLUSIVE")
+            opening = asyncio.create_task(storage.__aenter__())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await storage.close()
+            assert not opening.done()
         await opening
+
+        await storage.save(task(f"{turns}"))
+        assert len(await storage.get_all()) == turns + 1
         await storage.close()
+        assert own_threads() == threads
 
 
 async def test_a_cancelled_close_goes_on_and_can_be_opened_after(path):
