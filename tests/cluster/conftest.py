@@ -1,6 +1,4 @@
-import asyncio
 import gc
-import inspect
 import itertools
 import warnings
 from contextlib import AsyncExitStack
@@ -16,14 +14,6 @@ from tests.cluster.servers import Cluster
 
 cuts_connections = pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
 """Dask leaves a socket to the garbage collector when a client closes while it connects."""
-
-
-async def until(probe, wanted=True):
-    """Wait until a function, plain or not, returns a value."""
-    deadline = asyncio.get_running_loop().time() + 90
-    while (found := await answer if inspect.isawaitable(answer := probe()) else answer) != wanted:
-        assert asyncio.get_running_loop().time() < deadline, found
-        await asyncio.sleep(0.03)
 
 
 def connect(cluster):

@@ -8,10 +8,11 @@ from collections import Counter
 from datetime import timedelta
 
 from durable_queue import RetryPolicy, TaskStatus
-from tests.cluster.conftest import connect, cuts_connections, until
+from tests.cluster.conftest import connect, cuts_connections
 from tests.cluster.jobs import Job, calls
 from tests.cluster.servers import ROOT
 from tests.platforms import needs_posix
+from tests.waiting import eventually
 
 CONSUMER = "import asyncio, sys; from tests.cluster.jobs import consume; asyncio.run(consume(*sys.argv[1:]))"
 LONG = timedelta(minutes=2)
@@ -50,15 +51,15 @@ async def test_a_thousand_tasks_end_whatever_is_killed(cluster, make, tmp_path):
             return len(await client.call_stack())
 
         for _ in range(2):
-            await until(busy_workers, 2)
+            await eventually(busy_workers, lambda found: found == 2)
             cluster.kill_worker()
             await asyncio.to_thread(cluster.start, 2)
             block.unlink()
             await queue.pause()
-            await until(queue.hand_offs, [])
+            await eventually(queue.hand_offs, lambda found: found == [])
             block.touch()
             await queue.resume()
-        await until(busy_workers, 2)
+        await eventually(busy_workers, lambda found: found == 2)
     assert max(task.attempts for task in await queue.get_tasks()) == 1
 
     cluster.kill_all()

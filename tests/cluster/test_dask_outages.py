@@ -4,8 +4,9 @@ from durable_queue.dask import DaskRunner
 from tests.cluster.conftest import cuts_connections
 from tests.cluster.jobs import Job, work
 from tests.command.operate.conftest import cli, folder, service  # noqa: F401 - fixtures
-from tests.command.operate.obstacles import Truth, assert_told, until
+from tests.command.operate.obstacles import Truth, assert_told
 from tests.command.operate.support import DEADLINE, FUTURE
+from tests.waiting import until
 
 pytestmark = cuts_connections
 

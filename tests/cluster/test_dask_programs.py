@@ -9,11 +9,12 @@ from datetime import timedelta
 from durable_queue import ReasonKind, RetryPolicy
 from durable_queue._runners.dask.watch import AHEAD
 from durable_queue.dask import DaskRunner
-from tests.cluster.conftest import cuts_connections, until
+from tests.cluster.conftest import cuts_connections
 from tests.cluster.jobs import Job, work
 from tests.cluster.servers import ROOT
 from tests.platforms import needs_posix
 from tests.support import Work
+from tests.waiting import eventually
 
 pytestmark = cuts_connections
 
@@ -129,7 +130,7 @@ async def test_a_scheduler_that_hangs_closes_the_gate(make, cluster, tmp_path, m
         await queue.enqueue(Job(str(tmp_path)))
         cluster.scheduler.send_signal(signal.SIGSTOP)
         try:
-            await until(is_held_back)
+            await eventually(is_held_back)
         finally:
             cluster.scheduler.send_signal(signal.SIGCONT)
         await queue.resume()
@@ -145,11 +146,11 @@ async def test_a_replaced_runner_collects_its_calls_and_disconnects(make, client
 
     async with await make() as queue:
         await queue.enqueue(Job(str(tmp_path)))
-        await until(is_published)
+        await eventually(is_published)
         queue.register(Job, work, replace=True)
         block.unlink()
         assert await queue.result("a", timeout=LONG) == 1
-        await until(clients, [client.id])
+        await eventually(clients, lambda found: found == [client.id])
 
 
 @needs_posix
@@ -157,7 +158,7 @@ async def test_a_scheduler_that_hangs_is_lost(make, cluster, tmp_path, block, mo
     """S21.6."""
     async with await make(run_in=DaskRunner(cluster.address, lost_after=timedelta(seconds=1))) as queue:
         await queue.enqueue(Job(str(tmp_path)))
-        await until(lambda: queue.progress_of("a") is not None)
+        await eventually(lambda: queue.progress_of("a") is not None)
         for name in ("SILENT_AFTER", "CONNECT_WITHIN", "STOP_WITHIN"):
             monkeypatch.setattr(f"durable_queue._runners.dask.watch.{name}", 0.3)
         cluster.scheduler.send_signal(signal.SIGSTOP)

@@ -23,10 +23,11 @@ from durable_queue import (
 from durable_queue._runners.dask.watch import AHEAD
 from durable_queue.dask import DaskRunner
 from durable_queue.testing import WRITES, FlakyStorage, crash
-from tests.cluster.conftest import cuts_connections, until
+from tests.cluster.conftest import cuts_connections
 from tests.cluster.jobs import Job, RefusedError, calls, work
 from tests.cluster.servers import HOST, ROOT
 from tests.support import Work
+from tests.waiting import eventually
 
 pytestmark = [cuts_connections, pytest.mark.usefixtures("client")]
 
@@ -45,7 +46,7 @@ def published(client):
     async def count():
         return len(await client.list_datasets())
 
-    return partial(until, count)
+    return lambda wanted: eventually(count, lambda found: found == wanted)
 
 
 @pytest.fixture
@@ -55,7 +56,7 @@ def running(job):
     async def start(queue, does="add"):
         await queue.start()
         await queue.enqueue(job(does=does), retry_policy=ONCE)
-        await until(lambda: getattr(queue.progress_of("a"), "message", None), "blocked")
+        await eventually(lambda: getattr(queue.progress_of("a"), "message", None) == "blocked")
         return queue
 
     return start
@@ -90,8 +91,8 @@ async def test_defer_on_closes_its_gate(make, job, cluster):
             Job, work, run_in=DaskRunner(cluster.address), defer_on={RefusedError: "api"}, replace=True
         )
         await queue.enqueue(job(does="raise"))
-        await until(lambda: gate.is_open, False)
-        await until(queue.hand_offs, [])
+        await eventually(lambda: not gate.is_open)
+        await eventually(queue.hand_offs, lambda found: found == [])
         assert (await queue.get_task("a")).attempts == 0
 
 
@@ -118,7 +119,7 @@ async def test_a_standby_gets_the_result(make, running, block, tmp_path, client,
     assert list(await client.list_datasets()) == [(await queue.get_task("a")).hand_off_reference]
     async with await make(standby=True) as standby:
         await end(queue)
-        await until(lambda: standby.run_state.value, "running")
+        await eventually(lambda: standby.run_state.value == "running")
         block.unlink()
         assert await standby.result("a", timeout=LONG) == 1
     assert calls(tmp_path) == ["a"]
@@ -169,7 +170,9 @@ async def test_cancel_reaches_the_cluster(make, running, block, tmp_path):
     """S21.7."""
     queue = await running(await make())
     await queue.cancel("a")
-    await until((tmp_path / "asked").exists)
+    await eventually((tmp_path / "asked").exists)
+    task = await queue.get_task("a")
+    assert (task.status.value, task.attempts, calls(tmp_path)) == ("cancelled", 1, ["a"])
 
 
 async def test_a_task_deleted_meanwhile_is_unpublished_by_its_own_queue(
@@ -184,7 +187,7 @@ async def test_a_task_deleted_meanwhile_is_unpublished_by_its_own_queue(
     await queue.delete("a")
     await published(2)
     async with await make():
-        await until((tmp_path / "asked").exists)
+        await eventually((tmp_path / "asked").exists)
     block.unlink()
     await other.start()
     assert await other.result("a", timeout=LONG) == 1
@@ -203,7 +206,7 @@ async def test_the_time_out_counts_from_the_start_of_the_function(make, job, blo
     """S21.7: four calls that ignore it fill the cluster, while a fifth waits there."""
     async with await make(timeout=timedelta(seconds=2), retry_policy=ONCE) as queue:
         ids = await queue.enqueue_all([job(does="ignore")] * 4)
-        await until(lambda: len(calls(tmp_path)), 4)
+        await eventually(lambda: len(calls(tmp_path)) == 4)
         waiting = await queue.enqueue(job())
         assert {(await failure(queue, one)).error_type for one in ids} == {"TaskTimeoutError"}
         block.unlink()
@@ -213,7 +216,7 @@ async def test_the_time_out_counts_from_the_start_of_the_function(make, job, blo
 async def test_the_time_out_holds_while_no_queue_runs(make, running, block, tmp_path):
     queue = await running(await make(timeout=timedelta(seconds=2)))
     await queue.stop()
-    await until((tmp_path / "asked").exists)
+    await eventually((tmp_path / "asked").exists)
     await queue.start()
     assert (await failure(queue)).error_type == "TaskTimeoutError"
 
@@ -231,7 +234,7 @@ async def test_a_restart_of_the_cluster_fails_the_attempt(make, running, block, 
     queue = await running(await make())
     while cluster.workers:
         cluster.kill_worker()
-    await until(client.nthreads, {})
+    await eventually(client.nthreads, lambda found: found == {})
     await client.restart(wait_for_workers=False)
     assert "no longer knows" in (await failure(queue)).error
 
@@ -249,7 +252,7 @@ async def test_a_backlog_stays_in_the_storage(make, job, block, published, most)
     for _ in range(2):
         await queue.stop()
         await queue.start()
-        await until(reasons, [ReasonKind.LIMIT])
+        await eventually(reasons, lambda found: found == [ReasonKind.LIMIT])
         await published(expected)
         assert await queue.result(await queue.enqueue(Work()), timeout=LONG) == 7
         assert (await queue.counts())[TaskStatus.PENDING] == 5
@@ -322,7 +325,7 @@ async def test_a_short_outage_costs_no_attempt(network, make, running, block, tm
     """S21.6."""
     queue = await running(await make(run_in=DaskRunner(network.address)))
     network.cut()
-    await until(lambda: "no connection to the Dask scheduler" in caplog.text)
+    await eventually(lambda: "no connection to the Dask scheduler" in caplog.text)
     block.unlink()
     network.is_up = True
     assert (await queue.result("a", timeout=LONG), calls(tmp_path)) == (1, ["a"])

@@ -3,9 +3,9 @@
 import threading
 from datetime import timedelta
 
-from tests.command.operate.obstacles import until
 from tests.command.operate.support import store, task
 from tests.support import Other
+from tests.waiting import until
 
 REFRESH = {"X-Refresh": "1"}
 

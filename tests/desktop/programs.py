@@ -5,20 +5,11 @@ import os
 import select
 import subprocess
 import sys
-import time
 
 from tests.docs.pages import ROOT
+from tests.waiting import until
 
 DEADLINE = 40
-
-
-def until(read, condition=bool):
-    """Return the first value that meets the condition."""
-    end = time.monotonic() + DEADLINE
-    while not condition(value := read()):
-        assert time.monotonic() < end, value
-        time.sleep(0.02)
-    return value
 
 
 class Program:

@@ -10,9 +10,9 @@ import pytest
 from durable_queue import BlockingQueue
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.desktop.conftest import SIZE
-from tests.desktop.programs import until
 from tests.platforms import needs_linux
 from tests.sqlite.support import run_python
+from tests.waiting import until
 
 pytestmark = needs_linux
 

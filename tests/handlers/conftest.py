@@ -1,6 +1,5 @@
 """One running queue for each place, shared by the tests of a module because a process is slow to start."""
 
-import time
 from contextlib import ExitStack
 from datetime import timedelta
 from functools import cache
@@ -11,6 +10,7 @@ from durable_queue import BlockingQueue, ManualGate, RunState
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.cluster.servers import Cluster
 from tests.handlers.cases import Case, as_coroutine, as_function
+from tests.waiting import until
 
 LONG = timedelta(seconds=90)
 PLACES = ("coroutine", "thread", "process", "dask")
@@ -22,13 +22,6 @@ def _parameters(names):
 
 def only_in(*names):
     return pytest.mark.parametrize("place", _parameters(names), indirect=True)
-
-
-def until(condition):
-    deadline = time.monotonic() + LONG.seconds
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 class Place:

@@ -7,8 +7,9 @@ import pytest
 
 from durable_queue import DeadReason, TaskCompleted, TaskProgress
 from tests.handlers import cases
-from tests.handlers.conftest import LONG, only_in, until
+from tests.handlers.conftest import LONG, only_in
 from tests.queue.common import CANCEL, FAIL, HOUR, NOW, RUN, assert_task, tries
+from tests.waiting import until
 
 plain = only_in("thread", "process", "dask")
 elsewhere = only_in("process", "dask")

@@ -7,6 +7,7 @@ from durable_queue.testing import FlakyStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.queue.common import SECOND
 from tests.sqlite.support import execute
+from tests.waiting import eventually
 
 POLL = SECOND / 2
 
@@ -33,7 +34,7 @@ class Programs:
     async def post(self, call):
         """Begin a call, and return its asyncio task once its request is stored."""
         before, calling = len(self.requests()), asyncio.ensure_future(call)
-        await until(lambda: len(self.requests()) > before or calling.done())
+        await eventually(lambda: len(self.requests()) > before or calling.done())
         return calling
 
     async def answer(self, call):
@@ -41,8 +42,3 @@ class Programs:
         calling = await self.post(call)
         self.clock.advance(POLL)
         return await calling
-
-
-async def until(condition):
-    while not condition():  # noqa: ASYNC110 - another connection sets no event
-        await asyncio.sleep(0.002)

@@ -16,9 +16,9 @@ from durable_queue_sqlite._file import ofd
 from durable_queue_sqlite._file.consumer_lock import ConsumerLock
 from tests.platforms import not_on_windows, removes_open_files
 from tests.queue.handlers import Threaded
-from tests.queue.two_programs import until
 from tests.sqlite.support import run_python
 from tests.support import Work
+from tests.waiting import eventually
 
 AT_ONCE = timedelta(0)
 
@@ -131,7 +131,7 @@ async def test_a_closed_storage_keeps_the_claim_for_a_handler(path, is_thread, i
         began.set()
         while not end.is_set():
             with suppress(asyncio.CancelledError):
-                await until(end.is_set)
+                await eventually(end.is_set)
 
     try:
         async with SqliteQueueStorage(path) as storage:
@@ -139,16 +139,16 @@ async def test_a_closed_storage_keeps_the_claim_for_a_handler(path, is_thread, i
             queue.register(Work, plain if is_thread else stubborn)
             await queue.enqueue(Work())
             await queue.start()
-            await until(began.is_set)
+            await eventually(began.is_set)
             if is_stopped:
                 closing = asyncio.create_task(queue.close(grace=AT_ONCE))
-                await until(lambda: (clock.advance(timedelta(seconds=1)), closing.done())[1])
+                await eventually(lambda: (clock.advance(timedelta(seconds=1)), closing.done())[1])
         async with storage:
             with pytest.raises(QueueInUseError, match="a handler still runs"):
                 await storage.acquire_consumer()
     finally:
         end.set()
-    await until(lambda: holder(path) is None)
+    await eventually(lambda: holder(path) is None)
 
 
 def test_the_lock_structure_of_macos():
@@ -178,10 +178,10 @@ async def test_a_replaced_lock_file_lets_nobody_in_beside_a_thread(path):
         await threaded.began.wait()
         path.with_name("copy").touch()
         path.with_name("copy").replace(path.with_name("q.db.lock"))
-        await until(lambda: queue.run_state is RunState.STANDBY)
+        await eventually(lambda: queue.run_state is RunState.STANDBY)
         try:
             with pytest.raises(QueueInUseError):
                 await second.acquire_consumer()
         finally:
             threaded.released.set()
-        await until(lambda: queue.run_state is RunState.RUNNING)
+        await eventually(lambda: queue.run_state is RunState.RUNNING)

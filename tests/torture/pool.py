@@ -13,19 +13,13 @@ from pathlib import Path
 
 import psutil
 
+from tests.waiting import until
+
 
 def is_alive(process):
     with suppress(psutil.NoSuchProcess):
         return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
     return False
-
-
-def until(condition, what):
-    deadline = time.monotonic() + 40
-    while not (value := condition()):
-        assert time.monotonic() < deadline, f"still waiting for {what}"
-        time.sleep(0.02)
-    return value
 
 
 class Members(ExitStack):
@@ -73,13 +67,10 @@ class Members(ExitStack):
         ]
 
     def wait_running(self, member):
-        until(
-            lambda: len({task for task, _, by in self.journal() if by == member.pid}) == self.tasks,
-            "attempts",
-        )
+        until(lambda: len({task for task, _, by in self.journal() if by == member.pid}) == self.tasks)
 
     def wait_gone(self, member):
-        until(lambda: not self.processes_of(member), "the processes of an ended queue")
+        until(lambda: not self.processes_of(member))
 
     def count_attempts(self):
         """Return how many attempts have written; none may have done so after the start of a later one."""
@@ -97,7 +88,7 @@ def kill_at_random(folder, kills, seed):
             # Every other kill follows the take-over directly, and so falls into the start of processes.
             if number % 2 == 0:
                 alive.extend(members.start() for _ in range(3 - len(alive)))
-            consumer = until(lambda: members.consumer_among(alive), "a take-over")
+            consumer = until(lambda: members.consumer_among(alive))
             if number % 2 == 0:
                 members.wait_running(consumer)
             time.sleep(chance.uniform(0, 0.4))

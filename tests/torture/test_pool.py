@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.platforms import needs_linux, needs_posix
-from tests.torture.pool import Members, kill_at_random, until
+from tests.torture.pool import Members, kill_at_random
+from tests.waiting import until
 
 
 @needs_posix
@@ -33,7 +34,7 @@ def test_an_attempt_waits_for_an_earlier_one_that_is_slow_to_die(tmp_path):
         os.kill(watchdog, signal.SIGKILL)
         consumer.kill()
 
-        until(is_waiting, "the next attempt")
+        until(is_waiting)
         os.killpg(watchdog, signal.SIGKILL)
 
         members.wait_running(standby)

@@ -15,6 +15,7 @@ import psutil
 from durable_queue import BlockingQueue
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.pages import ROOT
+from tests.waiting import until
 
 PATIENCE = 90
 """Seconds after which a wait has failed."""
@@ -33,15 +34,6 @@ COMMANDS = {
     "flask-dev": "-m flask --app web_flask run --debug --port {port}",
     "django-dev": "web_django.py runserver 127.0.0.1:{port}",
 }
-
-
-def until(condition):
-    """Return the first true result of a function."""
-    deadline = time.monotonic() + PATIENCE
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "the condition did not come true"
-        time.sleep(0.05)
-    return result
 
 
 def edit(file, old, new):

@@ -11,7 +11,8 @@ import pytest
 from durable_queue import TaskStatus
 from tests.docs.pages import ROOT
 from tests.platforms import needs_posix
-from tests.web_frameworks.server import PATIENCE, edit, has_exited, serve, until
+from tests.waiting import until
+from tests.web_frameworks.server import PATIENCE, edit, has_exited, serve
 
 pytestmark = needs_posix
 

@@ -1,13 +1,11 @@
 """Ask about a task in every way there is, and require the same truth from each."""
 
-import time
 from contextlib import closing
 
 import attrs
 
 from durable_queue import BlockingQueue, ReasonKind
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.command.operate.support import DEADLINE
 
 
 @attrs.frozen
@@ -28,13 +26,6 @@ class Truth:
     is_overdue: bool = False
     is_broken: bool = False
     own_words: str | None = None
-
-
-def until(probe):
-    deadline = time.monotonic() + DEADLINE.total_seconds()
-    while not probe():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def assert_told(truth, service, cli):

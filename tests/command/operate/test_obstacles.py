@@ -6,8 +6,9 @@ from datetime import timedelta
 import pytest
 
 from durable_queue import ManualGate, RateLimit, RetryPolicy, RunState
-from tests.command.operate.obstacles import Truth, assert_told, until
+from tests.command.operate.obstacles import Truth, assert_told
 from tests.command.operate.support import FUTURE, Mail, execute, states, store, task
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

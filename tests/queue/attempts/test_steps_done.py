@@ -24,8 +24,8 @@ from tests.queue.common import (
     tries,
 )
 from tests.queue.handlers import Threaded, fail, succeed
-from tests.queue.two_programs import until
 from tests.support import Work
+from tests.waiting import eventually
 
 pytestmark = memory_only
 
@@ -75,7 +75,7 @@ async def test_a_step_that_gives_up_is_not_stored(queue, storage, clock, is_plai
         return context.call(step) if is_plain else step
 
     task_id = await submit(queue, handler, timeout=SECOND)
-    await until(began.is_set)
+    await eventually(began.is_set)
     if end == "stop":
         await (await begin_stop(queue, NOW))
     else:
@@ -98,7 +98,7 @@ async def test_a_step_beside_one_that_gives_up_is_stored(queue):
         await asyncio.gather(context.step("send", send), waiting)
 
     task_id = await submit(queue, handler)
-    await until(began.is_set)
+    await eventually(began.is_set)
     await queue.cancel(task_id)
     await queue.wait(task_id)
 

@@ -7,7 +7,7 @@ import pytest
 from durable_queue import QueueStateError
 from tests.queue.common import NOW, SECOND, after_the_storage, assert_task, begin_stop, memory_only, submit
 from tests.queue.handlers import Threaded
-from tests.queue.two_programs import until
+from tests.waiting import eventually
 
 pytestmark = memory_only
 
@@ -26,7 +26,7 @@ async def test_a_step_that_gives_up_at_a_stop_is_not_done(queue, result, status)
     task_id = await submit(queue, lambda task, context: context.step("a", work, context))
     await threaded.began.wait()
     stopping = await begin_stop(queue, NOW)
-    await until(lambda: threaded.contexts[0].cancellation_requested)
+    await eventually(lambda: threaded.contexts[0].cancellation_requested)
     threaded.released.set()
     await stopping
     explained = await queue.explain(task_id)
@@ -76,7 +76,7 @@ async def test_after_a_lost_claim_no_attempt_starts_beside_the_thread_of_a_step(
     with pytest.raises(QueueStateError, match="still running"):
         await queue.start()
     threaded.released.set()
-    await until(lambda: storage.has_steps)
+    await eventually(lambda: storage.has_steps)
 
 
 async def test_a_late_error_of_a_step_is_not_logged(queue, clock, caplog):

@@ -18,9 +18,10 @@ from durable_queue import (
 from durable_queue.mailbox import Request
 from tests.queue.common import HOUR, SECOND, kinds, registered, run_all, settle, started
 from tests.queue.handlers import succeed
-from tests.queue.two_programs import POLL, until
+from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute, on_connection, other_connection
 from tests.support import Other, Work
+from tests.waiting import eventually
 
 
 async def test_questions_are_answered_from_the_memory_of_the_consumer(programs, handler):
@@ -67,9 +68,9 @@ async def test_a_wait_lasts_while_any_process_consumes(programs, handler, clock)
     """S19.8."""
     consumer, other = await programs.open(), await programs.open()
     waiting = asyncio.create_task(other.result(await started(consumer, handler)))
-    await until(lambda: other.flaky.calls["get"] > 1)
+    await eventually(lambda: other.flaky.calls["get"] > 1)
     clock.advance(HOUR)
-    await until(lambda: other.flaky.calls["get"] > 3 or waiting.done())
+    await eventually(lambda: other.flaky.calls["get"] > 3 or waiting.done())
     handler.released.set()
     assert await waiting == "done"
 
@@ -79,7 +80,7 @@ async def test_a_wait_that_cannot_end_raises(programs, clock, error):
     """S19.8: after ten seconds without a consumer, or when the task is gone."""
     queue = registered(await programs.open())
     waiting = asyncio.create_task(queue.wait(await queue.enqueue(Work())))
-    await until(lambda: queue.flaky.calls["get"] > 2 or waiting.done())
+    await eventually(lambda: queue.flaky.calls["get"] > 2 or waiting.done())
     assert not waiting.done()
     clock.advance(10 * SECOND) if error is QueueStateError else execute(programs.path, "DELETE FROM tasks")
     with pytest.raises(error):
@@ -90,7 +91,7 @@ async def test_a_wait_follows_its_task_to_the_next_consumer(programs):
     first, second = registered(await programs.open()), registered(await programs.open())
     await first.start(paused=True)
     waiting = asyncio.create_task(first.wait(await first.enqueue(Work())))
-    await until(lambda: first.flaky.calls["get"])
+    await eventually(lambda: first.flaky.calls["get"])
     await first.stop()
     await second.start()
     assert (await waiting).attempts == 1

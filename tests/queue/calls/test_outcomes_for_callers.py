@@ -18,8 +18,8 @@ from tests.queue.common import (
     tries,
 )
 from tests.queue.handlers import Failing, fail, returning
-from tests.queue.two_programs import until
 from tests.support import Anything, Other, Work
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ async def test_wait_all_keeps_the_order_and_records_that_are_purged_meanwhile(ru
 async def test_wait_all_takes_the_members_of_a_group_as_they_are(running, clock):
     ids = await running.enqueue_all([Work(), Other()], group="g", delay=SECOND)
     waiting = asyncio.create_task(running.wait_all(group="g"))
-    await until(lambda: running._notifier.waits)
+    await eventually(lambda: running._notifier.waits)
     await running.enqueue(Work(), group="g", delay=HOUR)
     clock.advance(SECOND)
     assert [task.id for task in await waiting] == ids

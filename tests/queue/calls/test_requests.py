@@ -31,9 +31,10 @@ from tests.queue.common import (
     tries,
 )
 from tests.queue.handlers import HandsOff, HandsOffAndWaits, fail, succeed
-from tests.queue.two_programs import POLL, until
+from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute
 from tests.support import Anything, Work
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -166,7 +167,7 @@ async def test_a_start_waits_for_a_claim_that_is_held_for_one_call(consumer, oth
     calling = asyncio.create_task(other.cancel(later))
     await gate.reached()
     starting = asyncio.create_task(consumer.start())
-    await until(lambda: consumer.flaky.calls["acquire_consumer"] > 10 or starting.done())
+    await eventually(lambda: consumer.flaky.calls["acquire_consumer"] > 10 or starting.done())
     gate.release()
     await starting
     assert (await calling, consumer.run_state) == (True, RunState.RUNNING)

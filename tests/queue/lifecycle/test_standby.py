@@ -11,8 +11,9 @@ from durable_queue.testing import crash
 from tests.platforms import removes_open_files
 from tests.queue.common import HOUR, after_the_storage, assert_task, in_process, started
 from tests.queue.handlers import succeed
-from tests.queue.two_programs import POLL, until
+from tests.queue.two_programs import POLL
 from tests.support import Work
+from tests.waiting import eventually
 
 
 @pytest.fixture
@@ -40,7 +41,9 @@ async def test_one_of_several_wins_and_the_others_wait_on(make_queue, clock):
     for queue in queues:
         await queue.start(paused=True)
     while queues:
-        await until(lambda: all(one.background_timers or one.run_state is RunState.PAUSED for one in queues))
+        await eventually(
+            lambda: all(one.background_timers or one.run_state is RunState.PAUSED for one in queues)
+        )
         [winner] = [queue for queue in queues if queue.run_state is not RunState.STANDBY]
         assert winner.run_state is RunState.PAUSED
         await winner.close()

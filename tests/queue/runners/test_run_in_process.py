@@ -22,6 +22,7 @@ from tests.queue.common import HOUR, MINUTE, NOW, assert_task, begin_stop, memor
 from tests.queue.handlers import succeed
 from tests.queue.runners.process_handlers import Call, Complex, RefusedError, dispatch, square
 from tests.torture.pool import is_alive
+from tests.waiting import eventually
 
 pytestmark = [memory_only, pytest.mark.slow]
 
@@ -41,12 +42,6 @@ def processes(queue):
     return sys.modules["durable_queue._runners.process.pool"]
 
 
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110 - about other processes
-            await asyncio.sleep(0.01)
-
-
 async def ended(queue, *call, **options):
     return await queue.wait(await queue.enqueue(Call(*call), **options))
 
@@ -54,7 +49,7 @@ async def ended(queue, *call, **options):
 async def running(queue, *call):
     """Return the id of a running task, and the processes that it has reported."""
     task_id = await queue.enqueue(Call(*call))
-    await until(lambda: (report := queue.progress_of(task_id)) and report.fraction == 1)
+    await eventually(lambda: (report := queue.progress_of(task_id)) and report.fraction == 1)
     return task_id, *(psutil.Process(int(pid)) for pid in queue.progress_of(task_id).message.split())
 
 
@@ -82,7 +77,7 @@ async def test_a_stop_waits_for_exit_handlers(queue, processes, monkeypatch, tmp
     await ended(queue, "flush_at_exit", str(tmp_path / "flushing"))
 
     stopping = await begin_stop(queue, grace)
-    await until((tmp_path / "flushing").exists)
+    await eventually((tmp_path / "flushing").exists)
     (tmp_path / "flushing").unlink()
     await stopping
 
@@ -98,7 +93,7 @@ async def test_exit_handlers_that_take_too_long_are_killed_with_a_warning(
     monkeypatch.setattr(processes, "EXIT_SECONDS", HOUR.seconds)
     await ended(queue, "flush_at_exit", str(tmp_path / "flushing"))
     stopping = await begin_stop(queue, HOUR if end == "grace" else None)
-    await until((tmp_path / "flushing").exists)
+    await eventually((tmp_path / "flushing").exists)
 
     if end == "no grace":
         monkeypatch.setattr(processes, "EXIT_SECONDS", 0)
@@ -113,13 +108,13 @@ async def test_an_idle_process_that_dies_or_retires_costs_no_attempt(queue, monk
     """S21.1."""
     process = psutil.Process((await ended(queue, "pid")).result)
     process.kill()
-    await until(lambda: not is_alive(process))
+    await eventually(lambda: not is_alive(process))
     monkeypatch.setattr("durable_queue._runners.process.pool.IDLE_SECONDS", 0.01)
 
     task = await ended(queue, "pid")
 
     assert_task(task, "completed", attempts=1)
-    await until(lambda: not psutil.pid_exists(task.result))
+    await eventually(lambda: not psutil.pid_exists(task.result))
     assert_task(await ended(queue, "pid"), "completed", attempts=1)
 
 
@@ -172,11 +167,11 @@ async def test_a_process_that_is_busy_in_c_is_killed_with_its_children(queue, st
         assert_task(await storage.get(task_id), "pending", attempts=0)
     else:
         await crash(queue)
-        await until(lambda: not child.is_running())
+        await eventually(lambda: not child.is_running())
         assert_task(await storage.get(task_id), "running")
 
     assert not child.is_running()
-    await until(lambda: not is_alive(grandchild))
+    await eventually(lambda: not is_alive(grandchild))
 
 
 async def test_the_start_of_a_process_does_not_count_for_the_timeout(queue, clock):
@@ -346,7 +341,7 @@ async def test_an_attempt_waits_a_while_for_descriptors(queue, processes, monkey
     if status == "failed":
         monkeypatch.setattr(processes, "START_SECONDS", 0.01)
     task_id = await queue.enqueue(Call("pid"))
-    await until(lambda: task_id in caplog.text)
+    await eventually(lambda: task_id in caplog.text)
 
     if status == "completed":
         monkeypatch.setattr(processes, "Pipe", pipe)
@@ -362,10 +357,10 @@ async def test_a_process_that_does_not_begin_is_named(queue, processes, monkeypa
     process = psutil.Process((await ended(queue, "pid")).result)
     monkeypatch.setattr(processes, "START_SECONDS", 0)
     process.suspend()
-    await until(lambda: process.status() == psutil.STATUS_STOPPED)
+    await eventually(lambda: process.status() == psutil.STATUS_STOPPED)
     task_id = await queue.enqueue(Call("pid"))
 
-    await until(lambda: f"process {process.pid} has not begun task {task_id!r}" in caplog.text)
+    await eventually(lambda: f"process {process.pid} has not begun task {task_id!r}" in caplog.text)
 
     process.resume()
     assert_task(await queue.wait(task_id), "completed")
@@ -385,10 +380,10 @@ async def test_a_result_that_was_sent_before_the_timeout_is_kept(
     task_id, process = await running(queue, "until_file", str(tmp_path / "end"))
     monkeypatch.setattr(processes, "_unpickle_message", delay)
     (tmp_path / "end").touch()
-    await until(arrived.is_set)
+    await eventually(arrived.is_set)
 
     clock.advance(MINUTE)
-    await until(lambda: not is_alive(process))
+    await eventually(lambda: not is_alive(process))
     resumed.set()
 
     assert await queue.result(task_id) == "finished"
