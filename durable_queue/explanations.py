@@ -92,8 +92,17 @@ class Explanation:
         retries: the ids to `retry` in order, with their dependents, to reopen a task that has ended; else empty.
         steps: the names of its remembered steps, in the order in which they were stored.
         is_unanswered: whether another queue consumes the storage and gave no answer, so that reasons may be missing.
+        why_unanswered: then who the consumer is, and that it did not answer or was not asked; otherwise None.
+        updated_at: when its record last changed; for a task that has ended, when it did. None if a consumer of an
+            earlier release has answered: the fields below then have their defaults, whatever is stored.
+        attempts: how many attempts have begun.
+        max_attempts: how many it may have.
+        expires_at: when it is cancelled unless it has started; None if it cannot expire, or no longer can.
+        cancel_requested: whether its cancellation was requested while it ran.
+        skipped: whether it was completed without running, because its effect was found done.
     """
 
+    # An earlier release ignores the fields that it lacks, and sends none of them: a new field needs a default.
     task_id: str
     task_type: str
     status: TaskStatus
@@ -105,6 +114,13 @@ class Explanation:
     retries: tuple[str, ...] = ()
     steps: tuple[str, ...] = ()
     is_unanswered: bool = False
+    why_unanswered: str | None = None
+    updated_at: datetime | None = None
+    attempts: int = 0
+    max_attempts: int = 0
+    expires_at: datetime | None = None
+    cancel_requested: bool = False
+    skipped: bool = False
 
     def __str__(self) -> str:
         return self.sentence

@@ -1,4 +1,4 @@
-"""Find the reasons why a task is not running, or how it ended (S15.7); `sentences` puts them into words."""
+"""Find the reasons why a task is not running, or how it ended (S15.7); `_sentences` puts them into words."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import TypeAlias, TypeVar
 
 import attrs
 
-from durable_queue._core import sentences
 from durable_queue._core.claims import MAX_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import DependencyState, read_states
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.operations import REOPENABLE, retries_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
+from durable_queue._sentences import record_fields, render, render_group, render_state
 from durable_queue.clock import EPOCH
 from durable_queue.errors import CorruptRecordError
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
@@ -89,22 +89,17 @@ class Situation:
 
 
 async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explanation:
-    """Explain one task; the step is for trying out the advice, and must not be written.
+    """Explain one task; the transaction is for trying out the advice, and must not be written.
 
     Raises:
         TaskNotFoundError: the id is not stored.
     """
     task = await tx.require(task_id)
     explained = await _explain(tx, task, situation)
-    if names := tuple(await tx.step_names(task)):
-        explained = attrs.evolve(
-            explained, steps=names, sentence=f"{explained} {sentences.about_steps(names)}"
-        )
-    if task.status not in REOPENABLE:
-        return explained
-    retries = await retries_for(tx, task, MAX_RETRIES)
-    advice = sentences.retry_advice(explained, retries)
-    return attrs.evolve(explained, sentence=f"{explained.sentence} {advice}", retries=tuple(retries))
+    steps = await tx.step_names(task)
+    retries = await retries_for(tx, task, MAX_RETRIES) if task.status in REOPENABLE else ()
+    explained = attrs.evolve(explained, steps=tuple(steps), retries=tuple(retries))
+    return attrs.evolve(explained, sentence=render(explained))
 
 
 async def explain_group(tx: Transaction, group: str, situation: Situation) -> GroupExplanation:
@@ -126,21 +121,22 @@ async def explain_group(tx: Transaction, group: str, situation: Situation) -> Gr
                 await checkpoint()
         first = sorted([*first, *members[:MAX_MEMBERS]], key=order_key)[:MAX_MEMBERS]
     explained = [await _explain(tx, task, situation) for task in first]
-    return GroupExplanation(
-        statuses=statuses,
-        reasons=dict(kinds.most_common()),
-        members=tuple(explained),
-        sentence=sentences.about_group(statuses, kinds, explained),
+    found = GroupExplanation(
+        statuses=statuses, reasons=dict(kinds.most_common()), members=tuple(explained), sentence=""
     )
+    return attrs.evolve(found, sentence=render_group(found))
 
 
 def unanswered(found: _Explained, consumer: Consumer, silence: str = "did not answer") -> _Explained:
     """Return an explanation from the storage alone, marked as lacking the answer of the consumer (S19.7)."""
-    sentence = sentences.unanswered(found.sentence, consumer, silence)
+    why = f"the consumer, {consumer}, {silence}"
     if isinstance(found, GroupExplanation):
-        members = tuple(unanswered(member, consumer, silence) for member in found.members)
-        return attrs.evolve(found, sentence=sentence, members=members)
-    return attrs.evolve(found, sentence=sentence, is_unanswered=True)
+        found = attrs.evolve(
+            found, members=tuple(unanswered(one, consumer, silence) for one in found.members)
+        )
+        return attrs.evolve(found, sentence=render_group(found, why))
+    found = attrs.evolve(found, is_unanswered=True, why_unanswered=why)
+    return attrs.evolve(found, sentence=render(found))
 
 
 async def _explain(tx: Transaction, task: StoredTask, situation: Situation) -> Explanation:
@@ -154,23 +150,23 @@ async def _explain(tx: Transaction, task: StoredTask, situation: Situation) -> E
     if cause is None:
         return _explanation(task, reasons)
     # The cause is the end of the path, so its dependencies are not followed.
-    return _explanation(task, reasons, (cause, await _reasons_with_position(tx, cause, situation)))
+    return _explanation(
+        task, reasons, _explanation(cause, await _reasons_with_position(tx, cause, situation))
+    )
 
 
 def _explanation(
-    task: StoredTask, reasons: Sequence[ExplanationReason], cause: sentences.Cause | None = None
+    task: StoredTask, reasons: Sequence[ExplanationReason], cause: Explanation | None = None
 ) -> Explanation:
     has_expired = bool(reasons) and reasons[0].kind is ReasonKind.EXPIRED
-    return Explanation(
-        task_id=task.id,
-        task_type=task.type,
-        status=task.status,
+    found = Explanation(
+        **record_fields(task),
         can_run=not (task.status.is_terminal or has_expired),
         reasons=tuple(reasons),
-        failure=task.last_failure,
-        cause=None if cause is None else _explanation(*cause),
-        sentence=sentences.about_task(task, reasons, cause),
+        cause=cause,
+        sentence="",
     )
+    return attrs.evolve(found, sentence=render_state(found))
 
 
 async def _reasons_with_position(

@@ -51,7 +51,7 @@ def _duration(duration: timedelta) -> str:
     milliseconds = max(0, duration / timedelta(milliseconds=1))
     if milliseconds < 999.5:
         return f"{milliseconds:.{1 if milliseconds < 10 else 0}f} ms"
-    return _display.describe_duration(duration).partition(" 0 ")[0]
+    return _display.describe_duration(duration, with_zero=False)
 
 
 def _relative(ahead: timedelta) -> str:

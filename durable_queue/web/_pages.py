@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 from starlette.exceptions import HTTPException
 
 from durable_queue import _display
+from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
 from durable_queue.health import ProgressReport, QueueHealth, RunState
@@ -98,11 +99,8 @@ class Pages:
             key for reason in (explanation.reasons if explanation else ()) for key in reason.task_ids
         )
         nodes = graph.nodes()
-        labels = {
-            key: self._label(graph.tasks[key])
-            for key in (_display.mentioned_ids(explanation) if explanation else ())
-            if key in graph.tasks
-        }
+        named = [key for key in (named_ids(explanation) if explanation else ()) if key in graph.tasks]
+        style = Style(names={key: self._label(graph.tasks[key]) for key in named})
         cause = graph.tasks.get(explanation.cause.task_id) if explanation and explanation.cause else None
         verbs = [(verb, task) for verb in VERBS.values() if verb.applies_to(task)]
         if explanation and len(explanation.retries) == 1 and RETRY.applies_to(task):
@@ -110,7 +108,7 @@ class Pages:
         unfolded = query.optional("fold")
         return {
             "task": task,
-            "sentence": explanation and _display.sentence(explanation, labels),
+            "sentence": explanation and _display.describe_explanation(explanation, graph.tasks, style),
             "cause": cause,
             "verbs": verbs,
             "progress": progress,
@@ -183,7 +181,7 @@ async def _answers_at_once(queue: DurableQueue) -> bool:
 
 async def _progress(queue: DurableQueue, is_wanted: bool) -> dict[str, ProgressReport]:
     with suppress(CorruptRecordError):
-        # A question to another process is a write, so an idle queue is not asked.
+        # A query to another process is a write, so an idle queue is not asked.
         if is_wanted and await queue.get_tasks(status=TaskStatus.RUNNING, limit=1):
             return await queue.progress()
     return {}

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from durable_queue import ExplanationReason, ReasonKind, RetryPolicy, RunState, TaskFailure, TaskStatus
-from durable_queue._core.explaining import MAX_DEPTH, Situation, explain, explain_group
+from durable_queue._core.explaining import MAX_DEPTH, Situation, explain, explain_group, unanswered
 from tests.core.world import EARLIER, FAIL, NOW, World, record
 
 MINUTE = timedelta(minutes=1)
@@ -104,7 +104,7 @@ RUNNING = {"status": TaskStatus.RUNNING, "attempts": 1, "retry_policy": RETRY}
         (
             {**RUNNING, "cancel_requested": True},
             {"running": {"t"}},
-            "is running attempt 1 of 3, and has been asked to stop.",
+            "is running attempt 1 of 3, and its cancellation was requested.",
         ),
         (
             RUNNING,
@@ -240,7 +240,7 @@ def test_a_task_that_only_waits_for_its_verdict():
     done = record("a", status=TaskStatus.COMPLETED)
     assert (
         sentence_of(record("t", "a"), done)
-        == "is about to be judged, because all that it depends on has ended."
+        == "is about to be evaluated, because all its dependencies have ended."
     )
 
 
@@ -313,3 +313,15 @@ def test_a_group_in_numbers_and_its_first_unfinished_members():
     assert explained.reasons == {ReasonKind.HELD: 12, ReasonKind.DEPENDENCY: 1}
     assert [member.task_id for member in explained.members] == ["w", *(f"h{n:02}" for n in range(9))]
     assert str(World().decide(explain_group, "g", CLEAR)) == "No task of this group is stored."
+
+
+@pytest.mark.parametrize("status", [TaskStatus.PENDING, TaskStatus.COMPLETED])
+def test_a_missing_answer_is_mentioned_once_in_place_of_the_idle_queue(status):
+    """S19.7: for a task, and for a group with or without unfinished members."""
+    world, idle = World(record("t", group="g", status=status)), attrs.evolve(CLEAR, run_state=RunState.IDLE)
+    for found in world.decide(explain, "t", idle), world.decide(explain_group, "g", idle):
+        sentence = unanswered(found, "process 7").sentence
+
+        assert sentence.endswith(". This is the stored state only: the consumer, process 7, did not answer.")
+        assert sentence.count("stored state") == 1
+        assert "not started" not in sentence

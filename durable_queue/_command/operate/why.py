@@ -16,6 +16,7 @@ from durable_queue import (
     ExplanationReason,
     ReasonKind,
     StoredTask,
+    TaskFailure,
     TaskNotFoundError,
     TaskStateError,
     TaskStatus,
@@ -33,17 +34,13 @@ from durable_queue._command.operate.output import (
     warn,
 )
 from durable_queue._command.operate.queue_file import QueueFile
-from durable_queue._display import describe_count, describe_stopped, mentioned_ids, sentence
+from durable_queue._display import describe_count, describe_explanation, describe_stopped
+from durable_queue._sentences import Style, named_ids
 from durable_queue.tasks import ACTIVE_STATUSES
 
 MOST_CAUSES = 10
 
 _MOST_ARGUMENTS = 20
-
-# Parts of the library's sentences that describe the asking queue, which here is never the consumer.
-_IDLE = " This queue is not started; a program that runs these tasks can say more."
-_UNANSWERED = " This is all that the file tells: "
-_ELSEWHERE = "is running in another process, or was interrupted and is recovered at the next start"
 
 _FOR_THE_PROGRAM = {
     ReasonKind.PARKED: "Start a version of the program that can run it.",
@@ -139,6 +136,13 @@ class _Examiner:
         if self.consumer is None:
             return describe_consumer(None)
         return describe_stopped(self.consumer) if self.consumer.is_stopped else None
+
+    @property
+    def _has_consumer(self) -> bool | None:
+        """Whether a process consumes the file; None if this user cannot find out."""
+        if self.consumer is None:
+            return False
+        return True if self.consumer.is_confirmed else None
 
     @property
     def _can_ask(self) -> bool:
@@ -256,25 +260,31 @@ class _Examiner:
     async def _described(self, task: StoredTask, told: Explanation) -> _Finding:
         """Return a finding without advice."""
         file, root = self.file, told.cause or told
-        text = told.sentence.replace(_IDLE, "")
-        if told.is_unanswered:
-            text = text.rpartition(_UNANSWERED)[0] or text
-        if self.consumer is None or self.consumer.is_confirmed:
-            text = text.replace(_ELSEWHERE, "is running" if self.consumer else "was interrupted")
-        text = sentence(attrs.evolve(told, sentence=text), await file.names(mentioned_ids(told)))
+        ids = named_ids(told)
+        tasks = await file.storage.get_many(ids)
+        source = tasks.get(root.task_id)
+
+        def describe_error(task_id: str, failure: TaskFailure) -> str:
+            return self.out.error_of(tasks[task_id], failure) if task_id in tasks else failure.error_type
+
+        style = Style(
+            names=await file.names(ids),
+            describe_error=describe_error,
+            # The command's own queue is never started, and `_finding` speaks of a consumer that does not answer.
+            is_about_queue=False,
+            has_consumer=self._has_consumer,
+        )
         details = None
-        if root.failure is not None and (source := await file.queue.get_task(root.task_id)):
-            error = self.out.error_of(source, root.failure)
-            text = text.replace(f" {root.failure.error_type} on attempt", f" {error} on attempt", 1)
-            if source.attempts and job_name(source):
+        if root.failure is not None and source is not None and source.attempts:
+            if job_name(source):
                 details = await file.command_on("log", [source.id])
-            elif source.attempts:
+            else:
                 details = await file.command_on("show", [source.id], "--payload")
         # The library's queue is idle here even while another process consumes.
         hidden = ReasonKind.QUEUE_IDLE if self.consumer else None
         return _Finding(
             task=attrs.evolve(task, status=told.status),
-            text=text,
+            text=describe_explanation(told, tasks, style),
             reasons=[reason.kind.value for reason in told.reasons if reason.kind is not hidden],
             cause_id=told.cause.task_id if told.cause else None,
             details=details,

@@ -213,3 +213,13 @@ def test_a_handler_that_blocks_the_consumer_is_reported_without_a_backlog(cli, s
     for told in (alone, with_due):
         assert (told.status, "it is blocked or stopped" in told.out) == (1, True)
     assert "due is ready" in with_due.out
+
+
+@pytest.mark.parametrize("name", ["2020-01-02 03:04:05 UTC", "task 'id-a' (mail)"])
+def test_a_name_that_resembles_a_part_of_the_sentence_stays(cli, service, name):
+    store(task("a"))
+    service.add_gate(name, ManualGate(is_open=False))
+    service.register(Mail, print, requires=[name])
+    service.start()
+
+    assert cli("why q.db a").out.startswith(f"a is ready and waits for the gate {name!r} to open.")

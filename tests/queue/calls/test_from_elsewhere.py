@@ -60,7 +60,7 @@ async def test_without_an_answer_the_file_alone_speaks(programs, monkeypatch):
         other.explain(task_id), other.health(), other.progress()
     )
     assert [reason.kind for reason in explained.reasons] == [ReasonKind.QUEUE_IDLE]
-    assert f"all that the file tells: the consumer, process {os.getpid()}" in str(explained)
+    assert f"the stored state only: the consumer, process {os.getpid()}" in str(explained)
     assert (health.is_storage_only, health.ready, progress, programs.requests()) == (True, 1, {}, [])
 
 

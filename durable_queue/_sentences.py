@@ -1,0 +1,314 @@
+"""The wording of explanations (S15.8), made from their fields for the library, the command and the dashboard.
+
+Explanations get pasted into tickets, so they contain no payload, key, group or error text unless a `Style` adds it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+import attrs
+
+from durable_queue._ordering import can_expire
+from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+
+_QUEUE_SENTENCES = {
+    ReasonKind.QUEUE_IDLE: "This queue is not started; a program that runs these tasks can say more.",
+    ReasonKind.QUEUE_PAUSED: "The queue is paused.",
+    ReasonKind.QUEUE_STOPPING: "The queue is stopping.",
+    ReasonKind.STORAGE: "The storage is failing, and nothing starts until it works.",
+}
+
+_REASONS_OF_READY_TASKS = (ReasonKind.LIMIT, ReasonKind.RATE, ReasonKind.GATE, ReasonKind.SLOTS)
+
+_MEMBER_LABELS = {
+    ReasonKind.DEPENDENCY: "waiting for other tasks",
+    ReasonKind.HELD: "held",
+    ReasonKind.PARKED: "parked",
+    ReasonKind.SCHEDULED: "scheduled",
+    ReasonKind.RETRY: "waiting for a retry",
+    ReasonKind.EXPIRED: "too late to start",
+    ReasonKind.NO_HANDLER: "without a handler",
+    ReasonKind.POSTPONED: "postponed",
+    ReasonKind.LIMIT: "waiting for a concurrency limit",
+    ReasonKind.RATE: "waiting for a rate limit",
+    ReasonKind.GATE: "waiting for a gate",
+    ReasonKind.SLOTS: "waiting for a slot",
+    ReasonKind.NEXT: "about to start",
+    ReasonKind.RUNNING: "running",
+    ReasonKind.HANDED_OFF: "handed off",
+    ReasonKind.INTERRUPTED: "running elsewhere or interrupted",
+    ReasonKind.QUEUE_IDLE: "ready",
+    ReasonKind.QUEUE_PAUSED: "ready in a paused queue",
+    ReasonKind.QUEUE_STOPPING: "ready in a queue that is stopping",
+    ReasonKind.STORAGE: "ready while the storage fails",
+}
+
+
+def utc_time(instant: datetime) -> str:
+    """Return an instant of UTC, to the second."""
+    return f"{instant:%Y-%m-%d %H:%M:%S} UTC"
+
+
+@attrs.frozen(kw_only=True)
+class Style:
+    """What differs between the readers of an explanation. The defaults give `Explanation.sentence`.
+
+    Attributes:
+        names: what to call tasks, by id; any other is called by its id and type.
+        format_time: writes an instant.
+        describe_error: writes the last failure of the task with an id.
+        shows_calls: whether to name the calls of `retry` that reopen a task.
+        is_about_queue: whether to say that the queue which was asked is not started, or got no answer.
+        has_consumer: whether a process consumes the store, which tells a running task from an interrupted one; None if
+            that is not known.
+    """
+
+    names: Mapping[str, str] = attrs.Factory(dict)
+    format_time: Callable[[datetime], str] = utc_time
+    describe_error: Callable[[str, TaskFailure], str] = lambda _, failure: failure.error_type
+    shows_calls: bool = True
+    is_about_queue: bool = True
+    has_consumer: bool | None = None
+
+
+PLAIN = Style()
+
+
+def record_fields(task: StoredTask) -> dict[str, Any]:
+    """Return the fields of an `Explanation` that are copied from the task's record."""
+    return {
+        "task_id": task.id,
+        "task_type": task.type,
+        "status": task.status,
+        "failure": task.last_failure,
+        "updated_at": task.updated_at,
+        "attempts": task.attempts,
+        "max_attempts": max(task.retry_policy.max_attempts, task.attempts),
+        "expires_at": task.expires_at if can_expire(task) else None,
+        "cancel_requested": task.cancel_requested,
+        "skipped": task.skipped,
+    }
+
+
+def named_ids(explanation: Explanation) -> list[str]:
+    """Return the ids of the tasks that `render` names."""
+    paths = [reason.task_ids for reason in explanation.reasons if reason.task_ids]
+    return list(dict.fromkeys([explanation.task_id, *(path[end] for path in paths for end in (0, -1))]))
+
+
+def render(explanation: Explanation, style: Style = PLAIN) -> str:
+    """Return all sentences about a task: its state, its steps, how to reopen it, and why reasons may be missing."""
+    parts = [render_state(explanation, style)]
+    if explanation.steps:
+        parts.append(_steps_sentence(explanation.steps))
+    if explanation.status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
+        parts.append(_retry_sentence(explanation, style))
+    if explanation.why_unanswered and style.is_about_queue:
+        parts.append(_unanswered_sentence(explanation.why_unanswered))
+    return " ".join(parts)
+
+
+def render_state(explanation: Explanation, style: Style = PLAIN) -> str:
+    """Return the sentences about what a task waits for, or how it ended."""
+    name = _name(explanation.task_id, explanation.task_type, style, noun="Task")
+    parts = [f"{name} {_state_phrase(explanation, style)}."]
+    if explanation.status.is_terminal:
+        return parts[0]
+    parts += [
+        f"Besides, it {_reason_phrase(explanation, one, style)}." for one in _own_reasons(explanation)[1:]
+    ]
+    kinds = [reason.kind for reason in explanation.reasons]
+    if explanation.is_unanswered or not style.is_about_queue:
+        kinds = [kind for kind in kinds if kind is not ReasonKind.QUEUE_IDLE]
+    parts += [_QUEUE_SENTENCES[kind] for kind in kinds if kind in _QUEUE_SENTENCES]
+    if explanation.expires_at is not None and ReasonKind.EXPIRED not in kinds:
+        parts.append(f"It will be cancelled unless it starts by {style.format_time(explanation.expires_at)}.")
+    return " ".join(parts)
+
+
+def render_group(group: GroupExplanation, why_unanswered: str | None = None) -> str:
+    """Return the sentences about the progress of a group, and about its first unfinished member."""
+    statuses, unfinished = group.statuses, sum(group.reasons.values())
+    counts = [f"{count} {status.value}" for status, count in statuses.items() if status.is_terminal and count]
+    if unfinished:
+        kinds = ", ".join(f"{count} {_MEMBER_LABELS[kind]}" for kind, count in group.reasons.items())
+        counts.append(f"{unfinished} unfinished ({kinds})")
+    total = sum(statuses.values())
+    parts = [
+        f"{_count(total, 'task')}: {', '.join(counts)}." if total else "No task of this group is stored."
+    ]
+    if group.members:
+        parts.append(f"{'The first of these: ' if unfinished > 1 else ''}{render_state(group.members[0])}")
+    if why_unanswered:
+        parts.append(_unanswered_sentence(why_unanswered))
+    return " ".join(parts)
+
+
+def _steps_sentence(names: Sequence[str]) -> str:
+    latest = ", ".join(map(repr, names[-5:]))
+    return f"It will not repeat {_count(len(names), 'step')}{', the latest' if len(names) > 5 else ''}: {latest}."
+
+
+def _retry_sentence(task: Explanation, style: Style) -> str:
+    if not task.retries:
+        return "It does not run by itself any more."
+    is_pair = task.cause is not None and task.retries == (task.cause.task_id,)
+    state = "Neither runs again by itself" if is_pair else "It does not run again by itself"
+    if not style.shows_calls:
+        return f"{state}."
+    calls = [
+        f"queue.retry({id_!r}{'' if id_ == task.task_id else ', dependents=True'})" for id_ in task.retries
+    ]
+    return f"{state}; {', then '.join(calls)} reopens {'both' if is_pair else 'it'}."
+
+
+def _unanswered_sentence(why: str) -> str:
+    return f"This is the stored state only: {why}."
+
+
+def _name(task_id: str, task_type: str | None, style: Style, *, noun: str = "task") -> str:
+    if task_id in style.names:
+        return style.names[task_id]
+    return f"{noun} {task_id!r}" + ("" if task_type is None else f" ({task_type})")
+
+
+def _own_reasons(task: Explanation) -> list[ExplanationReason]:
+    return [reason for reason in task.reasons if reason.kind not in _QUEUE_SENTENCES]
+
+
+def _state_phrase(task: Explanation, style: Style) -> str:
+    """Return what follows the name of a task: how it ended, or its first reason."""
+    if task.status.is_terminal:
+        return _terminal_phrase(task, style)
+    first = next(iter(_own_reasons(task)), None)
+    if first is None:
+        return "is ready"
+    is_ready = first.kind in _REASONS_OF_READY_TASKS and not first.outage
+    return f"{'is ready and ' if is_ready else ''}{_reason_phrase(task, first, style)}"
+
+
+def _cause_phrase(cause: Explanation, style: Style, since: str = "") -> str:
+    """Return the name and state of a cause, as part of the sentence about another task."""
+    return f"{_name(cause.task_id, cause.task_type, style)}, which {since}{_state_phrase(cause, style)}"
+
+
+def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -> str:
+    """Return the phrase for one reason of an active task."""
+    since, until = _time(reason.since, style), _time(reason.until, style)
+    match reason.kind:
+        case ReasonKind.DEPENDENCY:
+            return _dependency_phrase(reason, task.cause, style)
+        case ReasonKind.HELD:
+            return "is held until it is released"
+        case ReasonKind.PARKED:
+            return f"is parked: {reason.name}"
+        case ReasonKind.SCHEDULED:
+            return f"is scheduled for {until}"
+        case ReasonKind.POSTPONED:
+            return f"was postponed by its handler until {until}"
+        case ReasonKind.RETRY:
+            after = f", after {_error_phrase(task, task.failure, style)}" if task.failure else ""
+            return f"waits until {until} for attempt {task.attempts + 1} of {task.max_attempts}{after}"
+        case ReasonKind.EXPIRED:
+            return f"has not started by {until} and is about to be cancelled"
+        case ReasonKind.NO_HANDLER:
+            return "cannot run here, because no handler is registered for its type"
+        case ReasonKind.LIMIT if reason.name:
+            return f"waits for the limit {reason.name!r}, under which {reason.count} may run at once"
+        case ReasonKind.LIMIT:
+            return f"waits for others of its type, of which {reason.count} may run at once"
+        case ReasonKind.RATE if reason.ahead:
+            return (
+                f"waits behind at least {reason.ahead} tasks of its type whose keys have reached the rate "
+                f"limit {reason.name!r}, until {until} at the earliest"
+            )
+        case ReasonKind.RATE:
+            return f"waits for the rate limit {reason.name!r}, until {until} at the earliest"
+        case ReasonKind.GATE if reason.outage:
+            return f"cannot start, because {reason.outage}"
+        case ReasonKind.GATE:
+            return f"waits for the gate {reason.name!r} to open"
+        case ReasonKind.SLOTS:
+            return f"waits for a slot{_position_phrase(reason)}"
+        case ReasonKind.RUNNING:
+            began = f", which began at {since}" if since else ""
+            cancelled = ", and its cancellation was requested" if task.cancel_requested else ""
+            return f"is running attempt {task.attempts} of {task.max_attempts}{began}{cancelled}"
+        case ReasonKind.HANDED_OFF if reason.outage:
+            return f"was handed off at {since}, but {reason.outage}"
+        case ReasonKind.HANDED_OFF:
+            report = f"must be reported on by {until}" if until else "has not been reported on yet"
+            return f"was handed off at {since} and {report}"
+        case ReasonKind.INTERRUPTED if style.has_consumer is not None:
+            return "is running" if style.has_consumer else "was interrupted"
+        case ReasonKind.INTERRUPTED:
+            return "is running in another process, or was interrupted and is recovered at the next start"
+        case _:
+            return "is ready and about to start"
+
+
+def _dependency_phrase(reason: ExplanationReason, cause: Explanation | None, style: Style) -> str:
+    if reason.count == 0:
+        return "is about to be evaluated, because all its dependencies have ended"
+    if not reason.task_ids:
+        return "waits for other tasks"
+    among = f"{reason.count} tasks, among them " if (reason.count or 0) > 1 else ""
+    if reason.count is None:
+        among = "its many dependencies, among them "
+    *between, last = reason.task_ids
+    end = _cause_phrase(cause, style) if cause else f"{_name(last, None, style)}, whose record cannot be read"
+    if not between:
+        return f"waits for {among}{end}"
+    others = f" and {_count(len(between) - 1, 'other')}" if len(between) > 1 else ""
+    return f"waits for {among}{_name(between[0], None, style)}, and through it{others} for {end}"
+
+
+def _terminal_phrase(task: Explanation, style: Style) -> str:
+    """Return the phrase for how a terminal task ended."""
+    at = _time(task.updated_at, style)
+    if task.status is TaskStatus.COMPLETED:
+        if task.skipped:
+            return f"was completed at {at} without running, because its effect had been found done"
+        return f"completed at {at}" + (f" on attempt {task.attempts}" if task.attempts > 1 else "")
+    ended = f"{'failed' if task.status is TaskStatus.FAILED else 'was cancelled'} at {at}"
+    reason = next(iter(task.reasons), None)
+    if reason and reason.kind is ReasonKind.EXPIRED:
+        return f"{ended}, because it had not started in time"
+    if reason and reason.task_ids:
+        return f"{ended} because of {_root_cause_phrase(reason.task_ids[-1], task.cause, style)}"
+    if task.status is TaskStatus.FAILED and task.failure is not None:
+        return f"{ended} with {_error_phrase(task, task.failure, style)} of {task.max_attempts}"
+    return ended
+
+
+def _root_cause_phrase(task_id: str, cause: Explanation | None, style: Style) -> str:
+    if cause is None:
+        return f"{_name(task_id, None, style)}, whose record is gone"
+    if cause.status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
+        return _cause_phrase(cause, style)
+    return _cause_phrase(cause, style, "has been retried since and ")
+
+
+def _position_phrase(reason: ExplanationReason) -> str:
+    taken = "the only one is taken" if reason.count == 1 else f"all {reason.count} are taken"
+    if reason.ahead is None:
+        return f": {taken}"
+    others = "1 ready task comes" if reason.ahead == 1 else f"{reason.ahead} ready tasks come"
+    place = "it is the next" if reason.ahead == 0 else f"{others} before it"
+    return f": {taken}, and {place}"
+
+
+def _error_phrase(task: Explanation, failure: TaskFailure, style: Style) -> str:
+    return f"{style.describe_error(task.task_id, failure)} on attempt {task.attempts}"
+
+
+def _count(number: int, what: str) -> str:
+    return f"{number} {what}" if number == 1 else f"{number} {what}s"
+
+
+def _time(instant: datetime | None, style: Style) -> str:
+    return "" if instant is None else style.format_time(instant)
