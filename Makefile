@@ -21,6 +21,7 @@ EDITABLE := --config-settings editable_mode=compat --editable
 RUN_READY := $(VENV)/.ready-to-run-$(VERSION)
 TEST_READY := $(VENV)/.ready-to-test-$(VERSION)
 DEV_READY := $(VENV)/.ready-to-develop-$(VERSION)
+DOCS_READY := $(VENV)/.ready-to-document-$(VERSION)
 BENCH_READY := $(BENCH_VENV)/.ready-to-bench-$(VERSION)
 AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 
@@ -28,7 +29,7 @@ AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all test-windows system-packages lint types check build torture soak bench audit clean
+.PHONY: help run test test-all test-windows system-packages lint types check docs build torture soak bench audit clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -59,7 +60,11 @@ types: $(DEV_READY) ## Check types for Linux, Windows and macOS
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
-check: lint types test-all ## Everything that must pass before a commit
+check: lint types docs test-all ## Everything that must pass before a commit
+
+docs: $(DOCS_READY) ## Build the documentation site; a warning or a broken link fails
+	$(BIN)/python -m tests.docs.build_site
+	@echo "Read it at http://127.0.0.1:8000 after: $(PYTHON) -m http.server --bind 127.0.0.1 --directory build/site"
 
 build: $(DEV_READY) ## Build the wheel and the source archive
 	$(BIN)/python -m build --outdir $(DIST)
@@ -84,7 +89,7 @@ audit: $(AUDIT_READY) ## Look for known vulnerabilities in the run-time dependen
 	$(AUDIT_VENV)/bin/pip-audit --strict --progress-spinner off .
 
 clean: ## Remove what was built, installed and cached here
-	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) .venv-windows $(DIST) build run-demo *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) .venv-windows $(DIST) build run-demo *.egg-info .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
 
 $(VENV)/.made-by-$(VERSION) $(BENCH_VENV)/.made-by-$(VERSION) $(AUDIT_VENV)/.made-by-$(VERSION):
 	@$(PYTHON) -c "import sys; sys.exit(sys.version_info < (3, 11))" || { \
@@ -105,6 +110,10 @@ $(TEST_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 $(DEV_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	$(BIN)/python $(INSTALL) $(EDITABLE) ".[dev]"
 	@touch $(RUN_READY) $(TEST_READY) $@
+
+$(DOCS_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
+	$(BIN)/python $(INSTALL) $(EDITABLE) ".[docs]"
+	@touch $(RUN_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
 	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask]" --requirement tests/benchmarks/requirements.txt
