@@ -8,9 +8,7 @@ from enum import Enum
 
 import attrs
 
-from durable_queue._util.system_load import (
-    load_reader,
-)
+from durable_queue._util.system_load import load_reader
 from durable_queue.clock import check_span
 
 
@@ -24,7 +22,9 @@ class ConcurrencyReason(Enum):
     FAILURES = "failures"
     """More than half of the attempts failed."""
     CPU = "cpu"
+    """The processor load reached `AdaptiveConcurrency.max_cpu`."""
     MEMORY = "memory"
+    """The memory in use reached `AdaptiveConcurrency.max_memory`."""
 
 
 @attrs.frozen(kw_only=True)
@@ -32,7 +32,7 @@ class ConcurrencyDecision:
     """One change of the number of slots.
 
     Attributes:
-        at: when, by the queue's clock.
+        at: when it was made, by the queue's clock.
         before: the previous number.
         after: the new number.
         reason: the cause of the change.
@@ -66,8 +66,8 @@ class AdaptiveConcurrency:
     usual, most attempts fail, or a ceiling is reached. Running tasks are never interrupted.
 
     Attributes:
-        min: the fewest slots, at least 1.
-        max: the most.
+        min: the minimum number of slots, at least 1.
+        max: the maximum number of slots.
         every: the time between two decisions.
         max_cpu: the ceiling for `SystemLoad.cpu`, or None.
         max_memory: the ceiling for `SystemLoad.memory`, or None.
@@ -91,7 +91,7 @@ class AdaptiveConcurrency:
         if type(self.min) is not int or type(self.max) is not int:
             raise TypeError("min and max must be ints")
         if not 1 <= self.min <= self.max:
-            raise ValueError(f"min must be at least 1 and max no smaller, not {self.min} and {self.max}")
+            raise ValueError(f"min must be at least 1 and max at least min, not {self.min} and {self.max}")
         check_span(self.every, "every")
         for name in ("max_cpu", "max_memory"):
             ceiling = getattr(self, name)

@@ -77,12 +77,12 @@ class BlockingQueue:
     """The methods of `DurableQueue` for programs without an event loop, from any thread.
 
     The queue runs in an event loop in a thread of its own. The first call that needs it starts the thread and opens
-    the storage there; `close` closes both. ``with`` starts the queue and closes it. A call returns when it is done and
-    raises what it raises in `DurableQueue`. Handlers are coroutine functions or plain ones; only the latter may use
-    these methods, coroutines await those of `asynchronous`.
+    the storage there; `close` closes both. ``with`` starts the queue and closes it. Each method blocks until it is done
+    and raises the same errors as in `DurableQueue`. Handlers are coroutine functions or plain ones; only the latter may
+    use these methods, coroutines await those of `asynchronous`.
 
     Args:
-        storage: where the tasks are; not open yet, and used by this queue only.
+        storage: where the tasks are stored; not open yet, and used by this queue only.
         options: those of `DurableQueue`.
 
     Attributes:
@@ -149,8 +149,7 @@ class BlockingQueue:
         """Wait for running handlers and return to idle, in any state; see `DurableQueue.stop`.
 
         Args:
-            grace: how long to wait before handlers are cancelled and their tasks requeued; None for as long as
-                they take.
+            grace: how long to wait before handlers are cancelled and their tasks requeued; None for no limit.
 
         Returns:
             The ids of tasks that were interrupted.
@@ -174,7 +173,7 @@ class BlockingQueue:
 
         Raises:
             QueueStateError: called from inside a handler of this queue.
-            Exception: what the storage raised when it was closed.
+            Exception: the storage could not be closed.
         """
         check_optional_delay(grace, "grace")
         with self._lock:
@@ -198,7 +197,7 @@ class BlockingQueue:
         Use it to open and close resources that coroutine handlers share.
 
         Raises:
-            QueueStateError: called from the event loop itself: use await there. Or from a forked process.
+            QueueStateError: called from the event loop itself (use await there), or from a forked process.
             QueueClosedError: the queue is closed.
         """
         try:
@@ -210,9 +209,9 @@ class BlockingQueue:
             raise
 
     def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine in the queue's event loop without waiting for it, for calls that must not hold a window.
+        """Start a coroutine in the queue's event loop without waiting for it, so that a GUI does not freeze.
 
-        For example ``queue.begin(queue.asynchronous.cancel(task_id))``. Calls start in their order. The first call of a
+        For example ``queue.begin(queue.asynchronous.cancel(task_id))``. Calls start in order. The first call of a
         queue waits until the storage is open.
 
         Returns:
@@ -255,7 +254,7 @@ class BlockingQueue:
         """Subscribe to events from now on; see `DurableQueue.subscribe`.
 
         Args:
-            event_types: only these classes and their subclasses; all events without any.
+            event_types: only these classes and their subclasses; all events if none is given.
             buffer: how many events may wait for the subscriber before the oldest are dropped and counted.
 
         Returns:

@@ -17,14 +17,17 @@ from typing import Protocol, TypeVar
 from durable_queue._util.loops import running_loop
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-LONGEST_WAIT = timedelta(days=365)
+MAX_WAIT = timedelta(days=365)
 """The longest delay of any kind."""
+
+LONGEST_WAIT = MAX_WAIT
+"""An earlier name of `MAX_WAIT`."""
 
 FAKE_START = datetime(2030, 1, 1, tzinfo=UTC)
 """The default start time of a `FakeQueueClock`."""
 _ZERO = timedelta(0)
 # A Qt timer under qasync overflows at 25 days, and a cancelled one is kept until it is due.
-_LONGEST_LOOP_TIMER = 60.0
+_MAX_LOOP_TIMER = 60.0
 T = TypeVar("T")
 
 
@@ -134,7 +137,7 @@ class _DurationTimer:
     def _arm(self, seconds: float, callback: Callable[[], object]) -> None:
         # Only the handle refers to the callback, so no reference cycle remains once it is cancelled or has fired.
         self._handle = asyncio.get_running_loop().call_later(
-            min(seconds, _LONGEST_LOOP_TIMER), self._check, callback
+            min(seconds, _MAX_LOOP_TIMER), self._check, callback
         )
 
     def _check(self, callback: Callable[[], object]) -> None:
@@ -179,10 +182,10 @@ class FakeQueueClock(QueueClock):
     becomes due fires at its own time. `set` corrects the wall clock alone, in either direction.
 
     A timer fires in the event loop in which it was armed. One that is due when it is armed fires at the
-    loop's next turn, or where no loop is running at the next `advance` or `set`.
+    loop's next turn or, if no loop is running, at the next `advance` or `set`.
 
     Args:
-        start: the first wall-clock time, aware; 2030-01-01T00:00:00 UTC by default.
+        start: the initial wall-clock time, aware; 2030-01-01T00:00:00 UTC by default.
     """
 
     def __init__(self, start: datetime | None = None) -> None:
@@ -228,7 +231,7 @@ class FakeQueueClock(QueueClock):
 
         Raises:
             ValueError: `delta` is negative.
-            Exception: what a callback raised, after all others have fired; an ExceptionGroup if several did.
+            Exception: the error of a callback, after all others have fired; an ExceptionGroup if several did.
         """
         if delta < _ZERO:
             raise ValueError("time cannot be advanced by a negative delta; use set to correct the wall clock")
@@ -262,9 +265,9 @@ class FakeQueueClock(QueueClock):
     def _arm(self, timer: _Timer) -> _Timer:
         self._timers[timer] = None
         if self._wait_of(timer) <= _ZERO:
-            # Defer it past the current `advance` or `set`, which a callback that rearms itself without a delay
+            # It skips the current `advance` or `set`, which a callback that rearms itself without a delay
             # would otherwise keep from returning.
-            timer.deferred_in_move = self._moves
+            timer.skipped_move = self._moves
             if timer.loop is not None:
                 timer.loop.call_soon(self._fire_soon, timer)
         return timer
@@ -281,7 +284,7 @@ class FakeQueueClock(QueueClock):
 
     def _first_within(self, span: timedelta) -> _Timer | None:
         # The dict keeps the order of arming, and min returns the first of equals.
-        candidates = [timer for timer in self._timers if timer.deferred_in_move != self._moves]
+        candidates = [timer for timer in self._timers if timer.skipped_move != self._moves]
         first = min(candidates, key=self._wait_of, default=None)
         return None if first is None or self._wait_of(first) > span else first
 
@@ -316,7 +319,7 @@ class _Timer:
         self.when = when
         self.after = after
         self.loop = running_loop()
-        self.deferred_in_move = -1
+        self.skipped_move = -1
 
     def cancel(self) -> None:
         self._clock._timers.pop(self, None)  # noqa: SLF001  # a timer is a part of its clock
@@ -338,7 +341,7 @@ def check_span(value: object, what: str) -> timedelta:
     """
     if not isinstance(value, timedelta):
         raise TypeError(f"{what} must be a timedelta, not {type(value).__name__}")
-    if not timedelta(0) < value <= LONGEST_WAIT:
+    if not timedelta(0) < value <= MAX_WAIT:
         raise ValueError(f"{what} must be above zero and at most 365 days")
     return value
 

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from durable_queue.tasks import StoredTask
 
 StorageErrorKind: TypeAlias = Literal["full", "locked", "denied", "damaged", "missing", "other"]
+"""The values of `StorageError.kind`."""
 
 FailureKind: TypeAlias = Literal[
     "error",
@@ -42,14 +43,14 @@ class QueueClosedError(QueueStateError):
 
 
 class QueueInUseError(DurableQueueError):
-    """Another live queue consumes this storage and could not be asked; nothing was changed."""
+    """Another live queue consumes this storage and did not take the request; nothing was changed."""
 
 
 class TaskNotFoundError(DurableQueueError, LookupError):
     """No stored task has this id.
 
     Attributes:
-        task_id: the id that was asked for.
+        task_id: the id that was not found.
     """
 
     def __init__(self, task_id: str, message: str | None = None) -> None:
@@ -58,7 +59,7 @@ class TaskNotFoundError(DurableQueueError, LookupError):
 
 
 class TaskAlreadyExistsError(DurableQueueError, ValueError):
-    """A task with this id is stored already.
+    """A task with this id is already stored.
 
     Attributes:
         task_id: the id that is taken.
@@ -74,7 +75,7 @@ class TaskStateError(DurableQueueError):
 
 
 class TaskFailedError(DurableQueueError):
-    """The task whose result was asked for has failed or was cancelled.
+    """The task whose result was requested has failed or was cancelled.
 
     Attributes:
         task: its record, with `status` and `last_failure`.
@@ -95,7 +96,7 @@ class UnknownTaskTypeError(DurableQueueError, LookupError):
 
 
 class DuplicateTaskTypeError(DurableQueueError, ValueError):
-    """The type name or the task class is registered already."""
+    """The type name or the task class is already registered."""
 
 
 class PayloadError(DurableQueueError, ValueError):

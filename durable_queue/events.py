@@ -26,7 +26,7 @@ class QueueEvent:
     def to_json(self) -> dict[str, Any]:
         """Return a JSON object: the name of the class as "event", camelCase keys, durations in seconds.
 
-        Unlike the repr it includes results, messages and the texts of errors.
+        Unlike the repr it includes results, messages and error messages.
         """
         data = {"event": type(self).__name__}
         for field in attrs.fields(type(self)):
@@ -63,7 +63,7 @@ class TaskEvent(QueueEvent):
 
 @attrs.frozen(kw_only=True)
 class TaskEnqueued(TaskEvent):
-    """A task was stored; not sent for a call that deduplication answered with an existing id."""
+    """A task was stored; not sent for an enqueue that was deduplicated."""
 
 
 @attrs.frozen(kw_only=True)
@@ -125,7 +125,7 @@ class TaskCompleted(TaskEvent):
 
     @property
     def result(self) -> Any:
-        """The result, decoded afresh; None if there is none."""
+        """The result, decoded on each access; None if there is none."""
         return None if self.result_text is None else json_text.decode(self.result_text)
 
 
@@ -207,7 +207,7 @@ class QueueStorageFailure(QueueEvent):
 
 @attrs.frozen(kw_only=True)
 class EventsMissed(QueueEvent):
-    """Events that a subscriber asked for were dropped here: it was too slow, or others stored many tasks at once.
+    """Events were dropped at this point: the subscriber was too slow, or other processes stored many tasks at once.
 
     Attributes:
         count: the number of dropped events.

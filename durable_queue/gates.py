@@ -13,13 +13,14 @@ from typing import Any
 from durable_queue.clock import QueueClock, TimerHandle, check_span
 
 Probe = Callable[[], bool | Awaitable[bool]]
+"""A function that returns whether a `PollingGate` is open."""
 
 
 class ManualGate:
     """A gate that the application opens and closes, from any thread.
 
     Args:
-        is_open: whether it is open at first.
+        is_open: whether it is open initially.
     """
 
     def __init__(self, *, is_open: bool = True) -> None:

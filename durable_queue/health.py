@@ -25,12 +25,13 @@ class RunState(Enum):
     IDLE = "idle"
     """Not started, or stopped: nothing runs."""
     RUNNING = "running"
+    """Tasks start as they become ready."""
     PAUSED = "paused"
     """Running handlers continue; no new task starts."""
     STOPPING = "stopping"
     """Waiting for running handlers to end."""
     STANDBY = "standby"
-    """Started while another queue consumes the storage; it takes over when that one has gone."""
+    """Started while another queue consumes the storage; it takes over when that queue releases the consumer lock."""
 
 
 @attrs.frozen(kw_only=True)
@@ -39,7 +40,7 @@ class Outage:
 
     Attributes:
         description: the cause, such as ``the Dask cluster tcp://host:8786 has no workers``.
-        since: since when the consumer has seen tasks wait because of it.
+        since: when the consumer first saw tasks wait because of it.
     """
 
     description: str
@@ -57,15 +58,17 @@ class Outage:
 
 @attrs.frozen(kw_only=True)
 class Consumer:
-    """The process that holds the consumer claim; the fields are None if it has not said, as release 0.1 does not.
+    """The process that holds the consumer lock.
+
+    `pid`, `host`, `since` and `program` are None if the process has not recorded them, as with release 0.1.
 
     Attributes:
         pid: its process id.
         host: the name of its computer or container.
-        since: when it took the claim.
+        since: when it acquired the lock.
         program: the name of its script, without arguments.
-        is_borrowed: whether it holds the claim for one call, and runs no tasks.
-        is_stopped: whether its queue has stopped, and keeps the claim until a handler ends (S7.12).
+        is_borrowed: whether it holds a temporary lock, for one call, and runs no tasks.
+        is_stopped: whether its queue has stopped, and keeps the lock until a handler ends.
         outage: as in its `QueueHealth`.
         is_confirmed: false if this user may not read the lock, so that there may be no such process.
     """
@@ -158,7 +161,7 @@ class RecoveryReport:
         duration: how long it took.
         retried: how many run again, at once or later.
         failed: how many failed permanently.
-        cancelled: how many had been asked to stop.
+        cancelled: how many were cancelled, because cancellation had been requested.
     """
 
     at: datetime
@@ -257,7 +260,7 @@ class QueueHealth:
 
     @property
     def is_storage_only(self) -> bool:
-        """Whether no queue that runs tasks has answered, so that this is only what the storage tells."""
+        """Whether this is stored state only, because no queue that runs tasks has answered."""
         return self.run_state in (RunState.IDLE, RunState.STANDBY)
 
     def to_json(self) -> dict[str, Any]:

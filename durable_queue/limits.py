@@ -16,8 +16,11 @@ from durable_queue.gates import ManualGate as ManualGate
 from durable_queue.gates import PollingGate as PollingGate
 from durable_queue.gates import Probe as Probe
 
-MOST_STARTS = 1_000_000
+MAX_STARTS = 1_000_000
 """The largest `RateLimit.starts`; the time of each start is kept in memory."""
+
+MOST_STARTS = MAX_STARTS
+"""An earlier name of `MAX_STARTS`."""
 
 
 @attrs.frozen
@@ -27,7 +30,7 @@ class RateLimit:
     Every attempt counts. The count is kept in memory and starts at zero in a new queue.
 
     Attributes:
-        starts: the most starts in a window, from 1 to 1,000,000.
+        starts: the maximum number of starts in a window, from 1 to 1,000,000.
         per: the length of the window, above zero and at most 365 days.
 
     Raises:
@@ -43,6 +46,6 @@ class RateLimit:
             raise TypeError(
                 "a RateLimit takes a number and a timedelta: RateLimit(10, per=timedelta(seconds=1))"
             )
-        if not 1 <= self.starts <= MOST_STARTS:
-            raise ValueError(f"starts must be from 1 to {MOST_STARTS:,}, not {self.starts}")
+        if not 1 <= self.starts <= MAX_STARTS:
+            raise ValueError(f"starts must be from 1 to {MAX_STARTS:,}, not {self.starts}")
         check_span(self.per, "per")

@@ -9,11 +9,11 @@ from typing import Any, Literal
 import attrs
 
 from durable_queue._util.json_text import Reader, as_object
-from durable_queue.clock import LONGEST_WAIT
+from durable_queue.clock import MAX_WAIT
 from durable_queue.errors import CorruptRecordError
 
 _MICROSECOND = timedelta(microseconds=1)
-_LONGEST = LONGEST_WAIT // _MICROSECOND
+_MAX_MICROS = MAX_WAIT // _MICROSECOND
 
 
 def _check_attempts(_: Any, __: Any, value: object) -> None:
@@ -39,7 +39,7 @@ class RetryPolicy:
         max_attempts: the total number of attempts, 1 or more.
         initial_delay: the wait after the first attempt.
         max_delay: the longest wait, or None; every wait is at most 365 days.
-        jitter: whether waits are spread at random.
+        jitter: whether waits are randomized.
         jitter_factor: f in (0, 1]; a wait is multiplied by a factor in [1 - f, 1 + f).
     """
 
@@ -107,11 +107,11 @@ class RetryPolicy:
 
         Args:
             completed_attempts: how many attempts have failed so far, 1 or more.
-            random_fraction: a float in [0, 1), or a function that gives one; used for jitter only.
+            random_fraction: a float in [0, 1), or a function that returns one; used for jitter only.
         """
         if completed_attempts < 1:
             raise ValueError("completed_attempts must be at least 1")
-        longest = _LONGEST if self.max_delay is None else min(_LONGEST, self.max_delay // _MICROSECOND)
+        longest = _MAX_MICROS if self.max_delay is None else min(_MAX_MICROS, self.max_delay // _MICROSECOND)
         micros = self.initial_delay // _MICROSECOND
         if self.kind == "exponential":
             # 2**45 microseconds are more than a year, so a larger exponent would be capped anyway (S5.3).

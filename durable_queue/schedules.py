@@ -141,9 +141,9 @@ def _next_cron_time(expression: str, timezone: str, after: datetime) -> datetime
         # In a repeated hour, cronsim may first yield a time in the earlier occurrence.
         found = next((time for time in CronSim(expression, after.astimezone(zone)) if time > after), None)
     except CronSimError as error:
-        raise ValueError(f"cron {expression!r} cannot be understood: {error}") from None
+        raise ValueError(f"cron {expression!r} is not valid: {error}") from None
     if found is None:
-        raise ValueError(f"cron {expression!r} does not come in the next 50 years")
+        raise ValueError(f"cron {expression!r} matches no time in the next 50 years")
     return found.astimezone(UTC)
 
 
@@ -185,5 +185,5 @@ def _zone(name: str) -> tzinfo:
                 "install it with: pip install tzdata"
             ) from None
         raise ValueError(
-            f"timezone {name!r} is not known; names look like 'Europe/Berlin', or say 'local'"
+            f"timezone {name!r} is not known; names look like 'Europe/Berlin', or use 'local'"
         ) from None

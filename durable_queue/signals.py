@@ -29,8 +29,8 @@ _DEFAULT_HANDLERS = (signal.SIG_DFL, signal.default_int_handler)
 class SignalReceiver:
     """A context manager that records termination signals.
 
-    The first signal asks for a stop and the second ends its grace. The third, or the second after the grace, ends the
-    process (S13.9).
+    The first signal requests a stop and the second ends its grace period. The third, or the second after the grace
+    period, ends the process (S13.9).
 
     Args:
         grace: as for `DurableQueue.stop`.
@@ -135,7 +135,7 @@ class _Dispatcher:
             )
         receivers = self._receivers[Process.current]
         if receiver in receivers:
-            raise QueueStateError("this block has been entered already; call stop_on_signals once more")
+            raise QueueStateError("this block has already been entered; call stop_on_signals again")
         receivers.append(receiver)
         try:
             for number in _ALWAYS_HANDLED + _HANDLED_IF_FREE:
@@ -325,7 +325,7 @@ def stop_on_signals(queue: BlockingQueue, *, grace: timedelta | None = None) -> 
 def stop_on_signals(
     queue: DurableQueue | BlockingQueue, *, grace: timedelta | None = None
 ) -> Stopping | BlockingStopping:
-    """Stop a queue gracefully when the program is asked to end, by Ctrl+C, SIGTERM or a closed terminal.
+    """Stop a queue gracefully on Ctrl+C, SIGTERM or a closed terminal.
 
     The first signal stops the queue: running handlers may end within the grace, then they are cancelled and their
     tasks requeued; then the queue is closed, so that calls that wait for a task or an event end too, with

@@ -49,11 +49,11 @@ class CallerTransaction(Generic[ConnectionT_co]):
         """Run a function atomically in the open transaction.
 
         Args:
-            name: what it is called in errors.
+            name: the name of the operation in errors.
             work: the function; it runs with the write lock held.
 
         Returns:
-            What the work returns; for an aiosqlite connection to be awaited.
+            What the function returns; for an aiosqlite connection, an awaitable of it.
 
         Raises:
             StorageError: the connection is not to a queue's file, no transaction is open, or the database has refused.
@@ -74,7 +74,7 @@ class CallerTransaction(Generic[ConnectionT_co]):
     ) -> _Result:
         factories = connection.row_factory, connection.text_factory
         connection.row_factory, connection.text_factory = None, str
-        session = _GuestSession(connection)
+        session = _CallerSession(connection)
         try:
             session.join(self._path)
             return session.run_atomically(work)
@@ -87,7 +87,7 @@ class CallerTransaction(Generic[ConnectionT_co]):
             connection.row_factory, connection.text_factory = factories
 
 
-class _GuestSession(Session):
+class _CallerSession(Session):
     """A session on the application's connection, for one call."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
@@ -101,7 +101,7 @@ class _GuestSession(Session):
         """
         self.path = self.fetch(sql.DATABASES)[0][2] or MEMORY
         if path is not None and (path == MEMORY or identity(self.path) != identity(path)):
-            raise StorageError(f"{self.path}: the connection is to another file than the queue's, {path}")
+            raise StorageError(f"{self.path}: the connection is not to the queue's file, {path}")
         try:
             self.database.execute(sql.TAKE_WRITE_LOCK)
         except sqlite3.OperationalError:
@@ -132,7 +132,7 @@ class _GuestSession(Session):
             if isinstance(error, sqlite3.Error) and not self.database.in_transaction:
                 # What the application does next would be committed without what it did before.
                 raise StorageError(
-                    f"{self.path}: {error}; SQLite has rolled back the whole transaction, so begin it anew",
+                    f"{self.path}: {error}; SQLite has rolled back the whole transaction, so begin it again",
                     kind=kind_of(error, self.path),
                 ) from error
             with suppress(sqlite3.Error):

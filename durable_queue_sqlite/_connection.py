@@ -30,12 +30,14 @@ _opened: WeakSet[Connection] = WeakSet()
 _inherited: list[Connection] = []
 _inherited_paths: set[str] = set()
 
-PATIENCE: Final = 0.005
+SLOW_CALL: Final = 0.005
 """How many seconds an operation may take before the event loop's load is checked."""
 
-NAP: Final = 0.0002
-NAP_EVERY: Final = 0.001
-BUSY: Final = 0.5
+YIELD_SECONDS: Final = 0.0002
+YIELD_INTERVAL: Final = 0.001
+"""How long a busy event loop sleeps to release the GIL, and how often, in seconds."""
+
+BUSY_SHARE: Final = 0.5
 """The share of the time that a loop must have been computing to be busy."""
 
 
@@ -90,7 +92,7 @@ class Connection:
         session: what its thread works on.
 
     Attributes:
-        path: that of the session.
+        path: the path of the session's database.
         is_inherited: whether this process is a fork of the one that opened it.
         on_closing: called when it is about to be closed; returns what `QueueStorage.end_claim` does.
     """
@@ -126,7 +128,7 @@ class Connection:
         try:
             await self._driver
         except asyncio.CancelledError:
-            # Nothing is open yet and the thread has been wrapped to stop; it must not outlive the event loop.
+            # Nothing is open yet and the thread has been told to stop; it must not outlive the event loop.
             self._session.wait_for_thread()
             raise
         _opened.add(self)
@@ -158,7 +160,7 @@ class Connection:
             return self._yielding.is_idle and also() and self._session.is_unchanged()
         return False
 
-    def release_lost_claim(self, is_needed: Callable[[], bool] | None) -> None:
+    def release_lost_lock(self, is_needed: Callable[[], bool] | None) -> None:
         """See `ConsumerLock.release_lost`."""
         self._session.claim.release_lost(is_needed)
 
@@ -182,7 +184,7 @@ class Connection:
         if self.is_inherited:
             raise StorageError(
                 f"{self.path}: the storage was opened in another process, the one that this was forked from; "
-                "open one in a process of its own"
+                "open a new storage in this process"
             )
         if self._closing is not None:
             raise StorageClosedError(f"{self.path}: the storage is closed")
@@ -303,7 +305,7 @@ class Yielding:
             self._progress = time.monotonic()
         if self._timer is None:
             # One timer for all operations of the next milliseconds, most of which have ended when it fires.
-            self._arm(PATIENCE)
+            self._arm(SLOW_CALL)
 
     def end(self) -> None:
         """Record that an operation has ended."""
@@ -327,15 +329,15 @@ class Yielding:
             return
         now = time.monotonic()
         waited = now - self._progress
-        if waited < PATIENCE:
-            self._arm(PATIENCE - waited)
+        if waited < SLOW_CALL:
+            self._arm(SLOW_CALL - waited)
             return
-        if time.thread_time() - self._computed > BUSY * (now - self._armed_at):
-            time.sleep(NAP)
-            self._arm(NAP_EVERY)
+        if time.thread_time() - self._computed > BUSY_SHARE * (now - self._armed_at):
+            time.sleep(YIELD_SECONDS)
+            self._arm(YIELD_INTERVAL)
         else:
             # Another program may have locked the file: check less often the longer the wait.
-            self._arm(max(NAP_EVERY, waited / 20))
+            self._arm(max(YIELD_INTERVAL, waited / 20))
 
 
 if hasattr(os, "register_at_fork"):

@@ -11,14 +11,13 @@ from typing import Final
 
 from durable_queue.errors import DurableQueueError, StorageError, StorageErrorKind
 
-_INDEX_BYTES: Final = 32 * 1024
+_MIN_FREE_BYTES: Final = 32 * 1024
+"""The size of the index that SQLite creates for a write-ahead log."""
 
+_MIN_FREE_INODES: Final = 2
+"""An open database needs a log and its index."""
 
-_FILES_BESIDE: Final = 2
-"""What an open database needs at least: a log, and the index of that."""
-
-
-_OF_SQLITE: Final[dict[int, StorageErrorKind]] = {
+_KIND_BY_SQLITE_CODE: Final[dict[int, StorageErrorKind]] = {
     sqlite3.SQLITE_FULL: "full",
     sqlite3.SQLITE_BUSY: "locked",
     sqlite3.SQLITE_LOCKED: "locked",
@@ -30,7 +29,7 @@ _OF_SQLITE: Final[dict[int, StorageErrorKind]] = {
 }
 
 
-_OF_SYSTEM: Final[dict[int | None, StorageErrorKind]] = {
+_KIND_BY_ERRNO: Final[dict[int | None, StorageErrorKind]] = {
     errno.ENOSPC: "full",
     errno.EDQUOT: "full",
     errno.EACCES: "denied",
@@ -46,7 +45,7 @@ def error_for(path: str, name: str, error: BaseException) -> BaseException:
     if isinstance(error, DurableQueueError):
         return error
     if isinstance(error, UnicodeEncodeError):
-        wrapped = StorageError(f"{path}: {name} failed: a text with a lone surrogate cannot be stored")
+        wrapped = StorageError(f"{path}: {name} failed: a string with a lone surrogate cannot be stored")
         wrapped.__suppress_context__ = True
         return wrapped
     if isinstance(error, (sqlite3.Error, sqlite3.Warning, OSError, OverflowError)):
@@ -64,7 +63,7 @@ def kind_of(error: BaseException, path: str) -> StorageErrorKind:
         path: the file that it is about.
     """
     if isinstance(error, OSError):
-        return _OF_SYSTEM.get(error.errno, "other")
+        return _KIND_BY_ERRNO.get(error.errno, "other")
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_OK)
     if code == sqlite3.SQLITE_READONLY_DBMOVED:
         return "missing"
@@ -76,7 +75,7 @@ def kind_of(error: BaseException, path: str) -> StorageErrorKind:
             return "denied"
     if code & 0xFF in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR) and _is_full(path):
         return "full"
-    return _OF_SQLITE.get(code & 0xFF, "other")
+    return _KIND_BY_SQLITE_CODE.get(code & 0xFF, "other")
 
 
 def _is_denied(path: str) -> bool:
@@ -97,6 +96,6 @@ def _is_full(path: str) -> bool:
         return False
     # A file system without such a limit gives zero for the total too.
     return (
-        disk.f_bavail * disk.f_frsize < _INDEX_BYTES <= disk.f_blocks * disk.f_frsize
-        or disk.f_favail < _FILES_BESIDE <= disk.f_files
+        disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES <= disk.f_blocks * disk.f_frsize
+        or disk.f_favail < _MIN_FREE_INODES <= disk.f_files
     )

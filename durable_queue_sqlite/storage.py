@@ -450,7 +450,7 @@ class SqliteQueueStorage(QueueStorage):
         except QueueInUseError:
             is_working = self.end_claim(stays_open=True)
             if self._connection is not None:
-                self._connection.release_lost_claim(is_working)
+                self._connection.release_lost_lock(is_working)
             raise
 
     def _run(

@@ -61,7 +61,7 @@ class BlockingSubscription(Generic[Event_co]):
 
         Raises:
             TimeoutError: `timeout` passed first.
-            QueueClosedError: the queue is closed, or this subscription has been left, and nothing is buffered.
+            QueueClosedError: the queue is closed, or this subscription has ended, and nothing is buffered.
         """
         check_optional_delay(timeout, "timeout")
         while True:
@@ -91,7 +91,7 @@ class BlockingSubscription(Generic[Event_co]):
             event = await within(self._clock, timeout, anext(self._events), f"no event came within {timeout}")
         except StopAsyncIteration:
             raise QueueClosedError(
-                "no more events come: the queue is closed, or the subscription left"
+                "no more events will come: the queue is closed, or the subscription has ended"
             ) from None
         self._taken.append(event)
         self._collect()

@@ -110,7 +110,7 @@ class LoopThread:
         self.process.check()
         if self.is_current:
             raise QueueStateError(
-                "a BlockingQueue cannot be waited for in its own event loop, which would stand still: in a coroutine "
+                "a BlockingQueue cannot be waited for in its own event loop, which would deadlock: in a coroutine "
                 "await the same method of `queue.asynchronous`, or make the handler a plain function"
             )
         reply = _Reply()
@@ -216,7 +216,7 @@ class LoopThread:
         return CancelledError("the call was cancelled in the queue's event loop")
 
     def _run(self) -> None:
-        """Run the loop until it is asked to end, or a handler raises SystemExit or KeyboardInterrupt (S13.7)."""
+        """Run the loop until `request_end`, or until a handler raises SystemExit or KeyboardInterrupt (S13.7)."""
         if not self._run_once.acquire(blocking=False):
             # `open` was interrupted while it started a thread, and the next `open` started this second one.
             return
@@ -264,7 +264,7 @@ class _Reply:
     """The result or exception of one call, set by the loop's thread.
 
     Not a `concurrent.futures.Future`: Ctrl+C can interrupt a caller that holds the lock of such a future, and the loop
-    would then block on that lock for ever.
+    would then block on that lock forever.
     """
 
     is_set = False

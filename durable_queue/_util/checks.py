@@ -13,7 +13,7 @@ from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any
 
-from durable_queue.clock import LONGEST_WAIT, check_instant
+from durable_queue.clock import MAX_WAIT, check_instant
 
 ERROR_TEXT_LIMIT = 4_000
 """Characters kept of an error's text."""
@@ -50,7 +50,7 @@ def check_name(value: object, what: str) -> str:
 
 
 def has_lone_surrogate(text: str) -> bool:
-    """Whether a text cannot be written as UTF-8."""
+    """Whether a string cannot be written as UTF-8."""
     if text.isascii():
         return False
     try:
@@ -155,7 +155,7 @@ def check_delay(value: object, what: str) -> timedelta:
     """
     if not isinstance(value, timedelta):
         raise TypeError(f"{what} must be a timedelta, not {type(value).__name__}")
-    if not timedelta(0) <= value <= LONGEST_WAIT:
+    if not timedelta(0) <= value <= MAX_WAIT:
         raise ValueError(f"{what} must be between 0 and 365 days")
     return value
 

@@ -30,7 +30,7 @@ class Process:
         if self.in_forked_child:
             raise QueueStateError(
                 "the queue was opened in another process, the one that this was forked from; "
-                "make a queue and open a storage in a process of its own, or enqueue in the parent"
+                "make a new queue and storage in this process, or enqueue in the parent"
             )
 
     def exit_child(self, error: BaseException | None = None) -> None:

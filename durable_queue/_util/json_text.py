@@ -60,7 +60,9 @@ def encode(value: object, *, checked: bool = False) -> JsonText:
     try:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
     except UnicodeEncodeError:
-        raise PayloadError("text with a lone surrogate cannot be stored", _surrogate_path(value)) from None
+        raise PayloadError(
+            "a string with a lone surrogate cannot be stored", _surrogate_path(value)
+        ) from None
     if size > SIZE_LIMIT:
         raise PayloadError(f"{size} bytes of JSON are more than the limit of {SIZE_LIMIT}")
     return JsonText(text)

@@ -24,8 +24,8 @@ from durable_queue.serialization._round_trip import Comparison, wrong_type
 
 _T = TypeVar("_T")
 
-_SHORT_TEXT = 2**16
-_SMALL_NUMBER = 2**64
+_MAX_SHORT_STRING = 2**16
+_MAX_SMALL_NUMBER = 2**64
 _CONTAINERS = frozenset({list, tuple, dict})
 
 
@@ -53,14 +53,15 @@ def make_converter() -> cattrs.Converter:
     (JSON values only), lists, tuples, sets, dicts and their abstract types, unions, aliases, generics,
     `typing.Literal`, enums, and
 
-    * `datetime.datetime`: aware only, ISO-8601 text; comes back in UTC,
-    * `datetime.date` and `datetime.time`: ISO-8601 text,
+    * `datetime.datetime`: aware only, an ISO-8601 string; comes back in UTC,
+    * `datetime.date` and `datetime.time`: an ISO-8601 string,
     * `datetime.timedelta`: an integer of microseconds,
-    * `uuid.UUID`, `decimal.Decimal` and `pathlib.Path`: text; a file name that is not Unicode is a ``file://`` URI,
-    * `bytes`: base64 text,
+    * `uuid.UUID`, `decimal.Decimal` and `pathlib.Path`: a string; a file name that is not Unicode is a
+      ``file://`` URI,
+    * `bytes`: a base64 string,
     * subclasses of these; one that cannot be constructed from the value alone is decoded as its base class.
 
-    Dict keys may have any of these types. Keys that are not written as text are stored as their JSON text.
+    Dict keys may have any of these types. Keys that are not written as strings are stored as their JSON text.
 
     Register hooks for classes of your own on the result and pass it to ``DurableQueue(converter=...)``.
     """
@@ -104,7 +105,7 @@ class PayloadCodec(Generic[_T]):
         task_class: the class.
 
     Raises:
-        TypeError: the class is neither, or one of its fields has a type that the converter does not know.
+        TypeError: `task_class` is not such a class, or the converter does not know the type of one of its fields.
     """
 
     def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
@@ -200,7 +201,7 @@ class PayloadCodec(Generic[_T]):
             value = fields[name] = getattr(task, name)
             if type(fields[name]) is not kind:
                 return None
-            if not (len(value) < _SHORT_TEXT if kind is str else abs(value) < _SMALL_NUMBER):
+            if not (len(value) < _MAX_SHORT_STRING if kind is str else abs(value) < _MAX_SMALL_NUMBER):
                 return None
         return fields
 
@@ -218,7 +219,11 @@ def encode_result(converter: cattrs.Converter, value: object) -> JsonText | None
     """Return the canonical JSON text of a handler's result, or None for None.
 
     JSON values are unchanged, tuples become lists, and other types go through the converter: an attrs class or
-    dataclass becomes an object, a datetime text, and so on. A bare set has no order and is refused.
+    dataclass becomes an object, a datetime a string, and so on. A bare set has no order and is refused.
+
+    Args:
+        converter: see `make_converter`.
+        value: the result.
 
     Raises:
         PayloadError: the value holds something that is not JSON; the message names its type and path.
@@ -289,7 +294,7 @@ def _explain(error: Exception, expected: Any) -> tuple[str, str]:
         return str(error), path
     if isinstance(error, RecursionError):
         return f"nested deeper than {json_text.DEPTH_LIMIT} levels, or contains itself", path
-    return f"is no valid {type_name(expected)} ({type(error).__name__})", path
+    return f"is not a valid {type_name(expected)} ({type(error).__name__})", path
 
 
 def _note(error: Exception) -> AttributeValidationNote | IterableValidationNote | None:

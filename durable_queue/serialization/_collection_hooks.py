@@ -150,10 +150,10 @@ def _read_array(hook: Read, inner: Any, build: Callable[[Any], Any], value: Any,
     return build(elements)
 
 
-def _read_tuple(members: list[tuple[Read, Any]], fewest: int, value: Any, _: Any) -> Any:
+def _read_tuple(members: list[tuple[Read, Any]], min_length: int, value: Any, _: Any) -> Any:
     if type(value) is not list:
         raise mismatch("a list", value)
-    if not fewest <= len(value) <= len(members):
+    if not min_length <= len(value) <= len(members):
         raise Refusal(f"must be a list of {len(members)} values, not of {len(value)}")
     elements: list[Any] = []
     for item, (hook, inner) in zip(value, members, strict=False):
@@ -264,7 +264,7 @@ def _array_writer(kind: Any, converter: cattrs.Converter) -> Write:
 
 
 def _is_array_of(origin: type, value: Any) -> bool:
-    # An iterator would be used up, a string fall into letters, and a mapping lose its values.
+    # An iterator would be used up, a string split into characters, and a mapping would lose its values.
     return type(value) is origin or (
         isinstance(value, origin)
         and isinstance(value, Collection)
@@ -332,7 +332,7 @@ def _write_object(origin: Any, key_hook: Write, hook: Write, value: Any) -> Any:
     if not isinstance(value, origin):
         return value
     members = {key_hook(key): hook(item) for key, item in value.items()}
-    # Two keys with one text: the value is left as it is, and refused because of its keys.
+    # Two keys that are written alike: the value is left as it is, and refused because of its keys.
     return members if len(members) == len(value) else value
 
 

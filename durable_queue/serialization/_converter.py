@@ -231,7 +231,7 @@ class _Form(NamedTuple):
     write: Callable[[Any], Any]
     read: Callable[[Any, Any], Any]
     scalar: type = str
-    least_size: Callable[[Any], int] = lambda _: len("00:00:00")
+    min_size: Callable[[Any], int] = lambda _: len("00:00:00")
 
 
 def _write_instant(value: datetime) -> Any:
@@ -261,9 +261,9 @@ def _read_path(kind: Any, text: str) -> Any:
 
 
 _BY_CLASS = _Form(
-    str, lambda kind, text: kind(text), least_size=lambda value: 36 if isinstance(value, UUID) else 3
+    str, lambda kind, text: kind(text), min_size=lambda value: 36 if isinstance(value, UUID) else 3
 )
-_PATH = _Form(_write_path, _read_path, least_size=lambda path: len(str(path)))
+_PATH = _Form(_write_path, _read_path, min_size=lambda path: len(str(path)))
 _FORMS: dict[type, _Form] = {
     UUID: _BY_CLASS,
     Decimal: _BY_CLASS,
@@ -276,12 +276,12 @@ _FORMS: dict[type, _Form] = {
         lambda value: timedelta.__floordiv__(value, _MICROSECOND),
         lambda kind, micros: kind(microseconds=micros),
         int,
-        least_size=lambda _: 1,
+        min_size=lambda _: 1,
     ),
     bytes: _Form(
         lambda value: base64.b64encode(value).decode("ascii"),
         lambda kind, text: kind(base64.b64decode(text, validate=True)),
-        least_size=lambda value: len(value) * 4 // 3,
+        min_size=lambda value: len(value) * 4 // 3,
     ),
 }
 
@@ -291,7 +291,7 @@ def _write(kind: type, write: Callable[[Any], Any], value: Any) -> Any:
 
 
 def _measure(kind: type, form: _Form, value: Any) -> int:
-    return form.least_size(value) if isinstance(value, kind) else 0
+    return form.min_size(value) if isinstance(value, kind) else 0
 
 
 def _read(base: type, form: _Form, value: Any, kind: Any) -> Any:

@@ -30,7 +30,7 @@ from durable_queue.serialization._collection_hooks import SCALARS
 Problem: TypeAlias = tuple[str, str]
 """A reason and a path."""
 
-# Asked for each task whose list comes back as a tuple, and resolving annotations is slow.
+# Needed for each task whose list comes back as a tuple, and resolving annotations is slow.
 _alternatives = lru_cache(1024)(_annotations.alternatives)
 _field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.field_types)
 

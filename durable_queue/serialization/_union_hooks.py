@@ -78,7 +78,7 @@ def literal_reader(kind: Any, _: Any) -> Read:
 
     def read(value: Any, _: Any) -> Any:
         if type(value) not in SCALARS or (type(value), value) not in allowed:
-            raise Refusal("is none of the literal values")
+            raise Refusal("is not one of the literal values")
         return allowed[type(value), value]
 
     return read
@@ -201,7 +201,7 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
             with suppress(Exception):  # application hooks may raise anything
                 found[member] = hook(value, member)
         if not found:
-            raise Refusal(f"is no valid {' or '.join(map(type_name, members))}")
+            raise Refusal(f"is not a valid {' or '.join(map(type_name, members))}")
         if len(found) > 1:
             text = json_text.encode(value)
             found = {

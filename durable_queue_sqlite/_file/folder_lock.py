@@ -1,6 +1,6 @@
-"""The part of the consumer claim that cannot be deleted: a lock on one byte of the database's folder.
+"""The part of the consumer lock that cannot be deleted: a lock on one byte of the database's folder.
 
-The database itself will not do: closing a descriptor of it drops SQLite's locks. A folder takes only shared locks,
+The database itself cannot be used: closing a descriptor of it drops SQLite's locks. A folder takes only shared locks,
 so this one only shows that there is a consumer; the lock file decides between two that start together. Windows needs
 none, because it deletes no open file.
 """

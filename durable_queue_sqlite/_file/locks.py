@@ -143,7 +143,7 @@ def check_log(path: str) -> None:
     """Refuse a log that a queue still writes for another database, which was here before.
 
     Raises:
-        StorageError: there is one. SQLite would take it for the log of the database that is here now.
+        StorageError: there is one. SQLite would mistake it for the log of the database that is here now.
     """
     if ofd.find(f"{path}-wal", _OWNERS.start, _OWNERS.length) not in (None, _place_of(identity(path))):
         raise StorageError(
@@ -169,7 +169,7 @@ def _lock(path: str, part: _Part, *, keep: bool = True) -> bool:
 
 
 def _descriptors_of(file: Identity) -> list[int]:
-    """Return the descriptors of this process that lead to a file, as far as the system tells."""
+    """Return the descriptors of this process that refer to a file, if the system lists them."""
     try:
         listed = [int(entry.name) for entry in Path("/dev/fd").iterdir()]
     except OSError:

@@ -26,11 +26,11 @@ from durable_queue_sqlite._sql.schema import has_prefix
 if sys.platform != "win32":
     import fcntl
 
-_STEP: Final = 1000
+_PAGES_PER_COPY: Final = 1000
 """How many pages are copied between two checks for cancellation."""
 
-_ABANDONED: Final = 60
-"""After how many seconds without a write an unfinished copy is taken for that of a killed program."""
+_ABANDONED_SECONDS: Final = 60
+"""After how many seconds without a write an unfinished copy counts as left by a killed program."""
 
 QUIET_POLLS: Final = 10
 """After how many polls without a write the log is checkpointed; a queue polls twice a second."""
@@ -122,7 +122,7 @@ class Backup:
             copy.execute("PRAGMA journal_mode = OFF").fetchall()
             # A plain fsync on macOS leaves the data in the drive's cache. Other systems ignore this.
             copy.execute("PRAGMA fullfsync = ON").fetchall()
-            source.backup(copy, pages=_STEP, progress=progress)
+            source.backup(copy, pages=_PAGES_PER_COPY, progress=progress)
         source.rollback()
         if Path(self._target).exists():
             # Pages are copied as they are, and the last good copy is needed most when they are damaged.
@@ -149,14 +149,17 @@ class Backup:
         unfinished = re.compile(re.escape(target.name) + r"\.[0-9a-f]{8}\.part")
         for file in target.parent.glob("*.part"):
             with suppress(OSError):
-                if unfinished.fullmatch(file.name) and time.time() - file.stat().st_mtime > _ABANDONED:
+                if (
+                    unfinished.fullmatch(file.name)
+                    and time.time() - file.stat().st_mtime > _ABANDONED_SECONDS
+                ):
                     file.unlink()
 
     def _check_place(self) -> None:
         if Path(self._target).exists() and not self._replace:
-            raise StorageError(f"{self._target}: there is such a file already; replace=True replaces it")
+            raise StorageError(f"{self._target}: the file already exists; replace=True replaces it")
         for suffix in ("-wal", "-journal"):
-            # SQLite would take it for the copy's and damage that.
+            # SQLite would apply it to the copy and damage that.
             if Path(self._target + suffix).exists():
                 raise StorageError(
                     f"{self._target}: {self._target}{suffix} belongs to a database that is open, or was when its "
@@ -229,12 +232,12 @@ def compact(session: Session) -> int:
     """Rebuild the database without its free pages; return the number of bytes saved.
 
     Raises:
-        StorageError: it is an application's, or there is too little room.
+        StorageError: it is an application's, or there is not enough space.
     """
     if has_prefix(session.database):
         raise StorageError(
-            f"{session.path}: the queue shares this database with an application, whose tables compact would write "
-            "anew too; execute VACUUM through a connection of the application instead"
+            f"{session.path}: the queue shares this database with an application, whose tables compact would "
+            "rewrite too; execute VACUUM through a connection of the application instead"
         )
     with session.claim.held():
         session.check_file()
@@ -250,7 +253,7 @@ def compact(session: Session) -> int:
                 raise
             raise StorageError(
                 f"{session.path}: compact writes one copy beside the file and one into the folder for temporary files, "
-                "and there is too little room for one of them; the environment variable SQLITE_TMPDIR names another "
+                "and there is not enough space for one of them; the environment variable SQLITE_TMPDIR names another "
                 "folder",
                 kind="full",
             ) from error
@@ -261,7 +264,7 @@ def compact(session: Session) -> int:
 
 
 def _size(session: Session) -> int:
-    pages, page_size = (int(session.fetch(question)[0][0]) for question in (sql.PAGE_COUNT, sql.PAGE_SIZE))
+    pages, page_size = (int(session.fetch(pragma)[0][0]) for pragma in (sql.PAGE_COUNT, sql.PAGE_SIZE))
     return pages * page_size
 
 

@@ -32,15 +32,15 @@ MEMORY: Final = ":memory:"
 BUSY_SECONDS: Final = 5.0
 """How long a statement waits for the lock of another connection."""
 
-LONGEST_NAME: Final = 240
-"""The longest file name, in bytes: SQLite and the consumer's lock append theirs, and 255 is the usual end."""
+MAX_NAME_BYTES: Final = 240
+"""The longest file name: SQLite and the consumer lock append suffixes, and the usual limit is 255."""
 
-LONGEST_PATH: Final = 504
-"""The longest path, in bytes, that SQLite opens."""
+MAX_PATH_BYTES: Final = 504
+"""The longest path that SQLite opens."""
 
 _IMMUTABLE: Final = "ro&immutable=1"
 _JOURNAL: Final = "PRAGMA journal_mode = WAL"
-_OLDEST_SQLITE: Final = (3, 37, 0)
+_MIN_SQLITE: Final = (3, 37, 0)
 _FIXED_SQLITE: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))
 """The first release of each branch with the fix for SQLite's WAL-reset bug."""
 
@@ -50,7 +50,7 @@ WAL_LIMIT: Final = 64 * 1024 * 1024
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _HOT_JOURNAL: Final = bytes.fromhex("d9d505f920a163d7")
-_CHECKED_WHOLE: Final = 4 * 1024 * 1024
+_MAX_CHECKED_BYTES: Final = 4 * 1024 * 1024
 _CHECK: Final = ("PRAGMA quick_check(1)",)
 _CHECK_SHARED: Final = (
     "PRAGMA quick_check(tasks)",
@@ -59,7 +59,7 @@ _CHECK_SHARED: Final = (
     "PRAGMA quick_check(edges)",
     "PRAGMA quick_check(completion_markers)",
 )
-"""Of a shared database only the queue's tables: others may need collations that the application defines."""
+"""In a shared database only the queue's tables: others may need collations that the application defines."""
 
 descriptors_lock = [Lock()]
 """Held while descriptors of a database are opened, closed or locked outside SQLite."""
@@ -74,7 +74,7 @@ def resolve(path: str | os.PathLike[str]) -> str:
     Symlinks are followed, so that one file has one path; ``~`` is an ordinary name.
 
     Raises:
-        TypeError: it is no path.
+        TypeError: it is not a path.
         ValueError: it is empty or holds a NUL.
     """
     name = os.fspath(path)
@@ -98,7 +98,7 @@ def open_database(path: str, synchronous: str, shared: bool | None) -> sqlite3.C
         StorageError: it cannot be used, and has not been changed.
         sqlite3.Error: SQLite met anything else; the caller adds the path.
     """
-    if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+    if sqlite3.sqlite_version_info < _MIN_SQLITE:
         raise StorageError(
             f"{path}: SQLite {sqlite3.sqlite_version} is too old; version 3.37 or newer is needed"
         )
@@ -180,7 +180,7 @@ def identity(path: str) -> Identity:
 
 
 def forget_descriptors_lock() -> None:
-    """Make the lock new in a forked child, where the thread that holds it may not exist."""
+    """Replace the lock in a forked child, where the thread that holds it may not exist."""
     descriptors_lock[:] = [Lock()]
 
 
@@ -193,16 +193,16 @@ def _check_place(path: str) -> None:
         )
     if file.is_dir():
         raise StorageError(f"{path}: this is a folder; name a file")
-    if len(os.fsencode(file.name)) > LONGEST_NAME:
-        raise StorageError(f"{path}: the file name is longer than {LONGEST_NAME} bytes")
-    if len(os.fsencode(path)) > LONGEST_PATH:
+    if len(os.fsencode(file.name)) > MAX_NAME_BYTES:
+        raise StorageError(f"{path}: the file name is longer than {MAX_NAME_BYTES} bytes")
+    if len(os.fsencode(path)) > MAX_PATH_BYTES:
         raise StorageError(
-            f"{path}: the whole path is longer than {LONGEST_PATH} bytes, which SQLite cannot open; "
+            f"{path}: the whole path is longer than {MAX_PATH_BYTES} bytes, which SQLite cannot open; "
             "choose a folder with a shorter path"
         )
     if file.exists():
         if not file.is_file():
-            raise StorageError(f"{path}: this is no regular file")
+            raise StorageError(f"{path}: this is not a regular file")
         if not os.access(path, os.R_OK | os.W_OK):
             raise StorageError(
                 f"{path}: the file cannot be read and written; change its permissions", kind="denied"
@@ -220,7 +220,7 @@ def _check_place(path: str) -> None:
 
 
 def _mounted(mounts: Path) -> set[str]:
-    """Return what is mounted where this process sees it, as far as the system tells."""
+    """Return this process's mount points, if the system lists them."""
     try:
         lines = mounts.read_bytes().splitlines()
     except OSError:
@@ -254,7 +254,7 @@ def _inspect(path: str, shared: bool | None) -> None:
         try:
             with read_only(path, immutable=not was_in_use) as database:
                 version = check_identity(database, path, len(MIGRATIONS), shared=shared)
-                is_small = before.size <= _CHECKED_WHOLE
+                is_small = before.size <= _MAX_CHECKED_BYTES
                 # A shared one is checked table by table, and a kill may have left it with only some of them.
                 can_be_checked = version >= HAS_ALL_TABLES or not (shared or is_shared(database))
                 if is_small and can_be_checked and not _has_content(path + "-journal"):
@@ -267,7 +267,7 @@ def _inspect(path: str, shared: bool | None) -> None:
             if isinstance(error, StorageError):
                 raise
             raise StorageError(
-                f"{path}: this is no database that can be opened: {error}", kind=kind_of(error, path)
+                f"{path}: this is not a database that can be opened: {error}", kind=kind_of(error, path)
             ) from error
         else:
             return
@@ -292,17 +292,20 @@ def _roll_back(path: str, shared: bool | None) -> None:
 
 def is_intact(database: sqlite3.Connection) -> bool:
     """Read all pages that are the queue's, and return whether SQLite finds them in order."""
-    questions = _CHECK_SHARED if is_shared(database) else _CHECK
-    return all(with_prefix(database).execute(question).fetchall() == [("ok",)] for question in questions)
+    pragmas = _CHECK_SHARED if is_shared(database) else _CHECK
+    return all(with_prefix(database).execute(pragma).fetchall() == [("ok",)] for pragma in pragmas)
 
 
 def _check_pages(database: sqlite3.Connection, path: str) -> None:
     if not is_intact(database):
         advice = "restore it from a copy"
         if _has_content(path + "-wal"):
-            advice += f"; if it is one, delete {path}-wal and {path}-shm, which belong to the file that was here before"
+            advice += (
+                f"; if it is a restored copy, delete {path}-wal and {path}-shm, which belong to the file that was "
+                "here before"
+            )
         raise StorageError(
-            f"{path}: the database is damaged; {advice} (PRAGMA quick_check tells more)", kind="damaged"
+            f"{path}: the database is damaged; {advice} (PRAGMA quick_check gives details)", kind="damaged"
         )
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 def create_file(path: Path, mode: int, *, like: Path) -> None:
     """Create an empty file with the owner and group of another, as far as permitted; leave an existing one alone."""
     with suppress(FileExistsError):
-        _hand_over(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode), mode, like)
+        _copy_owner(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode), mode, like)
 
 
 def create_folder(path: Path, *, like: Path) -> None:
@@ -19,10 +19,10 @@ def create_folder(path: Path, *, like: Path) -> None:
     if not path.is_dir():
         path.mkdir(mode=0o700, exist_ok=True)
         if sys.platform != "win32":
-            _hand_over(os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW), 0o700, like)
+            _copy_owner(os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW), 0o700, like)
 
 
-def _hand_over(descriptor: int, mode: int, like: Path) -> None:
+def _copy_owner(descriptor: int, mode: int, like: Path) -> None:
     # By descriptor: the owner of the folder could put a link under the name.
     try:
         if sys.platform != "win32":

@@ -1,4 +1,4 @@
-"""The SQL that answers the storage's queries, by name. The conventions of `_statements` apply.
+"""The SQL that answers the storage's queries, by name. The conventions of `statements` apply.
 
 ``INDEXED BY`` pins the index that a query relies on. SQLite then refuses to prepare the statement without it, whereas
 a wrong guess of the planner would only show once a million tasks are stored.
@@ -275,7 +275,7 @@ WHERE task.status = 1 AND (
 )
 ORDER BY task.created_at, task.sequence, task.id
 """
-"""Waiting tasks that can be judged now. They exist only if they were inserted while no consumer ran."""
+"""Waiting tasks that can be evaluated now. They exist only if they were inserted while no consumer ran."""
 
 WAITING_FROM_ELSEWHERE: Final = """
 SELECT id FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ? AND status = 1 ORDER BY "row"
@@ -346,4 +346,4 @@ DUE_SINCE: Final = """
 SELECT min(max(created_at, updated_at, next_attempt_at)) FROM tasks INDEXED BY by_time
 WHERE stage = 2 AND next_attempt_at <= ?
 """
-"""The same of those that have come due since the last claim."""
+"""The same for the tasks that have become due since the last claim."""

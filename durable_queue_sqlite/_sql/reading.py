@@ -18,8 +18,8 @@ from durable_queue_sqlite._sql.row_format import STATUS_CODES, Row, fixed_fields
 STAGING_BATCH: Final = 1000
 """How many tasks become eligible in one transaction when their time has come; the file is locked meanwhile."""
 
-AHEAD_TEXT: Final = 4 * 1024 * 1024
-"""After how many characters of payload nothing more is read ahead."""
+MAX_AHEAD_TEXT: Final = 4 * 1024 * 1024
+"""Reading ahead stops after this many characters of payload."""
 
 FIRST: Final = -(2**63)
 BEGINNING: Final = (FIRST, FIRST, FIRST, "")
@@ -161,11 +161,11 @@ def read_ahead(session: Session, now: int, limit: int) -> ReadyHead | None:
         # Large payloads: the memory that the head takes is bounded, whatever is in it.
         nonlocal text
         text += len(row[_PAYLOAD] or "")
-        return text > AHEAD_TEXT
+        return text > MAX_AHEAD_TEXT
 
     rows = session.fetch(queries.READ_AHEAD, (*BEGINNING, limit), until=is_enough)
     tasks = session.records(rows)
-    is_all = len(rows) < limit and text <= AHEAD_TEXT
+    is_all = len(rows) < limit and text <= MAX_AHEAD_TEXT
     with_dependents = {row[1] for row in rows if row[-1]}
     if len(tasks) == len(rows):
         for row, task in zip(rows, tasks, strict=True):
@@ -251,7 +251,7 @@ def scalar(session: Session, statement: str, parameters: Sequence[Any] = ()) -> 
 def changes_elsewhere(session: Session) -> list[str] | None:
     """Return the waiting tasks that other connections inserted since the last call; None if none has committed.
 
-    A consumer's first call returns all waiting tasks that can be judged, whichever connection inserted them.
+    A consumer's first call returns all waiting tasks that can be evaluated, whichever connection inserted them.
     """
     version, last_row = session.seen
     if session.is_new_consumer:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import attrs
 
 MAX_ROWS: Final = 1024
-MOST_TEXT: Final = 4 * 1024 * 1024
+MAX_TEXT: Final = 4 * 1024 * 1024
 """The limit on cached payloads, in characters. They are kept to detect that an update changes one."""
 
 
@@ -25,7 +25,7 @@ class Known:
         is_active: whether its status is not terminal.
         has_edges: whether any task depends on the id, stored or not.
         has_result: whether a result is stored.
-        fixed: `_rows.fixed_fields` of the record; `_rows.fixed_columns` if the row was not decoded.
+        fixed: `row_format.fixed_fields` of the record; `row_format.fixed_columns` if the row was not decoded.
         payload: the stored text; None if it was not read.
     """
 
@@ -64,7 +64,7 @@ class RowCache:
             self.drop(task_id)
         self._known[task_id] = known
         self._text += len(known.payload or "")
-        while len(self._known) > MAX_ROWS or self._text > MOST_TEXT:
+        while len(self._known) > MAX_ROWS or self._text > MAX_TEXT:
             self._text -= len(self._known.popitem(last=False)[1].payload or "")
 
     def drop(self, task_id: str) -> None:

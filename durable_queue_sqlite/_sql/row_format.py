@@ -79,7 +79,7 @@ def fixed_columns(task: StoredTask) -> Row:
     """Return the parameters for the columns that a change of state leaves alone.
 
     Raises:
-        StorageError: a name has a NUL, at which SQLite would truncate it (see `_reading.as_json`).
+        StorageError: a name has a NUL, at which SQLite would truncate it (see `reading.as_json`).
     """
     if task.depends_on and "\0" in "".join(task.depends_on):
         raise StorageError("a dependency with a NUL character cannot be stored")
@@ -183,7 +183,7 @@ def read(row: Row) -> StoredTask:
         if payload is None:
             raise CorruptRecordError("is missing", field="payload")
         if not f"{task_id}{type_name}{deduplication_key or ''}{group or ''}".isascii():
-            _check_texts(id=task_id, type=type_name, deduplication_key=deduplication_key, group=group)
+            _check_utf8(id=task_id, type=type_name, deduplication_key=deduplication_key, group=group)
         created = _instant(created_at, "created_at")
         # Most fields of most rows have their default, and each keyword argument costs time.
         fields = {} if details is None else _Details(details).fields()
@@ -235,17 +235,17 @@ def counts(rows: list[Row]) -> dict[TaskStatus, int]:
 
 
 def safe_text(text: str) -> str:
-    """Return a text that was read leniently, with what is no UTF-8 in it made visible."""
+    """Return a string that was read leniently, with its invalid UTF-8 bytes as escapes."""
     return text.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
 
 
 def _body(text: str) -> JsonText:
-    # A backslash and an x are no JSON: bytes that are no UTF-8 fail the attempt like any other broken payload.
+    # The escape \x is not JSON, so invalid UTF-8 fails the attempt like any other malformed payload.
     return JsonText(text if text.isascii() else safe_text(text))
 
 
-def _check_texts(**texts: str | None) -> None:
-    for field, text in texts.items():
+def _check_utf8(**strings: str | None) -> None:
+    for field, text in strings.items():
         try:
             (text or "").encode("utf-8")
         except UnicodeEncodeError:
@@ -299,7 +299,7 @@ def _policy(text: str) -> RetryPolicy:
 
 
 class _Details:
-    """Strict reads from the JSON object of what has no column."""
+    """Strict reads from the JSON object that holds the fields without a column."""
 
     def __init__(self, text: str) -> None:
         data = _json(text, "details")

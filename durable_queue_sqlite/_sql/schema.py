@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, cast
 from durable_queue.errors import SchemaTooNewError, StorageError
 
 APPLICATION_ID: Final = 0x64517565
-"""What ``PRAGMA application_id`` says of a file of this adapter."""
+"""The ``PRAGMA application_id`` of this adapter's files."""
 
 _FIRST: Final = (
     # status: 0 pending, 1 waiting, 2 running, 3 retryScheduled, 4 completed, 5 failed, 6 cancelled.
@@ -149,7 +149,7 @@ _COUNT_TABLES: Final = "SELECT count(*), ifnull(sum(name = 'migrations'), 0) FRO
 _MAKE_MIGRATIONS: Final = "CREATE TABLE IF NOT EXISTS migrations (version INTEGER PRIMARY KEY) STRICT"
 _GET_MIGRATION: Final = "SELECT max(version) FROM migrations"
 _ADD_MIGRATION: Final = "INSERT INTO migrations VALUES (?)"
-"""Of databases that are shared with an application, where the table has the prefix of all others."""
+"""For databases that are shared with an application; the table has the same prefix as the others."""
 
 _PREFIX: Final = "durable_queue_"
 _NAMES: Final = re.compile(
@@ -165,14 +165,14 @@ def check_identity(
 
     Args:
         database: a connection to it.
-        path: what it is called in errors.
+        path: its name in errors.
         supported: the newest version to accept.
         shared: whether it has to be the database of an application, where the queue's tables have a prefix; None where
             either will do.
 
     Raises:
         SchemaTooNewError: a newer version of the adapter wrote it.
-        StorageError: it belongs to another program, or is a queue's of the other kind.
+        StorageError: it belongs to another program, or `shared` does not match it.
     """
     marks = _marks(database)
     if marks.is_own and shared:
@@ -194,11 +194,11 @@ def check_identity(
 def find_tables(database: sqlite3.Connection, path: str) -> sqlite3.Connection:
     """Return an application's connection, wrapped with the prefix if the database is shared.
 
-    A file that a queue has to itself stays that, whatever tables an application adds to it.
+    A queue's own file does not become a shared one when an application adds tables to it.
 
     Raises:
         SchemaTooNewError: a newer version of the adapter wrote it.
-        StorageError: it is an older one, or no queue's.
+        StorageError: an older version wrote it, or it has no queue.
     """
     marks = _marks(database)
     if marks.version is None:
@@ -224,14 +224,14 @@ class _Marks(NamedTuple):
 
 
 def _marks(database: sqlite3.Connection) -> _Marks:
-    # In one transaction: another process may be making the tables between one question and the next.
+    # In one transaction: another process may be making the tables between two queries.
     is_alone = not database.in_transaction
     if is_alone:
         database.execute("BEGIN")
     try:
         application, version = (
-            int(database.execute(question).fetchall()[0][0])
-            for question in ("PRAGMA application_id", "PRAGMA user_version")
+            int(database.execute(pragma).fetchall()[0][0])
+            for pragma in ("PRAGMA application_id", "PRAGMA user_version")
         )
         if application == APPLICATION_ID:
             return _Marks(version, is_own=True)
@@ -253,13 +253,13 @@ def is_shared(database: sqlite3.Connection) -> bool:
 def migrate(
     database: sqlite3.Connection, path: str, migrations: Sequence[Sequence[str]] = MIGRATIONS
 ) -> None:
-    """Bring a database to the newest version, each step in one transaction.
+    """Bring a database to the newest version, each migration in one transaction.
 
-    If two processes migrate at once, the second waits for the lock and finds the step done.
+    If two processes migrate at once, the second waits for the lock and finds the migration done.
 
     Raises:
         SchemaTooNewError: a newer version of the adapter wrote it.
-        StorageError: it belongs to another program, or is a queue's of the other kind.
+        StorageError: it belongs to another program, or only one of it and the connection is shared.
     """
     shared = has_prefix(database)
     while check_identity(database, path, len(migrations), shared=shared) < len(migrations):

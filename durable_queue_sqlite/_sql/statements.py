@@ -15,11 +15,11 @@ BATCH_SIZES: Final = (32, 16, 8, 4, 2, 1)
 
 _TEXT: Final = "nullif(?, 0)"
 _NUMBER: Final = "nullif(?, '')"
-"""A parameter that may be NULL: see `_rows.NO_TEXT`."""
+"""A parameter that may be NULL: see `row_format.NO_TEXT`."""
 
 _FIXED: Final = f"?, ?, ?, ?, {_TEXT}, {_TEXT}, ?, {_TEXT}, {_TEXT}"
 _STATE: Final = f"?, {_NUMBER}, ?, ?, {_NUMBER}, {_NUMBER}, ?, {_TEXT}, {_TEXT}, {_NUMBER}"
-"""The parameters from `_rows.fixed_columns` and `_rows.state_columns`."""
+"""The parameters from `row_format.fixed_columns` and `row_format.state_columns`."""
 
 
 def _for_rows(row: str, before: str, after: str = "") -> Mapping[int, str]:
@@ -224,7 +224,7 @@ SELECT ({LAST_ROW}),
         FROM (SELECT id, type FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ? ORDER BY "row" LIMIT ?) AS new
     )
 """  # noqa: S608 - made of constants
-"""`LAST_ROW` for a consumer, which learns of requests and of the tasks of others without a statement more."""
+"""`LAST_ROW` for a consumer, which learns of requests and of the tasks of others without a further statement."""
 
 POST_REQUEST: Final = """
 INSERT OR IGNORE INTO consumer_requests (id, verb, body, state, written_at) VALUES (?, ?, ?, 0, strftime('%s'))

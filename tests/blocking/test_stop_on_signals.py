@@ -228,7 +228,7 @@ async def test_a_block_that_ends_without_a_signal(queue):
     """S13.10: the queue runs on, with no asyncio task or signal handler left; a block is entered once at a time."""
     async with queue:
         async with stop_on_signals(queue) as block:
-            with pytest.raises(QueueStateError, match="entered already"):
+            with pytest.raises(QueueStateError, match="already been entered"):
                 await block.__aenter__()
 
         assert queue.run_state is RunState.RUNNING

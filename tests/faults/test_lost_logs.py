@@ -130,7 +130,7 @@ async def test_a_copy_beside_the_log_of_another_file_is_refused(file, tmp_path):
             await storage.save(task(f"{number} again", payload={"y": "y" * 1999}))
         log.write_bytes((tmp_path / "queue.db-wal").read_bytes())
 
-    with pytest.raises(StorageError, match=f"if it is one, delete {log} and {restored}-shm"):
+    with pytest.raises(StorageError, match=f"if it is a restored copy, delete {log} and {restored}-shm"):
         await SqliteQueueStorage.open(restored)
     delete(tmp_path, "restored.db-*")
     async with SqliteQueueStorage(restored) as storage:

@@ -78,8 +78,8 @@ def test_keys_of_every_type_come_back(kind, value, text):
 @pytest.mark.parametrize(
     ("kind", "value", "message"),
     [
-        (dict[int, int], {True: 1}, "$.field.true: is no valid int (ValueError)"),
-        (dict[int, int], {1.5: 1}, "$.field.*: is no valid int (ValueError)"),
+        (dict[int, int], {True: 1}, "$.field.true: is not a valid int (ValueError)"),
+        (dict[int, int], {1.5: 1}, "$.field.*: is not a valid int (ValueError)"),
         (dict[int, int], {"1": 1}, "$.field: has a key that does not come back equal"),
         (dict[int | str, int], {1: 1}, "$.field: has a key that does not come back equal"),
         (dict[int | str, int], {1: 1, "1": 2}, "$.field: object keys must be strings, not int"),
@@ -272,4 +272,4 @@ def test_a_path_holds_every_name_that_the_system_has(path, text):
 @pytest.mark.parametrize(("kind", "value"), [(str, NAME), (Path, Path("\ud800"))])
 def test_other_text_with_a_lone_surrogate_is_refused(kind, value):
     """S2.2: such text is no Unicode, and no file has the name."""
-    assert refused(task_with(kind)(value)) == "$.field: text with a lone surrogate cannot be stored"
+    assert refused(task_with(kind)(value)) == "$.field: a string with a lone surrogate cannot be stored"

@@ -69,7 +69,7 @@ def test_a_result_is_json_or_what_the_converter_makes_of_it(value, text):
         (sys.stdout.__class__, r"^\$: a value of type type is not JSON$"),
         (float("nan"), r"^\$: NaN and infinities are not JSON$"),
         ([10**5000], r"^\$\[0\]: an int of more than 640 digits cannot be stored$"),
-        ("\ud800", r"^\$: text with a lone surrogate cannot be stored$"),
+        ("\ud800", r"^\$: a string with a lone surrogate cannot be stored$"),
         ({1: "a"}, r"^\$: object keys must be strings, not int$"),
         ({"at": NAIVE}, "a naive datetime cannot be stored; give it a time zone"),
         (RING, r"nested deeper than 100 levels$"),
@@ -89,7 +89,7 @@ def test_a_hook_that_raises_is_told_by_its_place():
     converter = with_hooks(Money, Mock(side_effect=RuntimeError(SECRET)))
     error = refusal(encode_result, converter, {"bills": [1, Money(5)]})
 
-    assert str(error) == "$.bills[1]: is no valid Money (RuntimeError)"
+    assert str(error) == "$.bills[1]: is not a valid Money (RuntimeError)"
     assert error.__context__ is None
 
 

@@ -155,7 +155,7 @@ def test_an_equality_that_raises_is_a_payload_error():
     incomparable = Mock(__eq__=Mock(side_effect=RuntimeError(SECRET)))
     converter = with_hooks(Money, lambda _: 1, lambda _: incomparable)
 
-    assert refused(Bill(Money(1)), converter) == "$: is no valid Bill (RuntimeError)"
+    assert refused(Bill(Money(1)), converter) == "$: is not a valid Bill (RuntimeError)"
 
 
 @pytest.mark.parametrize(

@@ -108,7 +108,7 @@ def test_a_value_comes_back_as_its_field_declares(kind, value, back):
         (Path | UUID, FIVE, "could be Path or UUID once it is stored"),
         (Size | Spot, Size(1), "could be Size or Spot once it is stored"),
         (str | Path, Path("a"), "comes back as str"),
-        (date | list[date], 1, "is no valid date or list"),
+        (date | list[date], 1, "is not a valid date or list"),
     ],
 )
 def test_a_value_that_would_lose_something_is_refused(kind, value, message):

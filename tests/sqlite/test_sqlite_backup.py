@@ -58,7 +58,7 @@ async def test_a_file_is_replaced_on_demand_alone(path, tmp_path):
     async with SqliteQueueStorage(path) as storage:
         await storage.backup(copy)
         await storage.save(task("a"))
-        with pytest.raises(StorageError, match="there is such a file already; replace=True replaces it"):
+        with pytest.raises(StorageError, match="the file already exists; replace=True replaces it"):
             await storage.backup(copy)
         assert execute(copy, "SELECT id FROM tasks") == []
         await storage.backup(copy, replace=True)

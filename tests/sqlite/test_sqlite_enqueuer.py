@@ -293,7 +293,7 @@ async def test_a_connection_to_something_else_is_refused(tmp_path, path, queue):
         pass
     with (
         closing(sqlite3.connect(tmp_path / "other.db")) as other,
-        pytest.raises(StorageError, match="another file than the queue's"),
+        pytest.raises(StorageError, match="not to the queue's file"),
     ):
         SqliteEnqueuer(other, queue).enqueue(Work(1))
     with closing(sqlite3.connect(tmp_path / "plain.db")) as plain:

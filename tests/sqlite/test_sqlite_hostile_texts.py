@@ -84,7 +84,7 @@ async def test_what_nobody_can_be_called_finds_and_deletes_nobody(storage, text)
     calls = [method(storage, text) for method in METHODS.values()]
     for name, answer in zip(METHODS, await asyncio.gather(*calls, return_exceptions=True), strict=True):
         if isinstance(answer, StorageError):
-            assert "a text with a lone surrogate cannot be stored" in str(answer)
+            assert "a string with a lone surrogate cannot be stored" in str(answer)
         else:
             assert found(answer) == [], name
     await storage.delete(text)

@@ -79,7 +79,7 @@ async def test_a_damaged_page_is_found_in_a_small_file(path):
 
 async def test_damage_met_later_is_an_error_of_that_call(path, monkeypatch):
     """S7.3: damage in a file too large to be looked through at open is an error of the call that meets it."""
-    monkeypatch.setattr(opening, "_CHECKED_WHOLE", 0)
+    monkeypatch.setattr(opening, "_MAX_CHECKED_BYTES", 0)
     await fill(path, 50)
     page = execute(path, "SELECT rootpage FROM sqlite_master WHERE name = 'payloads'")[0][0]
     with path.open("r+b") as file:

@@ -14,7 +14,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue_sqlite._sql.row_cache import MAX_ROWS, MOST_TEXT
+from durable_queue_sqlite._sql.row_cache import MAX_ROWS, MAX_TEXT
 from tests.sqlite.support import T0, execute, ids, on_connection, query, save_all, task, waiting
 
 pytestmark = pytest.mark.slow
@@ -334,18 +334,18 @@ async def test_more_rows_than_are_known(storage):
 
 async def test_large_payloads_are_not_kept(storage):
     """C9.1: what is remembered has a bound in characters too, and the largest payload is written like any other."""
-    large = [task(f"t{n}", sequence=n, payload={"text": str(n) * (MOST_TEXT // 4)}) for n in range(6)]
-    huge = task("huge", sequence=9, payload={"text": "x" * MOST_TEXT})
+    large = [task(f"t{n}", sequence=n, payload={"text": str(n) * (MAX_TEXT // 4)}) for n in range(6)]
+    huge = task("huge", sequence=9, payload={"text": "x" * MAX_TEXT})
     records = {record.id: record for record in (*large, huge)}
     await save_all(storage, records.values())
-    longer = [attrs.evolve(record, payload={"text": "y" * (MOST_TEXT // 3)}) for record in large]
+    longer = [attrs.evolve(record, payload={"text": "y" * (MAX_TEXT // 3)}) for record in large]
     shorter = [attrs.evolve(record, payload={"n": record.sequence}) for record in large]
     for record in (*large[:3], *longer[:3], *shorter[:3], huge, *longer[3:], attrs.evolve(huge, attempts=1)):
         await storage.update(record)
         records[record.id] = record
         cache = storage._connection._session.cache
         assert cache._text == sum(len(known.payload or "") for known in cache._known.values())
-        assert cache._text <= MOST_TEXT
+        assert cache._text <= MAX_TEXT
 
     # Not in the assert itself: a failure would print the payloads.
     same = await storage.get_all() == sorted(records.values(), key=lambda record: record.sequence)

@@ -171,7 +171,7 @@ async def test_compact_is_left_to_the_application(app):
 @pytest.mark.slow
 async def test_a_copy_comes_to_its_end_while_others_write(app, monkeypatch):
     """S2.1: without a log a write begins it anew, but only once."""
-    monkeypatch.setattr(maintenance, "_STEP", 10)
+    monkeypatch.setattr(maintenance, "_PAGES_PER_COPY", 10)
     copy = app.with_name("copy.db")
     async with SqliteQueueStorage(app, shared=True) as storage:
         await storage.save(task("large", payload={"x": "x" * 12_000_000}))

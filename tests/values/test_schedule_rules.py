@@ -102,10 +102,10 @@ def test_a_rule_that_says_nothing_is_refused(options, message):
 @pytest.mark.parametrize(
     ("cron", "timezone", "message"),
     [
-        ("61 3 * * *", "UTC", "cron '61 3 * * *' cannot be understood: Bad minute"),
+        ("61 3 * * *", "UTC", "cron '61 3 * * *' is not valid: Bad minute"),
         ("@daily", "UTC", "cron '@daily' must have five fields: minute, hour"),
         ("0 0 3 * * *", "UTC", "must have five fields"),
-        ("* * */20 * 1L", "UTC", "does not come in the next 50 years"),
+        ("* * */20 * 1L", "UTC", "matches no time in the next 50 years"),
         ("0 3 * * *", "Europe/Atlantis", "timezone 'Europe/Atlantis' is not known; names look like"),
         ("0 3 * * *", "Europe", "timezone 'Europe' is not known"),
         ("0 3 * * *", "../secret", "timezone '../secret' is not known"),

@@ -58,7 +58,7 @@ async def test_damage_met_at_run_time_ends_the_claims_quietly(
 ):
     """S10.2: an event names the file and the damage; no handler starts twice, no loop spins, calls are answered."""
     caplog.set_level(logging.DEBUG, "durable_queue")
-    monkeypatch.setattr(opening, "_CHECKED_WHOLE", 0)  # or the damage would be found at open
+    monkeypatch.setattr(opening, "_MAX_CHECKED_BYTES", 0)  # or the damage would be found at open
     file = tmp_path / "queue.db"
     first = await fill(file)
     damage(file, damaged, last_leaf=last_leaf)
