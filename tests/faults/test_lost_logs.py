@@ -20,8 +20,8 @@ WRITER = """
     from pathlib import Path
 
     if sys.argv[2] == "without lasting locks":
-        from durable_queue_sqlite import _ofd
-        _ofd.ABI = None
+        from durable_queue_sqlite._file import ofd
+        ofd.ABI = None
 
     from durable_queue_sqlite import SqliteQueueStorage
     from tests.sqlite.support import on_connection, task
