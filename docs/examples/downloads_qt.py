@@ -115,7 +115,7 @@ def main() -> None:
         running.add_done_callback(lambda _: loop.stop())
         loop.run_forever()
         if not running.done():
-            # A log-out or `app.quit()` has ended the loop; run it again to put the running tasks back.
+            # A log-out or `app.quit()` has ended the loop; run it again to requeue the running tasks.
             window.calls.add(loop.create_task(downloads.finish(NO_GRACE)))
             loop.run_forever()
         running.result()
