@@ -80,16 +80,26 @@ def _escape(code: int) -> str:
     return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 
 
-def suggestion(word: str, known: Iterable[str]) -> str:
-    """Return the end of a message that names the most similar known word, or an empty string."""
+def nearest(word: str, known: Iterable[str]) -> str | None:
+    """Return the most similar known word, or None if none is similar."""
     folded = {each.casefold(): each for each in known}
     near = difflib.get_close_matches(word.casefold(), folded, n=1)
-    return f"; did you mean {quoted(folded[near[0]])}?" if near else ""
+    return folded[near[0]] if near else None
 
 
-def key_suggestion(key: str) -> str:
-    """Return the `suggestion` for an unknown key of a job, which may be another tool's word."""
-    return suggestion(_SYNONYMS.get(re.sub(r"[-_ ]", "", key.lower()), key), JOB_KEYS)
+def nearest_key(key: str) -> str | None:
+    """Return the key of a job that an unknown one probably stands for; it may be another tool's word."""
+    return nearest(_SYNONYMS.get(re.sub(r"[-_ ]", "", key.lower()), key), JOB_KEYS)
+
+
+def did_you_mean(word: str | None) -> str:
+    """Return the end of a message that suggests a word, or an empty string for None."""
+    return "" if word is None else f"; did you mean {quoted(word)}?"
+
+
+def suggestion(word: str, known: Iterable[str]) -> str:
+    """Return the end of a message that names the most similar known word, or an empty string."""
+    return did_you_mean(nearest(word, known))
 
 
 def parse_duration(text: str) -> float | None:

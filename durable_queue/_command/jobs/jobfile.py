@@ -23,7 +23,8 @@ from durable_queue._command.jobs.job_values import (
     JOB_KEYS,
     BadValueError,
     accidental_escape,
-    key_suggestion,
+    did_you_mean,
+    nearest_key,
     quoted,
     read_limit,
     suggestion,
@@ -236,7 +237,7 @@ class _Reader:
         self._lines = lines
         self._folder = folder
         self._positions: dict[str, int] = {}
-        self._key_suggestion = functools.cache(key_suggestion)
+        self._nearest_key = functools.cache(nearest_key)
         self._is_folder = functools.cache(os.path.isdir)
 
     def read(self, data: dict[str, Any], *, first_run: bool) -> None:
@@ -289,16 +290,16 @@ class _Reader:
         before, at, label = len(self.errors), ("job", position), f"job {position + 1}"
         name = self._value((*at, "name"), f"{label}: name", JOB_KEYS["name"], table.get("name"))
         label = f"job {quoted(name)}" if name else label
-        fields, hints = {"name": name}, ""
+        fields, misspelled = {"name": name}, set()
         for key, value in table.items():
             if key not in JOB_KEYS:
-                hint = self._key_suggestion(key)
-                hints += hint
+                misspelled.add(meant := self._nearest_key(key))
+                hint = did_you_mean(meant)
                 self.errors.append(((*at, key), f"{label}: unknown key {quoted(key)}{hint}"))
             elif key != "name":
                 fields[key] = self._value((*at, key), f"{label}: {key}", JOB_KEYS[key], value)
         for key in ("name", "run"):
-            if key not in table and quoted(key) not in hints:
+            if key not in table and key not in misspelled:
                 self.errors.append((at, f"{label}: {key} is missing"))
         if len(self.errors) > before:
             return

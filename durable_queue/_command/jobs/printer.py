@@ -5,21 +5,70 @@ from __future__ import annotations
 import contextlib
 import os
 import queue
-import re
 import sys
 import threading
-from typing import Self, TextIO
+from datetime import datetime
+from pathlib import Path
+from typing import Self, TextIO, TypeAlias
+
+import attrs
 
 from durable_queue._command.terminal import ERASE_LINE, Terminal
 from durable_queue._display import visible
 
-LOG = "; log: "
-"""Precedes the path of a log, which a terminal shows on a row of its own."""
+_QUOTE = "  | "
 
-QUOTE = "  | "
-"""Precedes a line of a job's output."""
 
-_WORD = re.compile(r"^(\d\d:\d\d:\d\d |)([a-z]+)(?= |$)")
+@attrs.frozen
+class Line:
+    """A line about a job, such as ``12:03:44 started     pack``; `str` gives it as a pipe gets it.
+
+    Attributes:
+        word: what happened; a terminal shows it in colour.
+        text: the rest.
+        at: when it happened, or None in a summary.
+        log: the job's log, which a terminal shows on a row of its own.
+    """
+
+    word: str
+    text: str
+    at: datetime | None = None
+    log: Path | None = None
+
+    def __str__(self) -> str:
+        return self._without_log if self.log is None else f"{self._without_log}; log: {self.log}"
+
+    def rows(self, terminal: Terminal) -> list[str]:
+        """Return the rows for a terminal."""
+        first, *rows = terminal.wrap(visible(self._without_log), "  ")
+        rest = first[len(self._time) + len(self.word) :]
+        log = [] if self.log is None else [terminal.paint(visible(f"  log: {self.log}"), "dim")]
+        return [self._time + terminal.paint(self.word, self.word) + rest, *rows, *log]
+
+    @property
+    def _time(self) -> str:
+        return "" if self.at is None else f"{self.at.astimezone():%H:%M:%S} "
+
+    @property
+    def _without_log(self) -> str:
+        return f"{self._time}{self.word:<11} {self.text}"
+
+
+@attrs.frozen
+class Quote:
+    """A line of a job's output."""
+
+    text: str
+
+    def __str__(self) -> str:
+        return _QUOTE + self.text
+
+    def rows(self, terminal: Terminal) -> list[str]:
+        """Return the rows for a terminal."""
+        return terminal.wrap(visible(str(self)), _QUOTE)
+
+
+Printable: TypeAlias = str | Line | Quote
 
 
 class Printer:
@@ -29,7 +78,7 @@ class Printer:
     """
 
     def __init__(self) -> None:
-        self._batches: queue.SimpleQueue[tuple[str, ...] | None] = queue.SimpleQueue()
+        self._batches: queue.SimpleQueue[tuple[Printable, ...] | None] = queue.SimpleQueue()
         self._progress = ""
         self._thread = threading.Thread(target=self._work, name="durable-queue-printer", daemon=True)
 
@@ -42,13 +91,13 @@ class Printer:
         self._batches.put(None)
         self._thread.join()
 
-    def print(self, *lines: str) -> None:
+    def print(self, *lines: Printable) -> None:
         """Queue lines for printing; all are printed when the block has been left."""
         if lines:
             self._batches.put(lines)
 
     def show_progress(self, text: str) -> None:
-        """Keep a text on the last row of a terminal; an empty one removes it."""
+        """Keep a line on the last row of a terminal; an empty one removes it."""
         self._progress = text
         self._batches.put(())
 
@@ -60,22 +109,17 @@ class Printer:
             if terminal.width is not None:
                 terminal = Terminal.of(sys.stdout)
             progress = terminal.fit(visible(self._progress)) if terminal.can_redraw else ""
-            rows = [f"{row}\n" for line in lines for row in _rows(visible(line), terminal)]
+            rows = [f"{row}\n" for line in lines for row in _rows(line, terminal)]
             try:
                 print("".join([erase, *rows, progress]), end="", flush=True)
             except (OSError, ValueError):
                 _silence(sys.stdout)
 
 
-def _rows(line: str, terminal: Terminal) -> list[str]:
-    if terminal.width is None:
-        return [line]
-    if line.startswith(QUOTE):
-        return terminal.wrap(line, QUOTE)
-    text, _, log = line.partition(LOG)
-    rows = terminal.wrap(text, "  ")
-    rows[0] = _WORD.sub(lambda found: found[1] + terminal.paint(found[2], found[2]), rows[0])
-    return [*rows, terminal.paint(f"  log: {log}", "dim")] if log else rows
+def _rows(line: Printable, terminal: Terminal) -> list[str]:
+    if isinstance(line, str) or terminal.width is None:
+        return terminal.wrap(visible(str(line)), "  ")
+    return line.rows(terminal)
 
 
 def make_encodable() -> None:

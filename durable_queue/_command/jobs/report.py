@@ -8,14 +8,15 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import attrs
+
 from durable_queue._command.jobs.jobfile import Job
 from durable_queue._command.jobs.logs import last_output
 from durable_queue._command.jobs.plan import Action, Plan, Run
-from durable_queue._command.jobs.printer import LOG, QUOTE
+from durable_queue._command.jobs.printer import Line, Printable, Quote
 from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.terminal import columns_of, cut, pad
 from durable_queue._display import describe_count, describe_duration, describe_time
-from durable_queue.errors import DependencyFailedError
 from durable_queue.events import (
     QueueEvent,
     QueueStorageFailure,
@@ -25,7 +26,7 @@ from durable_queue.events import (
     TaskRetryScheduled,
     TaskStarted,
 )
-from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskFailure, TaskStatus
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskFailure, TaskStatus, kind_of
 
 _STORAGE_REPEAT = timedelta(minutes=1)
 _MOST_NAMED = 3
@@ -33,6 +34,23 @@ _MOST_TAILS = 10
 _TAIL_LINES = 10
 _TAIL_COLUMNS = 500
 _NAME_COLUMNS = 30
+
+
+@attrs.frozen
+class _Ending:
+    """How jobs ended that did not fail by themselves; `cause` is the name of the job that ended them."""
+
+    word: str
+    reason: str = ""
+    cause: str | None = None
+
+    def lines(self, names: Sequence[str], at: datetime | None) -> list[Line]:
+        """Return a line for each job, or one for all if they are many."""
+        reason = self.reason if self.cause is None else f"because of {self.cause}"
+        if len(names) <= _MOST_NAMED:
+            return [Line(self.word, f"{name}: {reason}", at) for name in names]
+        joint = ": " if self.cause is None else f" {self.word} "
+        return [Line(self.word, f"{describe_count(len(names), 'job')}{joint}{reason}", at)]
 
 
 class Report:
@@ -49,24 +67,24 @@ class Report:
         self._names = names
         self._logs = logs
         self._storage_said_at: datetime | None = None
-        self._cascades: dict[tuple[str, str], list[str]] = defaultdict(list)
+        self._cascades: dict[_Ending, list[str]] = defaultdict(list)
 
-    def lines(self, event: QueueEvent) -> list[str]:
+    def lines(self, event: QueueEvent) -> list[Line]:
         """Return the lines to print after an event. Jobs that end because of another are collected until `flush`."""
         if isinstance(event, TaskFailed | TaskCancelled) and event.task_id in self._names and not _ran(event):
-            word = "failed" if isinstance(event, TaskFailed) else "cancelled"
-            self._cascades[word, self._reason(event.failure)].append(self._names[event.task_id])
+            status = TaskStatus.FAILED if isinstance(event, TaskFailed) else TaskStatus.CANCELLED
+            self._cascades[self._ending(status, event.failure)].append(self._names[event.task_id])
             return []
         line = self.line(event)
         return [] if line is None else [*self.flush(), line]
 
-    def flush(self) -> list[str]:
+    def flush(self) -> list[Line]:
         """Return the lines for the collected jobs, and forget them."""
-        lines = [stamped(datetime.now(UTC), word, text) for word, text in _folded(self._cascades)]
+        lines = _lines(self._cascades, datetime.now(UTC))
         self._cascades.clear()
         return lines
 
-    def line(self, event: QueueEvent) -> str | None:
+    def line(self, event: QueueEvent) -> Line | None:
         """Return the line for an event, or None if it has no line of its own."""
         if isinstance(event, QueueStorageFailure):
             return self._storage_line(event)
@@ -74,18 +92,18 @@ class Report:
         if name is None:
             return None
         if isinstance(event, TaskStarted):
-            return stamped(event.at, "started", name + self._of(name, event.attempt))
+            return Line("started", name + self._of(name, event.attempt), event.at)
         if isinstance(event, TaskCompleted):
-            return stamped(event.at, "completed", name + _took(event.duration))
+            return Line("completed", name + _took(event.duration), event.at)
         if isinstance(event, TaskRetryScheduled):
             wait = describe_duration(event.next_attempt_at - event.at)
-            text = f"{name}{self._of(name, event.attempt)}: {self._reason(event.failure)}; again in {wait}"
-            return stamped(event.at, "retry", text + self._log(name))
+            text = f"{name}{self._of(name, event.attempt)}: {_message(event.failure)}; again in {wait}"
+            return Line("retry", text, event.at, self._logs[name])
         if isinstance(event, TaskFailed):
-            return stamped(event.at, "failed", self._failed(name, event.attempt, event.failure))
+            return self._failed(name, event.attempt, event.failure, event.at)
         return None
 
-    def summary(self, run: Run, names: Collection[str], took: timedelta | None) -> list[str]:
+    def summary(self, run: Run, names: Collection[str], took: timedelta | None) -> list[Printable]:
         """Return the counts, the jobs that did not run, and last the failures with the end of their output.
 
         Args:
@@ -104,56 +122,47 @@ class Report:
                 continue
             task = run.task_of(name)
             if task is None:
-                others[status.value, "purged from the database"].append(name)
-            elif status is TaskStatus.FAILED and not _is_verdict(task.last_failure):
+                others[_Ending(status.value, "purged from the database")].append(name)
+            elif status is TaskStatus.FAILED and not _is_from_dependency(task.last_failure):
                 failed.append((name, task))
             else:
-                others[status.value, self._reason(task.last_failure)].append(name)
-        lines = [f"{counts}{left} of {describe_count(len(names), 'job')}{_took(took)}"]
-        lines += [_row(word, text) for word, text in _folded(others)]
+                others[self._ending(status, task.last_failure)].append(name)
+        lines: list[Printable] = [f"{counts}{left} of {describe_count(len(names), 'job')}{_took(took)}"]
+        lines += _lines(others, None)
         for position, (name, task) in enumerate(failed):
-            lines.append(_row("failed", self._failed(name, task.attempts, task.last_failure)))
+            lines.append(self._failed(name, task.attempts, task.last_failure, None))
             if position >= len(failed) - _MOST_TAILS:
                 lines += [
-                    QUOTE + cut(line, _TAIL_COLUMNS) for line in last_output(self._logs[name], _TAIL_LINES)
+                    Quote(cut(line, _TAIL_COLUMNS)) for line in last_output(self._logs[name], _TAIL_LINES)
                 ]
         return lines
 
-    def _storage_line(self, event: QueueStorageFailure) -> str | None:
+    def _storage_line(self, event: QueueStorageFailure) -> Line | None:
         # Limited by time, because the queue retries without end and a fault may be intermittent.
         if self._storage_said_at is not None and abs(event.at - self._storage_said_at) < _STORAGE_REPEAT:
             return None
         self._storage_said_at = event.at
         kind = type(event.error).__name__
         then = "failed" if event.is_final else "failed and is tried again"
-        return stamped(event.at, "storage", f"{event.operation} {then}: {kind}: {event.error}")
+        return Line("storage", f"{event.operation} {then}: {kind}: {event.error}", event.at)
 
-    def _failed(self, name: str, attempt: int, failure: TaskFailure | None) -> str:
-        return f"{name}{self._of(name, attempt)}: {self._reason(failure)}{self._log(name)}"
+    def _failed(self, name: str, attempt: int, failure: TaskFailure | None, at: datetime | None) -> Line:
+        return Line("failed", f"{name}{self._of(name, attempt)}: {_message(failure)}", at, self._logs[name])
 
-    def _reason(self, failure: TaskFailure | None) -> str:
-        if failure is None:
-            return "no reason is known"
-        if _is_verdict(failure):
-            cause = self._names.get(failure.cause_task_id or "")
-            return "a job that it needs did not complete" if cause is None else f"because of {cause}"
-        return _message(failure)
+    def _ending(self, status: TaskStatus, failure: TaskFailure | None) -> _Ending:
+        if failure is None or not _is_from_dependency(failure):
+            return _Ending(status.value, _message(failure, is_cancelled=status is TaskStatus.CANCELLED))
+        if cause := self._names.get(failure.cause_task_id or ""):
+            return _Ending(status.value, cause=cause)
+        return _Ending(status.value, "a job that it needs did not complete")
 
     def _of(self, name: str, attempt: int) -> str:
         attempts = self._jobs[name].retries + 1
         return "" if attempts == 1 else f" (attempt {attempt} of {attempts})"
 
-    def _log(self, name: str) -> str:
-        return f"{LOG}{self._logs[name]}"
-
-
-def stamped(at: datetime, word: str, text: str) -> str:
-    """Return a line of the form ``12:03:44 started    pack``, in local time."""
-    return f"{at.astimezone():%H:%M:%S} {_row(word, text)}"
-
 
 def describe_progress(done: int, total: int, running: Sequence[StoredTask]) -> str:
-    """Return a text such as ``37/200 done, 2 running: encode (4 min 2 s), fetch (0.3 s)``."""
+    """Return a string such as ``37/200 done, 2 running: encode (4 min 2 s), fetch (0.3 s)``."""
     now = datetime.now(UTC)
     names = [
         f"{job_name(task)} ({describe_duration(now - (task.started_at or task.updated_at))})"
@@ -209,44 +218,35 @@ def _note(plan: Plan, name: str) -> str:
     if plan.actions[name] is Action.RESUME:
         return "not finished"
     failure = task.last_failure
-    reason = "" if failure is None or _is_verdict(failure) else f" ({_message(failure)})"
+    is_cancelled = task.status is TaskStatus.CANCELLED
+    has_reason = failure is not None and not _is_from_dependency(failure)
+    reason = f" ({_message(failure, is_cancelled=is_cancelled)})" if has_reason else ""
     return f"{ended}{reason}; with --retry"
 
 
-def _folded(jobs: Mapping[tuple[str, str], list[str]]) -> list[tuple[str, str]]:
-    """Return a word and a text for each job, or for all that share word and reason if they are many."""
-    rows = []
-    for (word, reason), names in jobs.items():
-        if len(names) <= _MOST_NAMED:
-            rows += [(word, f"{name}: {reason}") for name in names]
-        else:
-            joint = f" {word} " if reason.startswith("because") else ": "
-            rows.append((word, f"{describe_count(len(names), 'job')}{joint}{reason}"))
-    return rows
+def _lines(jobs: Mapping[_Ending, list[str]], at: datetime | None) -> list[Line]:
+    return [line for ending, names in jobs.items() for line in ending.lines(names, at)]
 
 
-def _message(failure: TaskFailure) -> str:
-    # The cancellation of a running job is recorded as that of its coroutine, without a text.
-    fallback = "cancelled on request" if failure.error_type == "CancelledError" else failure.error_type
-    return " ".join(failure.error.split()) or fallback
+def _message(failure: TaskFailure | None, *, is_cancelled: bool = False) -> str:
+    if failure is None:
+        return "no reason is known"
+    # The cancellation of a running job is recorded as that of its coroutine, without a message.
+    return " ".join(failure.error.split()) or ("cancelled on request" if is_cancelled else failure.error_type)
 
 
 def _ran(event: TaskFailed | TaskCancelled) -> bool:
-    return isinstance(event, TaskFailed) and not _is_verdict(event.failure)
-
-
-def _row(word: str, text: str) -> str:
-    return f"{word:<11} {text}"
+    return isinstance(event, TaskFailed) and not _is_from_dependency(event.failure)
 
 
 def _took(duration: timedelta | None) -> str:
     return "" if duration is None else f" in {describe_duration(duration)}"
 
 
-def _is_verdict(failure: TaskFailure | None) -> bool:
-    return failure is not None and failure.error_type == DependencyFailedError.__name__
+def _is_from_dependency(failure: TaskFailure | None) -> bool:
+    return kind_of(failure) == "dependency"
 
 
 def is_not_printed(record: logging.LogRecord) -> bool:
-    """Return whether a log record is news: the command prints failed tasks and a refused start itself."""
+    """Return whether a log record is to be shown: the command prints failed tasks and a refused start itself."""
     return not hasattr(record, "task_id")

@@ -35,14 +35,13 @@ from durable_queue._command.jobs.journal import Journal, Record
 from durable_queue._command.jobs.leftovers import end_leftovers
 from durable_queue._command.jobs.logs import log_name
 from durable_queue._command.jobs.plan import Plan, RefusedError, Run, find_run, read_run, select
-from durable_queue._command.jobs.printer import Printer, make_encodable, print_errors
+from durable_queue._command.jobs.printer import Line, Printer, make_encodable, print_errors
 from durable_queue._command.jobs.process import Processes
 from durable_queue._command.jobs.report import (
     Report,
     describe_plan,
     describe_progress,
     is_not_printed,
-    stamped,
 )
 from durable_queue._command.jobs.store import RunStore, release_others
 from durable_queue._command.jobs.stored_run import database_of, job_name, log_folder, payload_of
@@ -485,7 +484,7 @@ class _Call:
         return {run.record.jobs[name].status for name in self._selected}
 
     def _say(self, word: str, text: str) -> None:
-        self._printer.print(stamped(datetime.now(UTC), word, text))
+        self._printer.print(Line(word, text, datetime.now(UTC)))
 
 
 def _processors() -> int:

@@ -9,10 +9,11 @@ from datetime import UTC, datetime
 
 import attrs
 
-from durable_queue import StorageError, StoredTask, TaskExpiredError, TaskStatus
+from durable_queue import StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import MOST_NAMED, cause_id, state_of
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._ordering import order_key
+from durable_queue.tasks import kind_of
 
 SAMPLE = 500
 """How many tasks of each status are counted."""
@@ -66,18 +67,20 @@ class Search:
             ready = []
             for status in (TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED):
                 page = await file.page([status], newest_first=True, limit=SAMPLE)
-                ready += [one for one in page + await self._older_examples(page) if kind_of(one) == "ready"]
+                ready += [
+                    one for one in page + await self._older_examples(page) if category_of(one) == "ready"
+                ]
         started = await file.page([TaskStatus.RUNNING], newest_first=True, limit=SAMPLE)
         started += await self._older_examples(started)
         return [
-            *[one for one in started if kind_of(one) == "running"][-1:],
-            *{one.type: one for one in started if kind_of(one) == "handed off"}.values(),
+            *[one for one in started if category_of(one) == "running"][-1:],
+            *{one.type: one for one in started if category_of(one) == "handed off"}.values(),
             *{one.type: one for one in ready if file.group in (None, one.group)}.values(),
         ]
 
     async def _newest(self, *statuses: TaskStatus, held: bool = False) -> list[StoredTask]:
         page = await self._file.page(statuses, held=held, newest_first=True, limit=SAMPLE)
-        found = [task for task in page if kind_of(task) not in ("ready", "running")]
+        found = [task for task in page if category_of(task) not in ("ready", "running")]
         self.is_sampled |= bool(found) and len(page) == SAMPLE
         return found
 
@@ -112,19 +115,15 @@ async def held_among(file: QueueFile, tasks: Sequence[StoredTask]) -> list[str]:
 
 
 def _cause_key(task: StoredTask) -> tuple[str, str, str | None]:
-    return kind_of(task), task.type, cause_id(task)
+    return category_of(task), task.type, cause_id(task)
 
 
-def kind_of(task: StoredTask) -> str:
+def category_of(task: StoredTask) -> str:
     """Return a task's state, told apart by what mends it."""
     state = state_of(task)
     if cause_id(task):
         return "ended by a dependency"
-    if (
-        state == "cancelled"
-        and task.last_failure
-        and task.last_failure.error_type == TaskExpiredError.__name__
-    ):
+    if state == "cancelled" and kind_of(task.last_failure) == "expired":
         return "expired"
     if state == "running" and task.hand_off_reference is not None:
         return "handed off"
@@ -141,7 +140,7 @@ def by_cause(tasks: Mapping[str, StoredTask]) -> list[list[StoredTask]]:
     for task in sorted(tasks.values(), key=order_key):
         cause = tasks.get(cause_id(task) or "")
         if cause is None or not cause.status.is_terminal:
-            kinds[kind_of(task), task.type].append(task)
+            kinds[category_of(task), task.type].append(task)
     causes = []
     for key in sorted(
         kinds, key=lambda key: key[0] not in ("held", "parked", "failed", "expired", "ended by a dependency")

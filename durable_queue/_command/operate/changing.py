@@ -14,7 +14,16 @@ from typing import TypeVar
 from durable_queue import DurableQueue, Preview, StoredTask, TaskNotFoundError, TaskStateError, TaskStatus
 from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.causes import held_among
-from durable_queue._command.operate.output import Output, cause_id, name_of, related_ids, state_of, warn
+from durable_queue._command.operate.output import (
+    Output,
+    StateCell,
+    cause_id,
+    describe_needs,
+    name_of,
+    related_ids,
+    state_of,
+    warn,
+)
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._display import describe_count
 
@@ -221,12 +230,15 @@ async def _report(
         state = state_of(task)
         if state == "running":
             return "asked to stop" if task.cancel_requested else "running, then held" if task.held else state
-        if state in ("pending", "retrying", "postponed", "waiting"):
-            note = out.note(task, related, has_consumer=True)
-            return f"waits for {note.removeprefix('needs ')}" if state == "waiting" else note
+        if state == "waiting":
+            return f"waits for {describe_needs(task, related)}"
+        if state in ("pending", "retrying", "postponed"):
+            return out.note(task, related, has_consumer=True)
         return state
 
-    out.table([(name_of(task), state_of(before[task.id]), f"-> {outcome(task)}") for task in shown], status=1)
+    out.table(
+        [(name_of(task), StateCell(state_of(before[task.id])), f"-> {outcome(task)}") for task in shown]
+    )
     if 0 < len(shown) < len(changed):
         out.say(f"and {len(changed) - len(shown):,} more")
     return changed

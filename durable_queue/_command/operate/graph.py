@@ -12,7 +12,7 @@ import attrs
 
 from durable_queue import StoredTask
 from durable_queue._command.jobs.stored_run import job_name
-from durable_queue._command.operate.output import Output, name_of, some_of, state_of
+from durable_queue._command.operate.output import Output, Row, StateCell, name_of, some_of, state_of
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._display import visible
 from durable_queue._ordering import order_key
@@ -79,7 +79,7 @@ async def graph(file: QueueFile, options: Namespace, out: Output) -> int:
     elif options.format == "mermaid":
         print(*_mermaid(nodes), sep="\n")
     elif nodes:
-        out.table(list(_tree(nodes, deepest=(out.terminal.width or 160) // 8)), status=1)
+        out.table(list(_tree(nodes, deepest=(out.terminal.width or 160) // 8)))
     else:
         out.say(f"0 {file.noun}s")
     return 0
@@ -135,7 +135,7 @@ def _split(siblings: list[StoredTask]) -> list[list[StoredTask]]:
     return [siblings] if len(parts) > _MOST_SIBLINGS else parts
 
 
-def _tree(nodes: Sequence[_Node], deepest: int) -> Iterator[tuple[str, str]]:
+def _tree(nodes: Sequence[_Node], deepest: int) -> Iterator[Row]:
     """Yield each node once, below its deepest dependency; the other dependencies are named."""
     children: dict[int | None, list[int]] = defaultdict(list)
     parents = []
@@ -156,7 +156,7 @@ def _tree(nodes: Sequence[_Node], deepest: int) -> Iterator[tuple[str, str]]:
         is_indented = node.depth <= deepest
         others = [nodes[one].name for one in node.needs if not (is_indented and one == parents[at])]
         also = f", {'also ' if is_indented else ''}needs {some_of(others)}" if others else ""
-        yield "  " * min(node.depth, deepest) + node.name, node.state + also
+        yield "  " * min(node.depth, deepest) + node.name, StateCell(node.state, also)
 
 
 def _mermaid(nodes: Sequence[_Node]) -> Iterator[str]:

@@ -15,6 +15,8 @@ from durable_queue._command.jobs.stored_run import job_name, log_path
 from durable_queue._command.operate.output import (
     STATUSES,
     Output,
+    Row,
+    StateCell,
     cause_id,
     describe_consumer,
     describe_counts,
@@ -50,7 +52,7 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
             warn(more)
         return 0
     consumer = await file.queue.consumer()
-    rows = [("STATUS", file.noun.upper(), "TRY", "SINCE", "NOTE")]
+    rows: list[Row] = [("STATUS", file.noun.upper(), "TRY", "SINCE", "NOTE")]
     for task in tasks:
         # Only a job's name is sure to be unique.
         name = name_of(task) + (f" {short_id(task.id)}" if task.name and not job_name(task) else "")
@@ -59,7 +61,7 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
             note = f"{note} {task.payload_text}".lstrip()
         rows.append(
             (
-                state_of(task),
+                StateCell(state_of(task)),
                 name,
                 f"{task.attempts}/{_most_attempts(task)}",
                 describe_time(task.updated_at),
@@ -67,7 +69,7 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
             )
         )
     if tasks:
-        out.table(rows, status=0, optional=(3, 2))
+        out.table(rows, optional=(3, 2))
     else:
         out.say(f"No {file.noun} matches.")
     if has_more:
@@ -109,16 +111,17 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         ]
         return some_of(names, len(ids), _MOST_NEIGHBOURS)
 
-    state = (
-        f"{state_of(task)} {'at' if task.status.is_terminal else 'since'} {describe_time(task.updated_at)}"
-    )
+    since = f" {'at' if task.status.is_terminal else 'since'} {describe_time(task.updated_at)}"
     if task.attempts:
-        state += f", attempt {task.attempts} of {_most_attempts(task)}"
+        since += f", attempt {task.attempts} of {_most_attempts(task)}"
     has_own_failure = task.status is TaskStatus.FAILED and not cause_id(task)
     note = out.note(task, related, has_consumer=await file.queue.consumer() is not None)
     group = f", group {task.group}" if task.group and not job_name(task) else ""
-    rows = [
-        (name_of(task), f"{state}, {note}" if note and not has_own_failure else state),
+    rows: list[Row] = [
+        (
+            name_of(task),
+            StateCell(state_of(task), f"{since}, {note}" if note and not has_own_failure else since),
+        ),
         ("id", task.id),
         ("type", task.type if task.name else ""),
         ("enqueued", f"{describe_time(task.created_at, with_date=True)}, priority {task.priority}{group}"),
@@ -142,7 +145,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         ]
     if out.is_json:
         out.record(out.task_json(task) | {"neededBy": dependents, "steps": steps})
-    out.table([row for row in rows if row[1]], status=1)
+    out.table([row for row in rows if row[1]])
     if out.shows_payloads and task.last_failure is not None:
         for line in (task.last_failure.stack_trace or "").splitlines():
             out.say(line, "dim")

@@ -6,7 +6,7 @@ import json
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, TypeAlias
 
 import attrs
 
@@ -21,6 +21,7 @@ from durable_queue._display import (
     label,
     visible,
 )
+from durable_queue.tasks import kind_of
 
 STATUSES = {
     "completed": TaskStatus.COMPLETED,
@@ -39,6 +40,20 @@ MOST_NAMED = 3
 _WORDS = {status: word for word, status in STATUSES.items()}
 _CONFIDENTIAL = ("payload", "result", "deduplicationKey", "idempotencyKey", "handOffReference")
 _LAST_COLUMN = 18
+
+
+@attrs.frozen
+class StateCell:
+    """A cell of a table that begins with a state, which a terminal shows in its colour."""
+
+    state: str
+    rest: str = ""
+
+    def __str__(self) -> str:
+        return self.state + self.rest
+
+
+Row: TypeAlias = Sequence[str | StateCell]
 
 
 class Output:
@@ -62,11 +77,9 @@ class Output:
         """Print a command line, unbroken so that it can be copied."""
         self._print([f"  {self.terminal.paint(visible(line), 'bold')}"])
 
-    def table(
-        self, rows: Sequence[Sequence[str]], *, status: int | None = None, optional: Sequence[int] = ()
-    ) -> None:
+    def table(self, rows: Sequence[Row], *, optional: Sequence[int] = ()) -> None:
         """Print a table; see `table_lines`."""
-        self._print(table_lines(self.terminal, rows, status=status, optional=optional))
+        self._print(table_lines(self.terminal, rows, optional=optional))
 
     def _print(self, lines: Sequence[str]) -> None:
         if lines and not self.is_json:
@@ -112,10 +125,7 @@ class Output:
                 ", asked to stop" if task.cancel_requested else ""
             )
         if task.status is TaskStatus.WAITING:
-            needed = [related[one] for one in task.depends_on if one in related]
-            names = [name_of(one) for one in needed if not one.status.is_terminal]
-            is_whole = names and len(needed) == len(task.depends_on)
-            return f"needs {some_of(names)}" if is_whole else f"needs {len(task.depends_on):,} in all"
+            return f"needs {describe_needs(task, related)}"
         if task.next_attempt_at is not None and task.next_attempt_at > now:
             due = f"due {describe_time(task.next_attempt_at)}"
             return (
@@ -130,22 +140,15 @@ def warn(message: str, *lines: str) -> None:
     print(*rows, *(f"  {visible(line)}" for line in lines), sep="\n", file=sys.stderr)
 
 
-def table_lines(
-    terminal: Terminal,
-    rows: Sequence[Sequence[str]],
-    *,
-    status: int | None = None,
-    optional: Sequence[int] = (),
-) -> list[str]:
+def table_lines(terminal: Terminal, rows: Sequence[Row], *, optional: Sequence[int] = ()) -> list[str]:
     """Return the lines of a table whose last column is wrapped, or put below its row if there is no room.
 
     Args:
         terminal: gives width and colour.
         rows: the cells.
-        status: the column whose first word is a status, to be coloured.
         optional: the columns that a narrow terminal drops, in this order.
     """
-    cells = [[visible(cell) for cell in row] for row in rows]
+    cells = [[visible(str(cell)) for cell in row] for row in rows]
     if not cells:
         return []
     last, room = len(cells[0]) - 1, terminal.width or sys.maxsize
@@ -154,9 +157,9 @@ def table_lines(
     def used() -> int:
         return sum(widths.values()) + 2 * len(widths)
 
-    def paint(at: int, cell: str) -> str:
-        word = cell.partition(" ")[0].rstrip(",")
-        return terminal.paint(word, word) + cell[len(word) :] if at == status else cell
+    def paint(cell: str | StateCell, shown: str) -> str:
+        state = cell.state if isinstance(cell, StateCell) else ""
+        return terminal.paint(shown[: len(state)], state) + shown[len(state) :]
 
     for at in optional:
         if used() + _LAST_COLUMN > room:
@@ -164,8 +167,10 @@ def table_lines(
     while used() - 2 > room:
         widths[max(widths, key=widths.__getitem__)] -= 1
     lines = []
-    for row in cells:
-        start = "".join(paint(at, pad(_shorten(row[at], width), width + 2)) for at, width in widths.items())
+    for given, row in zip(rows, cells, strict=True):
+        start = "".join(
+            paint(given[at], pad(_shorten(row[at], width), width + 2)) for at, width in widths.items()
+        )
         indent = used()
         if row[last] and indent + columns_of(row[last]) > room:
             if indent + max(_LAST_COLUMN, *map(columns_of, row[last].split(" "))) > room:
@@ -174,7 +179,7 @@ def table_lines(
             first, *rest = attrs.evolve(terminal, width=room - indent).wrap(row[last])
         else:
             first, rest = row[last], []
-        lines += [(start + paint(last, first)).rstrip(), *(" " * indent + one for one in rest)]
+        lines += [(start + paint(given[last], first)).rstrip(), *(" " * indent + one for one in rest)]
     return lines
 
 
@@ -199,8 +204,8 @@ def state_of(task: StoredTask) -> str:
 
 
 def is_job_failure(task: StoredTask, failure: TaskFailure) -> bool:
-    """Return whether `run` wrote the text of a failure, which is then not confidential."""
-    return failure.error_type == "JobFailedError" and job_name(task) is not None
+    """Return whether the message of a failure is one that `run` has printed, and so is not confidential."""
+    return job_name(task) is not None and kind_of(failure) == "error" and bool(failure.error)
 
 
 def cause_id(task: StoredTask) -> str | None:
@@ -213,6 +218,17 @@ def related_ids(tasks: Collection[StoredTask]) -> set[str]:
     """Return the ids of the tasks that `Output.note` may name."""
     needed = {one for task in tasks if task.status is TaskStatus.WAITING for one in task.depends_on[:50]}
     return needed | set(filter(None, map(cause_id, tasks)))
+
+
+def describe_needs(task: StoredTask, related: Mapping[str, StoredTask]) -> str:
+    """Return the names of a task's unfinished dependencies, or the number of all if `related` lacks some."""
+    needed = [related[one] for one in task.depends_on if one in related]
+    names = [name_of(one) for one in needed if not one.status.is_terminal]
+    return (
+        some_of(names)
+        if names and len(needed) == len(task.depends_on)
+        else f"{len(task.depends_on):,} in all"
+    )
 
 
 def some_of(names: Sequence[str], total: int = 0, most: int = MOST_NAMED) -> str:

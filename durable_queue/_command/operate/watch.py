@@ -15,6 +15,8 @@ import attrs
 from durable_queue import Consumer, ProgressReport, StoredTask, TaskStatus
 from durable_queue._command.operate.output import (
     Output,
+    Row,
+    StateCell,
     describe_consumer,
     name_of,
     related_ids,
@@ -155,10 +157,10 @@ def _lines(
     for part in parts:
         joined = f"{lines[-1]}   {part}"
         lines[-1:] = [joined] if len(joined) <= width else [lines[-1], part]
-    rows = []
+    rows: list[Row] = []
     for task in frame.tasks:
         note = out.note(task, frame.related, has_consumer=frame.consumer is not None)
         if task.id in progress and task.status is TaskStatus.RUNNING:
             note = f"{progress[task.id].fraction:.0%}, {note}"
-        rows.append((state_of(task), name_of(task), cut(visible(note), width - 4)))
-    return [*map(terminal.fit, lines), *table_lines(terminal, rows, status=0)][: max(1, terminal.height - 1)]
+        rows.append((StateCell(state_of(task)), name_of(task), cut(visible(note), width - 4)))
+    return [*map(terminal.fit, lines), *table_lines(terminal, rows)][: max(1, terminal.height - 1)]

@@ -22,7 +22,7 @@ from durable_queue import (
     TaskStatus,
 )
 from durable_queue._command.jobs.stored_run import job_name
-from durable_queue._command.operate.causes import SAMPLE, Search, by_cause, held_among, kind_of
+from durable_queue._command.operate.causes import SAMPLE, Search, by_cause, category_of, held_among
 from durable_queue._command.operate.output import (
     Output,
     cause_id,
@@ -76,7 +76,7 @@ class _Finding:
 
     def stand_for(self, alike: Sequence[StoredTask]) -> None:
         self.count = len(alike)
-        self.heading = f"{kind_of(alike[0])}: {some_of([name_of(task) for task in alike])}"
+        self.heading = f"{category_of(alike[0])}: {some_of([name_of(task) for task in alike])}"
 
     def print(self, out: Output) -> None:
         task = self.task
@@ -183,13 +183,13 @@ class _Examiner:
         )
         findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
         # The file tells all about a hand-off, unless it is stuck.
-        findings = [one for one in findings if one.is_stuck or kind_of(one.task) != "handed off"]
+        findings = [one for one in findings if one.is_stuck or category_of(one.task) != "handed off"]
         for finding in findings:
-            if kind_of(finding.task) == "handed off":
+            if category_of(finding.task) == "handed off":
                 alike = [
                     one
                     for one in tasks.values()
-                    if (kind_of(one), one.type) == ("handed off", finding.task.type)
+                    if (category_of(one), one.type) == ("handed off", finding.task.type)
                 ]
                 finding.stand_for([tasks.pop(one.id) for one in reversed(alike)] or [finding.task])
         causes, is_partial = by_cause(tasks), search.is_sampled
@@ -233,7 +233,7 @@ class _Examiner:
         self, alike: Sequence[StoredTask], tasks: Sequence[StoredTask], *, is_partial: bool
     ) -> _Finding:
         """Explain the first of several tasks with the same cause, with a command for all."""
-        first, ids, kind = alike[0], {task.id for task in alike}, kind_of(alike[0])
+        first, ids, kind = alike[0], {task.id for task in alike}, category_of(alike[0])
         finding = await self._finding(first, await self._stored(first))
         ended = [name_of(task) for task in reversed(tasks) if cause_id(task) in ids]
         finding.stand_for(alike)

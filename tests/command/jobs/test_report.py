@@ -9,7 +9,9 @@ import pytest
 from durable_queue import QueueStorageFailure, TaskEnqueued, TaskFailed, TaskFailure, TaskStarted
 from durable_queue._command.jobs.jobfile import Job
 from durable_queue._command.jobs.logs import describe_begin, last_output, log_name, open_log, write_mark
-from durable_queue._command.jobs.report import Report, stamped
+from durable_queue._command.jobs.printer import Line
+from durable_queue._command.jobs.report import Report
+from durable_queue._command.terminal import Terminal
 from durable_queue._display import describe_duration
 from tests.platforms import IS_WINDOWS
 
@@ -44,7 +46,17 @@ def test_durations(seconds, expected):
 
 def test_a_line_begins_with_local_time():
     """Events carry UTC; lines show local time."""
-    assert stamped(AT.astimezone(UTC), "started", "pack") == "07:05:09 started     pack"
+    assert str(Line("started", "pack", AT.astimezone(UTC))) == "07:05:09 started     pack"
+
+
+def test_a_terminal_gets_the_word_in_colour_and_the_log_apart():
+    """Whatever the job is called."""
+    line = Line("failed", "a; log: b: exit status 1", AT, Path("a.log"))
+
+    assert line.rows(Terminal(width=80, has_colour=True)) == [
+        "07:05:09 \x1b[31mfailed\x1b[0m      a; log: b: exit status 1",
+        "\x1b[2m  log: a.log\x1b[0m",
+    ]
 
 
 def test_an_error_of_several_lines_is_said_on_one(report):
@@ -52,7 +64,9 @@ def test_an_error_of_several_lines_is_said_on_one(report):
     failure = TaskFailure(error="no space\n  left", error_type="OSError", failed_at=AT, attempt=1)
     event = TaskFailed(task_id="t1", task_type="shell-job", at=AT, attempt=1, failure=failure)
 
-    assert report.line(event) == f"07:05:09 failed      pack: no space left; log: {Path('logs/pack.log')}"
+    assert (
+        str(report.line(event)) == f"07:05:09 failed      pack: no space left; log: {Path('logs/pack.log')}"
+    )
 
 
 def test_what_is_not_of_this_run_is_not_said(report):
@@ -74,7 +88,7 @@ def test_a_storage_that_fails_is_said_once_in_a_minute(report, comes_and_goes):
             consecutive=1 if comes_and_goes else second + 1,
         )
         if line := report.line(failure):
-            said[second] = line
+            said[second] = str(line)
 
     assert said == {
         0: "07:05:09 storage     apply failed and is tried again: OperationalError: disk is full",

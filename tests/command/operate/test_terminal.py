@@ -200,3 +200,10 @@ def test_zsh_loads_the_completion(cli):
     )
     done = subprocess.run(["zsh", "-fc", load], capture_output=True, text=True, check=True, timeout=60)
     assert (done.stdout, done.stderr) == ("_shtab_durable_queue\n", "")
+
+
+@needs_pty
+def test_only_the_state_is_coloured(in_terminal):
+    store(task("a", "completed", type="failed mail"))
+
+    assert re.findall(r"\x1b\[\d+m(\w+)", in_terminal("show q.db a")) == ["completed"]

@@ -223,3 +223,16 @@ def test_a_name_that_resembles_a_part_of_the_sentence_stays(cli, service, name):
     service.start()
 
     assert cli("why q.db a").out.startswith(f"a is ready and waits for the gate {name!r} to open.")
+
+
+@pytest.mark.parametrize(
+    ("kind", "heading", "status"), [("expired", "expired", 1), ("error", "cancelled", 0)]
+)
+def test_a_task_counts_as_expired_by_the_kind_of_its_failure(cli, kind, heading, status):
+    """A handler can raise the same class as the queue."""
+    failure = TaskFailure(error="", error_type="TaskExpiredError", failed_at=PAST, kind=kind)
+    store(task("a", "cancelled", last_failure=failure))
+    result = cli("why q.db")
+
+    assert f"{heading}: a" in result.lines
+    assert result.status == status
