@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -11,6 +11,19 @@ from typing import Final
 from tests.benchmarks.measuring import ROOT, Row, Table
 
 PAGE: Final = ROOT / "docs" / "explanation" / "performance.md"
+PUBLISHED: Final = {
+    "throughput": r"FULL, payloads of about .*: (?!.* 4 slots)|NORMAL.*(each|1 slot)$|100 kB.*(callers|16 slots)$",
+    "latency": r"commits .* 16 slots|idle queue|loop kept busy",
+    "requests": r"to its answer",
+    "commands": r"`(list|why)`",
+    "steps": r"a step of a coroutine",
+    "processes": r"CPU-bound|empty task",
+    "cluster": r"two workers",
+    "edges": r"Sqlite.*released: .*to settle",
+    "scale": r"until a handler is called|run, .* 1,000,000 stored",
+    "soak": r"memory of the process|open files",
+}
+"""For each measurement, a pattern that finds "title: measure" of the rows for the page. All rows are printed."""
 
 
 def markdown(table: Table) -> str:
@@ -40,25 +53,32 @@ def summary(tables: Iterable[Table]) -> str:
 
 
 def write(name: str, machine: Iterable[str], tables: Iterable[Table], page: Path = PAGE) -> None:
-    """Put tables between the two comments of the page that bear a name.
+    """Put the published rows of a measurement between the two comments that bear its name, and renew the machine line.
 
     Raises:
-        ValueError: the page does not have the two comments.
+        ValueError: the page does not have the comments.
     """
     day = datetime.now(UTC).date().isoformat()
-    text = "\n\n".join([f"Measured on {day}: {'; '.join(machine)}.", *map(published, tables)])
+    text = _replace(page.read_text("utf-8"), "machine", f"Measured on {day}: {'; '.join(machine)}.")
+    page.write_text(_replace(text, name, "\n\n".join(map(published, _chosen(name, tables)))), "utf-8")
+
+
+def _chosen(name: str, tables: Iterable[Table]) -> Iterator[Table]:
+    said: set[str] = set()
+    for table in tables:
+        rows = [row for row in table.rows if re.search(PUBLISHED[name], f"{table.title}: {row.measure}")]
+        if rows:
+            yield Table(title=table.title, rows=rows, notes=tuple(n for n in table.notes if n not in said))
+            said.update(table.notes)
+
+
+def _replace(text: str, name: str, content: str) -> str:
     first, last = f"<!-- measured: {name} -->", f"<!-- end of {name} -->"
-    before = page.read_text("utf-8")
-    # A function, because a backslash in a replacement text would mean something.
-    after, count = re.subn(
-        f"{re.escape(first)}.*?{re.escape(last)}",
-        lambda _: f"{first}\n\n{text}\n\n{last}",
-        before,
-        flags=re.DOTALL,
-    )
-    if count != 1:
-        raise ValueError(f"{page.name} must have the comments '{first}' and '{last}' once")
-    page.write_text(after, "utf-8")
+    before, _, rest = text.partition(first)
+    _, found, after = rest.partition(last)
+    if not found:
+        raise ValueError(f"the page must have the comments '{first}' and '{last}'")
+    return f"{before}{first}\n\n{content}\n\n{last}{after}"
 
 
 def _table(table: Table, headings: list[str], rows: Iterable[list[str]]) -> str:
