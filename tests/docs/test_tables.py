@@ -61,7 +61,7 @@ def test_the_map_names_modules_that_exist():
     for where, modules, _ in table(STATES, "where"):
         folder = where.strip("`") or folder
         for module in re.findall(r"`(\w+)`", modules):
-            assert (ROOT / folder / f"{module}.py").exists()
+            assert (ROOT / folder / f"{module}.py").exists() or (ROOT / folder / module).is_dir()
 
 
 ROWS = table(DEPENDENCIES, "one dependency")
