@@ -51,7 +51,7 @@ if sys.platform == "win32":
     import ctypes
     from functools import cache
 
-    from durable_queue._runners.process.group import JobObject, handle_of
+    from durable_queue._util.job_object import JobObject, handle_of
 
     _CREATE_SUSPENDED = 0x4
 

@@ -106,7 +106,7 @@ def test_what_a_completed_job_has_started_outlives_the_command(bench):
 KILLED_AT_A_START = """
 import os
 from durable_queue.__main__ import main
-from durable_queue._runners.process.group import JobObject
+from durable_queue._util.job_object import JobObject
 
 JobObject.add = lambda _, process: (os.write(2, b"%d" % process.pid), os.kill(os.getpid(), 9))
 main(["run", "jobs.toml"])
