@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from datetime import datetime, timedelta
@@ -28,6 +29,16 @@ _INVISIBLE = re.compile(
 def visible(text: str) -> str:
     r"""Return a string on one line, with control characters written as escapes such as ``\n`` and ``\x1b``."""
     return _INVISIBLE.sub(lambda found: ascii(found[0])[1:-1], text)
+
+
+def quoted(text: str) -> str:
+    """Return a string in quotation marks, with escapes for the characters that are not printable."""
+    shown = json.dumps(text, ensure_ascii=False)
+    return "".join(each if each.isprintable() else _escape(ord(each)) for each in shown)
+
+
+def _escape(code: int) -> str:
+    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 
 
 def short_id(task_id: str) -> str:

@@ -1,6 +1,5 @@
-"""The command `run`: shell jobs from a TOML file, driven by a `DurableQueue` over SQLite.
+"""The command line.
 
-`jobfile` parses the file and `toml_lines` locates its errors. `attempt` runs one job, using `process` and `logs`;
-`leftovers` ends orphaned processes. `report` formats events and `printer` prints them.
-`plan` compares the file with the stored tasks and the `journal`, and `store` writes the result. `run` combines them.
+`main` starts a command with the options that `parser` has read. `jobs` is all of `run`, and `operate` holds the other
+commands; it may import `jobs`, but not the reverse. Both print through `terminal`.
 """

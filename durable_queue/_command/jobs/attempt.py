@@ -14,13 +14,13 @@ from typing import IO, ClassVar
 import attrs
 
 from durable_queue import TaskContext
-from durable_queue._command.jobs.job_values import ENVIRONMENT_PREFIX, quoted
+from durable_queue._command.jobs.job_values import ENVIRONMENT_PREFIX
 from durable_queue._command.jobs.jobfile import Job
 from durable_queue._command.jobs.leftovers import TASK_VARIABLE, owner_environment
 from durable_queue._command.jobs.logs import describe_begin, open_log, write_mark
 from durable_queue._command.jobs.process import NotStartedError, Processes, describe_status
 from durable_queue._command.jobs.start_errors import describe_script_error
-from durable_queue._display import describe_duration
+from durable_queue._display import describe_duration, quoted
 
 PYTHON_PLACEHOLDER = "{python}"
 """An argument that stands for the interpreter that runs the command."""

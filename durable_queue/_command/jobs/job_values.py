@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import difflib
-import json
 import math
 import re
 import unicodedata
@@ -12,7 +11,7 @@ from datetime import timedelta
 from pathlib import PurePath
 from typing import Any
 
-from durable_queue._display import visible
+from durable_queue._display import quoted, visible
 from durable_queue.clock import LONGEST_WAIT
 from durable_queue.tasks import DependencyFailurePolicy
 
@@ -68,16 +67,6 @@ _ESCAPE_IN_PATH = re.compile(r"[\w.~%$=\\-]+([\t\n\r])\w[\w.*\\\t\n\r-]*")
 
 class BadValueError(Exception):
     """A value is invalid; the message completes a sentence that begins with its key."""
-
-
-def quoted(text: str) -> str:
-    """Return a text in quotation marks, with escapes for the characters that are not printable."""
-    shown = json.dumps(text, ensure_ascii=False)
-    return "".join(each if each.isprintable() else _escape(ord(each)) for each in shown)
-
-
-def _escape(code: int) -> str:
-    return f"\\u{code:04x}" if code <= 0xFFFF else f"\\U{code:08x}"
 
 
 def nearest(word: str, known: Iterable[str]) -> str | None:

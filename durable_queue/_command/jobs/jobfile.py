@@ -25,11 +25,11 @@ from durable_queue._command.jobs.job_values import (
     accidental_escape,
     did_you_mean,
     nearest_key,
-    quoted,
     read_limit,
     suggestion,
 )
 from durable_queue._command.jobs.toml_lines import KeyLines, KeyPath, explain_error
+from durable_queue._display import quoted
 from durable_queue.tasks import DependencyFailurePolicy
 
 _SIZE_LIMIT = 64 * 2**20

@@ -19,6 +19,7 @@ _RESERVED = re.compile(r"(?:con|prn|aux|nul|com\d|lpt\d)(?:\..*)?")
 _LONGEST = 80
 _TAIL_BYTES = 64 * 1024
 _BEGIN_MARK = re.compile(r"^--- [\d-]+ [\d:]+ attempt \d+ of \d+.*\n?", re.MULTILINE)
+_BEGIN_BYTES = re.compile(rb"--- \d{4}-\d\d-\d\d \d\d:\d\d:\d\d attempt (\d{1,10}) of ")
 _END_MARK = re.compile(r"^--- .* \(attempt \d+ of \d+, .*\)\n", re.MULTILINE)
 _COLOUR = re.compile(r"\x1b\[[\d;]*[mK]")
 
@@ -107,6 +108,12 @@ def describe_begin(at: datetime, attempt: str, command: tuple[str, ...] | str) -
     shown = command if isinstance(command, str) else shlex.join(command)
     on_one_line = shown.replace("\n", "\\n").replace("\r", "\\r")
     return f"{at.astimezone():%Y-%m-%d %H:%M:%S} {attempt}: {on_one_line}"
+
+
+def attempt_begun_by(line: bytes) -> int | None:
+    """Return the number of the attempt that a line of a log begins, or None for any other line."""
+    mark = _BEGIN_BYTES.match(line)
+    return int(mark[1]) if mark else None
 
 
 def _inside_line(log: IO[bytes]) -> bool:

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from durable_queue import DurableQueue, PayloadError, StoredTask
-from durable_queue._command.jobs.logs import log_name
 
 JOB_TYPE = "shell-job"
 """The task type of a job; a job with `uses` has them after a colon."""
@@ -59,11 +58,6 @@ def payload_of(task: StoredTask) -> dict[str, Any]:
 def log_folder(database: Path) -> Path:
     """Return the folder of the logs that belong to a database."""
     return Path(f"{database}-logs")
-
-
-def log_path(database: Path, task: StoredTask) -> Path:
-    """Return the path of the log of a task for which `job_name` has a name; the log may not exist yet."""
-    return log_folder(database) / log_name(job_name(task) or task.id)
 
 
 async def current_group(queue: DurableQueue, jobs_file: Path | None) -> str | None:

@@ -12,7 +12,6 @@ from functools import partial
 from typing import TypeVar
 
 from durable_queue import DurableQueue, Preview, StoredTask, TaskNotFoundError, TaskStateError, TaskStatus
-from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.causes import held_among
 from durable_queue._command.operate.output import (
     Output,
@@ -25,6 +24,9 @@ from durable_queue._command.operate.output import (
     warn,
 )
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.shell_jobs import (
+    given_name,
+)
 from durable_queue._display import describe_count
 
 _T = TypeVar("_T")
@@ -215,7 +217,7 @@ async def _report(
         out.record(
             {
                 "id": task.id,
-                "name": job_name(task) or task.name,
+                "name": given_name(task),
                 "from": before[task.id].status.value,
                 "to": task.status.value,
                 "held": task.held,

@@ -11,9 +11,11 @@ from collections.abc import Iterator, Mapping, Sequence
 import attrs
 
 from durable_queue import StoredTask
-from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.output import Output, Row, StateCell, name_of, some_of, state_of
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.shell_jobs import (
+    given_name,
+)
 from durable_queue._display import visible
 from durable_queue._ordering import order_key
 
@@ -49,7 +51,7 @@ class _Node:
         first = self.tasks[0]
         if len(self.tasks) == 1:
             return name_of(first)
-        if job_name(first) or first.name:
+        if given_name(first):
             return f"{name_of(first)} and {len(self.tasks) - 1:,} more"
         return f"{visible(first.type)} ({len(self.tasks):,} tasks)"
 
@@ -128,7 +130,7 @@ def _fold(tasks: Mapping[str, StoredTask]) -> list[_Node]:
 def _split(siblings: list[StoredTask]) -> list[list[StoredTask]]:
     by_name = defaultdict(list)
     for task in siblings:
-        by_name[re.sub(r"\d+", "0", job_name(task) or task.name or "")].append(task)
+        by_name[re.sub(r"\d+", "0", given_name(task) or "")].append(task)
     parts = []
     for similar in by_name.values():
         parts += [similar] if len(similar) > _MOST_SIMILAR else [[task] for task in similar]

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 from durable_queue import CorruptRecordError, PayloadError, StoredTask, TaskStatus
-from durable_queue._command.jobs.stored_run import job_name, log_path
 from durable_queue._command.operate.output import (
     STATUSES,
     Output,
@@ -27,6 +26,11 @@ from durable_queue._command.operate.output import (
     warn,
 )
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.shell_jobs import (
+    given_name,
+    is_job,
+    log_of,
+)
 from durable_queue._display import describe_time, short_id, visible
 from durable_queue._ordering import order_key
 from durable_queue.tasks import format_instant
@@ -55,7 +59,7 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
     rows: list[Row] = [("STATUS", file.noun.upper(), "TRY", "SINCE", "NOTE")]
     for task in tasks:
         # Only a job's name is sure to be unique.
-        name = name_of(task) + (f" {short_id(task.id)}" if task.name and not job_name(task) else "")
+        name = name_of(task) + (f" {short_id(task.id)}" if task.name and not is_job(task) else "")
         note = out.note(task, related, has_consumer=consumer is not None)
         if out.shows_payloads:
             note = f"{note} {task.payload_text}".lstrip()
@@ -116,7 +120,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         since += f", attempt {task.attempts} of {_most_attempts(task)}"
     has_own_failure = task.status is TaskStatus.FAILED and not cause_id(task)
     note = out.note(task, related, has_consumer=await file.queue.consumer() is not None)
-    group = f", group {task.group}" if task.group and not job_name(task) else ""
+    group = f", group {task.group}" if task.group and not is_job(task) else ""
     rows: list[Row] = [
         (
             name_of(task),
@@ -133,7 +137,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         ("needed by", neighbours(dependents)),
         ("steps done", some_of(steps, most=_MOST_NEIGHBOURS)),
         *_attempts(task, out),
-        ("log", str(log_path(file.database, task)) if job_name(task) and task.attempts else ""),
+        ("log", str(log_of(task, file.database) or "") if task.attempts else ""),
     ]
     if out.shows_payloads:
         rows += [
@@ -187,7 +191,7 @@ async def export(file: QueueFile, options: Namespace, out: Output) -> int:
 
 def _csv_row(task: StoredTask, *, with_payload: bool) -> list[str]:
     failure = task.last_failure
-    row = [task.id, task.type, job_name(task) or task.name or "", task.status.value, str(task.attempts)]
+    row = [task.id, task.type, given_name(task) or "", task.status.value, str(task.attempts)]
     row += [
         format_instant(task.created_at),
         format_instant(task.updated_at) if task.status.is_terminal else "",

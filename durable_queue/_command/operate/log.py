@@ -13,15 +13,17 @@ from argparse import Namespace
 from typing import IO
 
 from durable_queue import StoredTask
-from durable_queue._command.jobs.logs import decode_line
-from durable_queue._command.jobs.stored_run import job_name, log_path
 from durable_queue._command.operate.output import Output, name_of
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.shell_jobs import (
+    attempt_begun_by,
+    decode_line,
+    log_of,
+)
 from durable_queue._display import visible
 
 _POLL_SECONDS = 0.2
 _BLOCK = 65536
-_BEGIN = re.compile(rb"--- \d{4}-\d\d-\d\d \d\d:\d\d:\d\d attempt (\d{1,10}) of ")
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
 
@@ -32,12 +34,12 @@ async def log(file: QueueFile, options: Namespace, out: Output) -> int:
     if options.follow and options.attempt:
         raise CommandError("give either --follow or --attempt")
     task = await file.find(options.task)
-    if job_name(task) is None:
+    path = log_of(task, file.database)
+    if path is None:
         raise CommandError(
             f"{name_of(task)} is no shell job, so it has no log. Its error and result:",
             await file.command_on("show", [task.id], "--payload"),
         )
-    path = log_path(file.database, task)
     goes_on = options.follow and not task.status.is_terminal
     while goes_on and not path.is_file():
         goes_on = await _wait(file, task)
@@ -77,8 +79,8 @@ def _part(source: IO[bytes], attempt: int | None, lines: int | None) -> tuple[in
         at = end
         while attempt is not None:
             at = data.rfind(b"\n--- ", 0, at)
-            if mark := _BEGIN.match(data[at + 1 : at + 100]):
-                if int(mark[1]) == attempt:
+            if (begun := attempt_begun_by(data[at + 1 : at + 100])) is not None:
+                if begun == attempt:
                     start = at + 1
                     break
                 end = at + 1

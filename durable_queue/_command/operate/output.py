@@ -11,7 +11,10 @@ from typing import Any, TypeAlias
 import attrs
 
 from durable_queue import Consumer, StoredTask, TaskFailure, TaskStatus
-from durable_queue._command.jobs.stored_run import job_name
+from durable_queue._command.operate.shell_jobs import (
+    given_name,
+    is_job_failure,
+)
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._display import (
     SHORT_ID_LENGTH,
@@ -21,7 +24,6 @@ from durable_queue._display import (
     label,
     visible,
 )
-from durable_queue.tasks import kind_of
 
 STATUSES = {
     "completed": TaskStatus.COMPLETED,
@@ -87,7 +89,7 @@ class Output:
 
     def task_json(self, task: StoredTask) -> dict[str, Any]:
         """Return a task's canonical JSON, without what may be confidential unless ``--payload`` is given."""
-        data: dict[str, Any] = task.to_json() | {"name": job_name(task) or task.name}
+        data: dict[str, Any] = task.to_json() | {"name": given_name(task)}
         if not self.shows_payloads:
             for key in _CONFIDENTIAL:
                 del data[key]
@@ -193,7 +195,7 @@ def _shorten(text: str, width: int) -> str:
 
 def name_of(task: StoredTask) -> str:
     """Return the name of a task or job, or else its type and short id."""
-    return visible(job_name(task) or label(task))
+    return visible(given_name(task) or label(task))
 
 
 def state_of(task: StoredTask) -> str:
@@ -201,11 +203,6 @@ def state_of(task: StoredTask) -> str:
     if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
         return "held" if task.hold_reason == "requested" else "parked"
     return "postponed" if task.is_postponed else _WORDS[task.status]
-
-
-def is_job_failure(task: StoredTask, failure: TaskFailure) -> bool:
-    """Return whether the message of a failure is one that `run` has printed, and so is not confidential."""
-    return job_name(task) is not None and kind_of(failure) == "error" and bool(failure.error)
 
 
 def cause_id(task: StoredTask) -> str | None:

@@ -20,11 +20,16 @@ from durable_queue import (
     StoredTask,
     TaskStatus,
 )
-from durable_queue._command.jobs.job_values import quoted
-from durable_queue._command.jobs.stored_run import current_group, database_of, job_name, stored_place
 from durable_queue._command.operate.output import name_of, state_of, warn
+from durable_queue._command.operate.shell_jobs import (
+    current_group,
+    database_of,
+    given_name,
+    is_job,
+    jobs_file_of,
+)
 from durable_queue._command.terminal import can_be_pasted, command_line
-from durable_queue._display import describe_time, short_id, visible
+from durable_queue._display import describe_time, quoted, short_id, visible
 from durable_queue._ordering import order_key
 from durable_queue.changes import Change
 from durable_queue.storage import TaskFilter
@@ -207,9 +212,7 @@ class QueueFile:
         newest = await self.page(newest_first=True)
         if any(task.type == text for task in newest):
             raise CommandError(f'"{text}" is a task type; its tasks:', self.command("list", f"--type={text}"))
-        close = difflib.get_close_matches(
-            text, [job_name(one) or one.name or short_id(one.id) for one in newest], 1
-        )
+        close = difflib.get_close_matches(text, [given_name(one) or short_id(one.id) for one in newest], 1)
         hint = f"; did you mean {quoted(close[0])}?" if close else "."
         raise CommandError(
             f'{self.path} has no {self.noun} "{text}"{hint} Give a name, or at least the last {MIN_SUFFIX} '
@@ -226,11 +229,11 @@ class QueueFile:
                 return named
         # Jobs of release 0.1 have their name only in the payload.
         newest = await self.page(newest_first=True, limit=1)
-        if newest and job_name(newest[0]):
+        if newest and is_job(newest[0]):
             group = newest[0].group or ""
             if not all(task.name for task in await self.queue.get_tasks(group=group, limit=1)):
                 run = await self.storage.get_by_group(group)
-                if named := [task for task in run if job_name(task) == composed]:
+                if named := [task for task in run if given_name(task) == composed]:
                     return named
         found = await self.queue.find_tasks(text) if len(text) >= MIN_SUFFIX else []
         return [task for task in found if self.group in (None, task.group)]
@@ -253,7 +256,7 @@ class QueueFile:
         words = []
         for task_id in ids:
             task = await self.queue.get_task(task_id)
-            name = (job_name(task) or task.name or "") if task else ""
+            name = (given_name(task) or "") if task else ""
             is_unique = can_be_pasted(name) and [one.id for one in await self._matches(name)] == [task_id]
             words.append(name if is_unique else task_id)
         if any(word.startswith("-") for word in words):
@@ -262,16 +265,13 @@ class QueueFile:
 
     def run_command(self, task: StoredTask) -> str | None:
         """Return the command line that runs a job, or None for a task of a program."""
-        if job_name(task) is None:
+        if not is_job(task):
             return None
         if self.is_jobs_file:
             return self.command("run")
-        place = stored_place(task)
-        if place == "-":
+        jobs = jobs_file_of(task, self.database)
+        if jobs == Path("-"):
             return command_line("run", "-", "--db", _argument(self.database))
-        jobs = self.database.parent / place
-        if not jobs.exists():
-            jobs = Path(task.payload.get("file", jobs))
         database = [] if database_of(jobs) == self.database else ["--db", _argument(self.database)]
         return command_line("run", _argument(jobs), *database)
 

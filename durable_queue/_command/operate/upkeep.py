@@ -8,9 +8,11 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from durable_queue import DurableQueueError, TaskStatus
-from durable_queue._command.jobs.journal import Journal
 from durable_queue._command.operate.output import Output, describe_consumer, describe_counts
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.shell_jobs import (
+    Journal,
+)
 from durable_queue._display import describe_count, describe_duration, describe_stopped
 
 

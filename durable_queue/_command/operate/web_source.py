@@ -9,9 +9,12 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from durable_queue import DurableQueue, PayloadError, StoredTask, TaskFailure
-from durable_queue._command.jobs.stored_run import job_name, log_path
-from durable_queue._command.operate.output import is_job_failure
 from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue._command.operate.shell_jobs import (
+    given_name,
+    is_job_failure,
+    log_of,
+)
 from durable_queue.web._source import Source, T, Work
 from durable_queue_sqlite import ReadOnlySqliteStorage
 
@@ -67,15 +70,15 @@ class FileSource(Source):
 
     def name_of(self, task: StoredTask) -> str | None:
         with suppress(PayloadError):
-            return task.name or job_name(task)
+            return given_name(task)
         return None
 
     def error_of(self, task: StoredTask, failure: TaskFailure) -> str:
         return failure.error if self.name_of(task) and is_job_failure(task, failure) else failure.error_type
 
     def log_of(self, task: StoredTask) -> str | None:
-        has_log = task.attempts and self.name_of(task) and job_name(task)
-        return str(log_path(self._path, task)) if has_log else None
+        log = log_of(task, self._path) if task.attempts and self.name_of(task) else None
+        return None if log is None else str(log)
 
     async def close(self) -> None:
         """Close the storage that was kept, if any."""

@@ -21,7 +21,6 @@ from durable_queue import (
     TaskStateError,
     TaskStatus,
 )
-from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.causes import SAMPLE, Search, by_cause, category_of, held_among
 from durable_queue._command.operate.output import (
     Output,
@@ -34,6 +33,10 @@ from durable_queue._command.operate.output import (
     warn,
 )
 from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue._command.operate.shell_jobs import (
+    given_name,
+    is_job,
+)
 from durable_queue._display import describe_count, describe_explanation, describe_stopped
 from durable_queue._sentences import Style, named_ids
 from durable_queue.tasks import ACTIVE_STATUSES
@@ -84,7 +87,7 @@ class _Finding:
             {
                 "id": task.id,
                 "type": task.type,
-                "name": job_name(task) or task.name,
+                "name": given_name(task),
                 "status": task.status.value,
                 "count": self.count,
                 "stuck": self.is_stuck,
@@ -276,7 +279,7 @@ class _Examiner:
         )
         details = None
         if root.failure is not None and source is not None and source.attempts:
-            if job_name(source):
+            if is_job(source):
                 details = await file.command_on("log", [source.id])
             else:
                 details = await file.command_on("show", [source.id], "--payload")

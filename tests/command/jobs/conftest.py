@@ -8,7 +8,6 @@ import re
 import subprocess
 import sys
 import threading
-import time
 from contextlib import ExitStack, chdir, closing, redirect_stderr, redirect_stdout
 from pathlib import Path
 from unittest.mock import patch
@@ -21,6 +20,7 @@ import durable_queue
 from durable_queue.__main__ import main
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import IS_WINDOWS
+from tests.waiting import until
 
 LONGEST = 60
 """Seconds after which a process of a test is killed, so that a fault fails the test instead of hanging it."""
@@ -110,7 +110,7 @@ class Bench:
         self.folder = folder
         self._make_folder = make_folder
         self.environment = {**os.environ, "PYTHONPATH": str(Path(durable_queue.__file__).parents[1])}
-        # The command flushes its lines by itself, and is not compiled anew for every test.
+        # The command flushes its lines by itself, and is not compiled again for every test.
         for name in ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE"):
             self.environment.pop(name, None)
         self.cleanup = ExitStack()
@@ -196,14 +196,9 @@ class Bench:
 
     @classmethod
     def ends(cls, pid):
-        """Wait for the end of a process that may be dying, and return whether it came."""
-        end = time.monotonic() + LONGEST
+        """Wait for the end of a process that may be dying, and return True."""
         # Only `os.pidfd_open` would announce the end of a grandchild, and many builds of Python lack it.
-        while cls.is_alive(pid):
-            if time.monotonic() > end:
-                return False
-            time.sleep(0.01)
-        return True
+        return until(lambda: not cls.is_alive(pid))
 
     def channel(self, name):
         """Return a file by which jobs and the test wait for each other."""
@@ -220,10 +215,7 @@ class Channel:
 
     def take(self):
         """Wait for a job to write a further line, and return it."""
-        end = time.monotonic() + LONGEST
-        while (text := self._path.read_text()).count("\n") <= self._taken:
-            assert time.monotonic() < end, "no job has written"
-            time.sleep(0.01)
+        text = until(self._path.read_text, lambda text: text.count("\n") > self._taken)
         self._taken += 1
         return text.splitlines()[self._taken - 1]
 

@@ -5,7 +5,6 @@ import contextlib
 import os
 import signal
 import sys
-import time
 from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -23,6 +22,7 @@ from tests.platforms import (
     needs_linux,
     not_on_windows,
 )
+from tests.waiting import until
 
 STUBBORN = f"ignore_sigterm(); {WAIT}"
 
@@ -178,9 +178,7 @@ def test_the_first_process_of_a_container_collects_what_jobs_leave_behind(bench)
     bench.write(job("build", "(setsid sh -c 'echo $$ > orphan' &); until test -s go; do sleep 0.01; done"))
     running = bench.start()
     entry = Path("/proc", orphan.take())
-    end = time.monotonic() + LONG
-    while entry.exists():
-        assert time.monotonic() < end, (entry / "stat").read_text()
+    until(lambda: not entry.exists())
 
     running.send(signal.SIGTERM)
     running.wait_for("T stopping    SIGTERM")

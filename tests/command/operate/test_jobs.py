@@ -116,7 +116,7 @@ def test_watch_points_to_why_once_while_nothing_can_run(cli, monkeypatch):
     async def refresh(file):
         execute(f"UPDATE tasks SET status = {statuses.pop(0)}")
 
-    monkeypatch.setattr("durable_queue._command.operate.QueueFile.refresh", refresh)
+    monkeypatch.setattr("durable_queue._command.operate.queue_file.QueueFile.refresh", refresh)
     assert cli("watch q.db --every 1ms").err.count("durable-queue why q.db") == 1
 
 

@@ -1,0 +1,43 @@
+"""Parse the arguments and start a command."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from durable_queue._command.parser import Parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command line.
+
+    Args:
+        arguments: the arguments after the program's name; `sys.argv` by default.
+
+    Returns:
+        The exit status; see ``docs/reference/command.md`` and ``docs/reference/operator-commands.md``.
+    """
+    parser = Parser()
+    options = parser.parse(sys.argv[1:] if arguments is None else arguments)
+    # Each command imports only what it needs, to start quickly.
+    if options.command == "run":
+        from durable_queue._command.jobs.run import run_file
+
+        modes = {"plan": options.plan, "retry": options.retry, "again": options.again}
+        return run_file(options.file, options.db, options.slots, jobs=tuple(options.jobs), **modes)
+    if options.command == "web":
+        from durable_queue._command.operate.web import serve
+
+        return serve(
+            options.file,
+            port=options.port,
+            read_only=options.read_only,
+            show_payloads=options.payload,
+            ask=options.ask,
+        )
+    if options.command == "completion":
+        sys.stdout.write(parser.completion(options.shell))
+        return 0
+    from durable_queue._command.operate.perform import perform
+
+    return perform(options)

@@ -1,0 +1,96 @@
+"""Carry out a command on a queue file, and turn its errors into an exit status."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import io
+import os
+import stat
+import sys
+from argparse import Namespace
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from durable_queue import DurableQueueError, QueueInUseError, StorageError
+from durable_queue._command.operate import changing, graph, listing, log, upkeep, watch, why
+from durable_queue._command.operate.output import Output, warn
+from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._display import describe_count
+
+_COMMANDS: dict[str, Callable[[QueueFile, Namespace, Output], Awaitable[int]]] = {
+    "backup": upkeep.backup,
+    "cancel": changing.cancel,
+    "check": upkeep.check,
+    "export": listing.export,
+    "graph": graph.graph,
+    "hold": changing.hold_or_release,
+    "list": listing.list_tasks,
+    "log": log.log,
+    "purge": upkeep.purge,
+    "release": changing.hold_or_release,
+    "retry": changing.retry,
+    "show": listing.show,
+    "watch": watch.watch,
+    "why": why.why,
+}
+
+
+def perform(options: Namespace) -> int:
+    """Carry out a parsed command and return its exit status."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")
+    try:
+        status = asyncio.run(_perform(options))
+        print(end="", flush=True)
+    except KeyboardInterrupt:
+        return 130
+    except CommandError as error:
+        warn(*error.args)
+        return 2
+    except (DurableQueueError, OSError) as error:
+        is_broken_pipe = _is_broken_pipe(error)
+        _end_output()
+        if is_broken_pipe:
+            return 141
+        warn(str(error), *getattr(error, "__notes__", ()))
+        is_locked = isinstance(error, StorageError) and error.kind == "locked"
+        return 3 if is_locked or isinstance(error, QueueInUseError) else 2
+    return status
+
+
+async def _perform(options: Namespace) -> int:
+    out = Output(is_json=options.json, shows_payloads=options.payload)
+    file = QueueFile(options.file)
+    try:
+        await file.open()
+        status = await _COMMANDS[options.command](file, options, out)
+    except StorageError as error:
+        if options.command == "check" and error.kind == "damaged":
+            return upkeep.report_check(file, out, problems=[str(error)])
+        raise
+    finally:
+        await file.storage.close()
+    if file.unreadable:
+        warn(
+            f"left out {describe_count(len(file.unreadable), 'unreadable record')}",
+            *sorted(file.unreadable)[:5],
+        )
+    return status or int(bool(file.unreadable))
+
+
+def _is_broken_pipe(error: Exception) -> bool:
+    if sys.platform == "win32" and isinstance(error, OSError) and error.errno == errno.EINVAL:
+        # What a write gets there once the reader has left. The error for an invalid path has a file name.
+        with suppress(OSError):
+            return error.filename is None and stat.S_ISFIFO(os.fstat(1).st_mode)
+    return isinstance(error, BrokenPipeError)
+
+
+def _end_output() -> None:
+    """Flush standard output, or discard it, so that the flush at exit does not fail again."""
+    try:
+        print(end="", flush=True)
+    except OSError:
+        with suppress(OSError):
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

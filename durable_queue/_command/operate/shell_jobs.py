@@ -1,0 +1,60 @@
+"""All that the operator commands know of the shell jobs of `run`; no other module here imports `jobs`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from durable_queue import StoredTask, TaskFailure
+from durable_queue._command.jobs.journal import Journal
+from durable_queue._command.jobs.logs import attempt_begun_by, decode_line, log_name
+from durable_queue._command.jobs.stored_run import (
+    current_group,
+    database_of,
+    job_name,
+    log_folder,
+    stored_place,
+)
+from durable_queue.tasks import kind_of
+
+__all__ = [
+    "Journal",
+    "attempt_begun_by",
+    "current_group",
+    "database_of",
+    "decode_line",
+    "given_name",
+    "is_job",
+    "is_job_failure",
+    "jobs_file_of",
+    "log_of",
+]
+
+
+def is_job(task: StoredTask) -> bool:
+    """Return whether `run` has stored a task."""
+    return job_name(task) is not None
+
+
+def given_name(task: StoredTask) -> str | None:
+    """Return the name of a task or a job, if it has one; some jobs have it only in their payload."""
+    return task.name or job_name(task)
+
+
+def is_job_failure(task: StoredTask, failure: TaskFailure) -> bool:
+    """Return whether the message of a failure is one that `run` has printed, and so is not confidential."""
+    return is_job(task) and kind_of(failure) == "error" and bool(failure.error)
+
+
+def log_of(task: StoredTask, database: Path) -> Path | None:
+    """Return the path of a job's log, which may not exist yet; None for any other task."""
+    name = job_name(task)
+    return None if name is None else log_folder(database) / log_name(name)
+
+
+def jobs_file_of(job: StoredTask, database: Path) -> Path:
+    """Return the file that a job came from; ``-`` for standard input."""
+    place = stored_place(job)
+    if place == "-":
+        return Path(place)
+    beside = database.parent / place
+    return beside if beside.exists() else Path(job.payload.get("file", beside))

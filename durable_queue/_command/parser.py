@@ -1,0 +1,347 @@
+"""The arguments and the help of all commands."""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import sys
+import textwrap
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+MOST_JOBS = 1_000_000
+"""The upper limit of ``--jobs``."""
+
+_LONGEST = timedelta(days=36525)
+_ENDED = ("completed", "failed", "cancelled")
+_STATUSES = ("pending", "waiting", "running", "retrying", "held", *_ENDED)
+
+_DESCRIPTION = """\
+See and steer a task queue in a SQLite file, or run shell jobs that survive any interruption.
+
+A task does not run, or has failed? This prints the cause and the command that mends it:
+
+  durable-queue why FILE"""
+
+_EPILOG = """\
+FILE is a queue's database, in use or not, or a jobs file. 'durable-queue COMMAND --help' tells more.
+
+Exit status: 0 done; 1 something is not well; 2 cannot be done; 3 another process works on the file (run: 2)."""
+
+_RUN_EPILOG = """\
+A jobs file:
+
+  [[job]]
+  name = "dump"
+  run = "pg_dump -f shop.sql shop"
+
+  [[job]]
+  name = "upload"
+  run = "scp shop.sql backup:"
+  needs = ["dump"]
+  retries = 5
+  timeout = "10m"
+
+Exit status: 0 every job completed; 1 a job failed or was cancelled; 2 nothing was run, because of the usage, \
+the file or the database; 128 and the signal's number (130, 143) when stopped."""
+
+_ASK = "ask the running program for live figures, also with a SQLite that is unsafe for two writers"
+_TASK = "a task's name, its id, or the end of its id"
+
+
+class _PrintVersion(argparse.Action):
+    """Like argparse's "version" action, but reads the package's metadata only when the option is given."""
+
+    def __call__(self, parser: argparse.ArgumentParser, *_: Any, **__: Any) -> None:
+        from importlib import metadata
+
+        try:
+            version = metadata.version("durable-queue")
+        except metadata.PackageNotFoundError:
+            version = "(version unknown: the package is not installed)"
+        sys.stdout.write(f"durable-queue {version}\n")
+        parser.exit()
+
+
+class Parser:
+    """The parser of the program and that of each command."""
+
+    def __init__(self) -> None:
+        self._top = argparse.ArgumentParser(prog="durable-queue", **_texts(_DESCRIPTION, _EPILOG))
+        self._top.add_argument("--version", action=_PrintVersion, nargs=0, help="show the version and exit")
+        self._commands = self._top.add_subparsers(title="commands", required=True, metavar="COMMAND")
+        self._paths: list[Any] = []
+        self._add_reading()
+        self._add_changing()
+        self._add_run()
+        self._add_others()
+
+    def parse(self, words: Sequence[str]) -> argparse.Namespace:
+        """Return the options, or exit with status 2."""
+        if not words:
+            self._top.exit(2, self._top.format_help())
+        parser = self._commands.choices.get(words[0])
+        # Intermixed parsing takes names after options too, but drops "--" before Python 3.12.
+        if parser is None or "--" in words:
+            return self._top.parse_args(words)
+        return parser.parse_intermixed_args(words[1:])
+
+    def completion(self, shell: str) -> str:
+        """Return the completion script for a shell."""
+        import shtab
+
+        for action in self._paths:
+            action.complete = shtab.FILE
+        return f"{shtab.complete(self._top, shell)}\n"
+
+    def _add(self, name: str, summary: str, details: str = "", epilog: str = "") -> argparse.ArgumentParser:
+        description = f"{summary[0].upper()}{summary[1:]}. {details}"
+        parser = self._commands.add_parser(name, help=summary, **_texts(description, epilog))
+        parser.set_defaults(command=name)
+        return parser
+
+    def _add_path(self, parser: argparse.ArgumentParser, name: str, metavar: str, text: str) -> None:
+        self._paths.append(parser.add_argument(name, metavar=metavar, type=Path, help=text))
+
+    def _on_file(
+        self, name: str, summary: str, details: str = "", *, payload: bool = False
+    ) -> Callable[..., Any]:
+        """Add a command that takes FILE, and return its `add_argument`."""
+        parser = self._add(name, summary, details)
+        parser.set_defaults(payload=False)
+        self._add_path(parser, "file", "FILE", "a queue's database, or a jobs file")
+        if name != "web":
+            parser.add_argument("--json", action="store_true", help="print one JSON object a line")
+        if payload:
+            parser.add_argument(
+                "--payload", action="store_true", help="show payloads, results and error texts"
+            )
+        return parser.add_argument
+
+    def _add_reading(self) -> None:
+        add = self._on_file(
+            "why",
+            "tell why a task does not run, and how to mend it",
+            "Without TASK: all that is stuck, by cause. Exit status 1 if something is stuck.",
+            payload=True,
+        )
+        add("task", metavar="TASK", nargs="?", type=_name, help=_TASK)
+        add("--deep", action="store_true", help="without TASK: search all tasks, however long it takes")
+
+        add = self._on_file("list", "list the newest tasks", payload=True)
+        add(
+            "--status",
+            metavar="S",
+            action="append",
+            type=_status,
+            choices=_STATUSES,
+            help="%(choices)s; may be repeated",
+        )
+        add("--type", metavar="T", type=_name, help="only this task type")
+        add("--group", metavar="G", type=_name, help="only this group")
+        add("--since", metavar="AGE", type=_duration, help="only tasks enqueued within this time, such as 1h")
+        add("--limit", metavar="N", type=_number(1), default=50, help="the most tasks to list (default: 50)")
+
+        add = self._on_file("show", "show a task, its dependencies and its attempts", payload=True)
+        add("task", metavar="TASK", type=_name, help=_TASK)
+
+        add = self._on_file("log", "print the output of a shell job")
+        add("task", metavar="JOB", type=_name, help="the job's name")
+        add("-f", "--follow", action="store_true", help="go on printing until the job has ended")
+        add("-n", "--lines", metavar="N", type=_number(0), help="only the last N lines")
+        add("--attempt", metavar="N", type=_number(1), help="only the latest attempt with this number")
+        add("--raw", action="store_true", help="print the bytes as they are, escape sequences included")
+
+        add = self._on_file(
+            "watch", "follow progress until all tasks have ended", "Exit status 1 if a task has failed."
+        )
+        add("task", metavar="TASK", nargs="?", type=_name, help=f"follow one task: {_TASK}")
+        add("--group", metavar="G", type=_name, help="only this group")
+        add("--every", metavar="TIME", type=_duration, help="the time between updates (default: 1s)")
+        add("--once", action="store_true", help="print one update and exit")
+        add("--forever", action="store_true", help="go on when all tasks have ended")
+        add("--ask", action="store_true", help=_ASK)
+
+        add = self._on_file("graph", "draw the dependencies", "Alike tasks are folded into one line.")
+        add(
+            "task",
+            metavar="TASK",
+            nargs="?",
+            type=_name,
+            help="only this task, what it needs and what needs it",
+        )
+        add("--group", metavar="G", type=_name, help="only this group")
+        add(
+            "--format",
+            metavar="F",
+            choices=("text", "mermaid"),
+            default="text",
+            help="text (default) or mermaid",
+        )
+
+        add = self._on_file(
+            "check", "check a queue, for monitoring", "Prints one line; exit status 1 if not well."
+        )
+        add(
+            "--max-age",
+            metavar="AGE",
+            type=_duration,
+            help="the longest that a ready task may wait, such as 10m",
+        )
+        add("--max-failed", metavar="N", type=_number(0), help="the most failed tasks")
+        add("--deep", action="store_true", help="read the whole file and look for damage")
+
+        add = self._on_file("export", "print all tasks as JSON lines or CSV", payload=True)
+        add("--format", metavar="F", choices=("jsonl", "csv"), default="jsonl", help="jsonl (default) or csv")
+
+        add = self._on_file("backup", "copy the database, also while it is in use")
+        self._paths.append(add("target", metavar="COPY", type=Path, help="the file to write"))
+        add("--replace", action="store_true", help="overwrite COPY if it exists")
+
+    def _add_changing(self) -> None:
+        def on_tasks(name: str, summary: str, details: str = "") -> Callable[..., Any]:
+            add = self._on_file(name, summary, details)
+            add("tasks", metavar="TASK", nargs="*", default=[], type=_name, help=_TASK)
+            add("--group", metavar="G", type=_name, help="the tasks of this group")
+            add("-n", "--dry-run", action="store_true", help="only tell what would change")
+            return add
+
+        add = on_tasks(
+            "retry", "run failed or cancelled tasks again", "So do the tasks that ended because of them."
+        )
+        add("--failed", action="store_true", help="all failed tasks")
+        add("--type", metavar="T", type=_name, help="with --failed: only this task type")
+        add("--causes", action="store_true", help="also the failed tasks that they need")
+        add("--alone", action="store_true", help="leave their dependents as they are")
+        add("--fresh", action="store_true", help="forget their steps, so that these are done again")
+        add = on_tasks(
+            "cancel", "cancel tasks", "Running ones are asked to stop; dependents follow their policy."
+        )
+        add("--force", action="store_true", help="also end a running coroutine or process")
+        on_tasks("hold", "keep tasks from starting until they are released")
+        add = on_tasks("release", "let held tasks start")
+        add("--all", action="store_true", help="all held tasks")
+        add("--type", metavar="T", type=_name, help="with --all: only this task type")
+
+        add = self._on_file(
+            "purge", "delete old tasks that have ended", "Those that an unfinished task needs stay."
+        )
+        add(
+            "--older-than",
+            metavar="AGE",
+            type=_duration,
+            required=True,
+            help="ended so long ago, such as 30d",
+        )
+        add(
+            "--status",
+            metavar="S",
+            action="append",
+            choices=_ENDED,
+            help="completed (default), failed or cancelled; may be repeated",
+        )
+        add("--compact", action="store_true", help="shrink the file afterwards")
+        add("-n", "--dry-run", action="store_true", help="only tell what would change")
+
+    def _add_run(self) -> None:
+        run = self._add(
+            "run",
+            "run the shell jobs of a TOML file",
+            "Run the same command again after any interruption: finished jobs stay finished and the rest goes on.",
+            _RUN_EPILOG,
+        )
+        add, slots = run.add_argument, _number(1, MOST_JOBS)
+        self._add_path(run, "file", "JOBS.toml", "the jobs; - reads standard input")
+        add("jobs", metavar="JOB", nargs="*", default=[], help="only these jobs and what they need")
+        self._add_path(
+            run,
+            "--db",
+            "PATH",
+            "where the run is kept (default: JOBS.queue.db beside JOBS.toml); logs go to PATH-logs",
+        )
+        add(
+            "-j",
+            "--jobs",
+            dest="slots",
+            metavar="N",
+            type=slots,
+            help="the most jobs at a time (default: the number of processors)",
+        )
+        add("-n", "--plan", action="store_true", help="only tell which jobs would run")
+        mode = run.add_mutually_exclusive_group().add_argument
+        mode("--retry", action="store_true", help="also run the jobs that failed or were cancelled")
+        mode("--again", action="store_true", help="begin a new run if the last one has finished")
+        # The abbreviations that release 0.1 accepted.
+        add("--job", "--jo", "--j", dest="slots", type=slots, help=argparse.SUPPRESS)
+        add("--d", dest="db", type=Path, help=argparse.SUPPRESS)
+        for parser in (self._top, run):
+            parser.add_argument("--hel", "--he", "--h", action="help", help=argparse.SUPPRESS)
+
+    def _add_others(self) -> None:
+        add = self._on_file("web", "serve a dashboard on this computer", payload=True)
+        add("--port", metavar="N", type=_number(0, 65535), default=0, help="the port (default: a free one)")
+        add("--read-only", action="store_true", help="allow no changes")
+        add("--ask", action="store_true", help=_ASK)
+
+        epilog = 'In ~/.bashrc, or with zsh in ~/.zshrc after compinit:\n\n eval "$(durable-queue completion bash)"'
+        completion = self._add("completion", "print a completion script for bash or zsh", epilog=epilog)
+        completion.add_argument("shell", choices=("bash", "zsh"), help="the shell")
+
+
+def _texts(description: str, epilog: str) -> dict[str, Any]:
+    """Return the arguments of a parser whose help wraps prose and keeps indented examples."""
+    width = max(20, shutil.get_terminal_size().columns - 2)
+
+    def fill(text: str) -> str:
+        lines = text.splitlines()
+        return "\n".join(
+            one if one.startswith(" ") else textwrap.fill(one, width, break_on_hyphens=False) for one in lines
+        )
+
+    return {
+        "description": fill(description),
+        "epilog": fill(epilog),
+        "formatter_class": argparse.RawDescriptionHelpFormatter,
+        "allow_abbrev": False,
+    }
+
+
+def _number(least: int, most: int = 1_000_000_000) -> Callable[[str], int]:
+    def convert(text: str) -> int:
+        try:
+            number = int(text)
+        except ValueError:
+            number = least - 1
+        if not least <= number <= most:
+            raise argparse.ArgumentTypeError(f"must be a whole number from {least} to {most}, not {text!r}")
+        return number
+
+    return convert
+
+
+def _name(text: str) -> str:
+    from durable_queue._util.checks import check_name
+
+    try:
+        return check_name(text, "it")
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _status(text: str) -> str:
+    return "retrying" if text == "retryScheduled" else text
+
+
+def _duration(text: str) -> timedelta:
+    from durable_queue._command.jobs.job_values import parse_duration
+
+    seconds = 0 if text == "0" else parse_duration(text)
+    if seconds is None:
+        raise argparse.ArgumentTypeError(
+            f"must be a number with a unit, such as 30s, 10m, 1h30m or 7d, not {text!r}"
+        )
+    if seconds > _LONGEST.total_seconds():
+        raise argparse.ArgumentTypeError("must be at most 100 years")
+    return timedelta(seconds=seconds)
