@@ -236,8 +236,8 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
             return f"waits for a slot{_position_phrase(reason)}"
         case ReasonKind.RUNNING:
             began = f", which began at {since}" if since else ""
-            cancelled = ", and its cancellation was requested" if task.cancel_requested else ""
-            return f"is running attempt {task.attempts} of {task.max_attempts}{began}{cancelled}"
+            asked = ", and has been asked to stop" if task.cancel_requested else ""
+            return f"is running attempt {task.attempts} of {task.max_attempts}{began}{asked}"
         case ReasonKind.HANDED_OFF if reason.outage:
             return f"was handed off at {since}, but {reason.outage}"
         case ReasonKind.HANDED_OFF:

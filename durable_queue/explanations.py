@@ -85,12 +85,12 @@ class Explanation:
         status: its status.
         can_run: whether it can still run without being retried.
         reasons: everything that it waits for, task-specific reasons first; or the reason why it ended.
-        failure: its last failure, with the text of the error, which the sentence leaves out.
+        failure: its last failure, with the message of the error, which the sentence leaves out.
         cause: the explanation of the root cause, the dependency that blocks or ended this task. None if there is
             none or it is no longer stored.
         sentence: the explanation as text, without payload, keys and groups.
         retries: the ids to `retry` in order, with their dependents, to reopen a task that has ended; else empty.
-        steps: the names of its remembered steps, in the order in which they were stored.
+        steps: the names of its stored steps, in the order in which they were stored.
         is_unanswered: whether another queue consumes the storage and gave no answer, so that reasons may be missing.
         why_unanswered: then who the consumer is, and that it did not answer or was not asked; otherwise None.
         updated_at: when its record last changed; for a task that has ended, when it did. None if a consumer of an
@@ -98,7 +98,7 @@ class Explanation:
         attempts: how many attempts have begun.
         max_attempts: how many it may have.
         expires_at: when it is cancelled unless it has started; None if it cannot expire, or no longer can.
-        cancel_requested: whether its cancellation was requested while it ran.
+        cancel_requested: whether it was asked to stop while it ran.
         skipped: whether it was completed without running, because its effect was found done.
     """
 

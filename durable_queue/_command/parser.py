@@ -11,24 +11,24 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-MOST_JOBS = 1_000_000
+MAX_JOBS = 1_000_000
 """The upper limit of ``--jobs``."""
 
-_LONGEST = timedelta(days=36525)
+_MAX_DURATION = timedelta(days=36525)
 _ENDED = ("completed", "failed", "cancelled")
 _STATUSES = ("pending", "waiting", "running", "retrying", "held", *_ENDED)
 
 _DESCRIPTION = """\
-See and steer a task queue in a SQLite file, or run shell jobs that survive any interruption.
+Inspect and manage a task queue in a SQLite file, or run shell jobs that survive any interruption.
 
-A task does not run, or has failed? This prints the cause and the command that mends it:
+A task does not run, or has failed? This prints the cause and the command that fixes it:
 
   durable-queue why FILE"""
 
 _EPILOG = """\
-FILE is a queue's database, in use or not, or a jobs file. 'durable-queue COMMAND --help' tells more.
+FILE is a queue's database, in use or not, or a jobs file. 'durable-queue COMMAND --help' has the details.
 
-Exit status: 0 done; 1 something is not well; 2 cannot be done; 3 another process works on the file (run: 2)."""
+Exit status: 0 done; 1 a problem was found; 2 cannot be done; 3 another process works on the file (run: 2)."""
 
 _RUN_EPILOG = """\
 A jobs file:
@@ -45,9 +45,9 @@ A jobs file:
   timeout = "10m"
 
 Exit status: 0 every job completed; 1 a job failed or was cancelled; 2 nothing was run, because of the usage, \
-the file or the database; 128 and the signal's number (130, 143) when stopped."""
+the file or the database; 128 plus the signal's number (130, 143) when stopped."""
 
-_ASK = "ask the running program for live figures, also with a SQLite that is unsafe for two writers"
+_ASK = "ask the running program for live figures, even with a SQLite that is unsafe for two writers"
 _TASK = "a task's name, its id, or the end of its id"
 
 
@@ -116,15 +116,15 @@ class Parser:
             parser.add_argument("--json", action="store_true", help="print one JSON object a line")
         if payload:
             parser.add_argument(
-                "--payload", action="store_true", help="show payloads, results and error texts"
+                "--payload", action="store_true", help="show payloads, results and error messages"
             )
         return parser.add_argument
 
     def _add_reading(self) -> None:
         add = self._on_file(
             "why",
-            "tell why a task does not run, and how to mend it",
-            "Without TASK: all that is stuck, by cause. Exit status 1 if something is stuck.",
+            "explain why a task does not run, and how to fix it",
+            "Without TASK: everything that is stuck, by cause. Exit status 1 if something is stuck.",
             payload=True,
         )
         add("task", metavar="TASK", nargs="?", type=_name, help=_TASK)
@@ -142,14 +142,14 @@ class Parser:
         add("--type", metavar="T", type=_name, help="only this task type")
         add("--group", metavar="G", type=_name, help="only this group")
         add("--since", metavar="AGE", type=_duration, help="only tasks enqueued within this time, such as 1h")
-        add("--limit", metavar="N", type=_number(1), default=50, help="the most tasks to list (default: 50)")
+        add("--limit", metavar="N", type=_number(1), default=50, help="list at most N tasks (default: 50)")
 
         add = self._on_file("show", "show a task, its dependencies and its attempts", payload=True)
         add("task", metavar="TASK", type=_name, help=_TASK)
 
         add = self._on_file("log", "print the output of a shell job")
         add("task", metavar="JOB", type=_name, help="the job's name")
-        add("-f", "--follow", action="store_true", help="go on printing until the job has ended")
+        add("-f", "--follow", action="store_true", help="keep printing until the job has ended")
         add("-n", "--lines", metavar="N", type=_number(0), help="only the last N lines")
         add("--attempt", metavar="N", type=_number(1), help="only the latest attempt with this number")
         add("--raw", action="store_true", help="print the bytes as they are, escape sequences included")
@@ -161,10 +161,10 @@ class Parser:
         add("--group", metavar="G", type=_name, help="only this group")
         add("--every", metavar="TIME", type=_duration, help="the time between updates (default: 1s)")
         add("--once", action="store_true", help="print one update and exit")
-        add("--forever", action="store_true", help="go on when all tasks have ended")
+        add("--forever", action="store_true", help="keep watching after all tasks have ended")
         add("--ask", action="store_true", help=_ASK)
 
-        add = self._on_file("graph", "draw the dependencies", "Alike tasks are folded into one line.")
+        add = self._on_file("graph", "draw the dependencies", "Similar tasks share one line.")
         add(
             "task",
             metavar="TASK",
@@ -182,15 +182,15 @@ class Parser:
         )
 
         add = self._on_file(
-            "check", "check a queue, for monitoring", "Prints one line; exit status 1 if not well."
+            "check", "check a queue, for monitoring", "Prints one line; exit status 1 if it finds a problem."
         )
         add(
             "--max-age",
             metavar="AGE",
             type=_duration,
-            help="the longest that a ready task may wait, such as 10m",
+            help="how long a ready task may wait, such as 10m",
         )
-        add("--max-failed", metavar="N", type=_number(0), help="the most failed tasks")
+        add("--max-failed", metavar="N", type=_number(0), help="how many failed tasks are acceptable")
         add("--deep", action="store_true", help="read the whole file and look for damage")
 
         add = self._on_file("export", "print all tasks as JSON lines or CSV", payload=True)
@@ -205,17 +205,19 @@ class Parser:
             add = self._on_file(name, summary, details)
             add("tasks", metavar="TASK", nargs="*", default=[], type=_name, help=_TASK)
             add("--group", metavar="G", type=_name, help="the tasks of this group")
-            add("-n", "--dry-run", action="store_true", help="only tell what would change")
+            add("-n", "--dry-run", action="store_true", help="only show what would change")
             return add
 
         add = on_tasks(
-            "retry", "run failed or cancelled tasks again", "So do the tasks that ended because of them."
+            "retry",
+            "run failed or cancelled tasks again",
+            "The tasks that ended because of them run again too.",
         )
         add("--failed", action="store_true", help="all failed tasks")
         add("--type", metavar="T", type=_name, help="with --failed: only this task type")
         add("--causes", action="store_true", help="also the failed tasks that they need")
         add("--alone", action="store_true", help="leave their dependents as they are")
-        add("--fresh", action="store_true", help="forget their steps, so that these are done again")
+        add("--fresh", action="store_true", help="forget their steps, so that these run again")
         add = on_tasks(
             "cancel", "cancel tasks", "Running ones are asked to stop; dependents follow their policy."
         )
@@ -233,7 +235,7 @@ class Parser:
             metavar="AGE",
             type=_duration,
             required=True,
-            help="ended so long ago, such as 30d",
+            help="ended at least this long ago, such as 30d",
         )
         add(
             "--status",
@@ -243,16 +245,16 @@ class Parser:
             help="completed (default), failed or cancelled; may be repeated",
         )
         add("--compact", action="store_true", help="shrink the file afterwards")
-        add("-n", "--dry-run", action="store_true", help="only tell what would change")
+        add("-n", "--dry-run", action="store_true", help="only show what would change")
 
     def _add_run(self) -> None:
         run = self._add(
             "run",
             "run the shell jobs of a TOML file",
-            "Run the same command again after any interruption: finished jobs stay finished and the rest goes on.",
+            "Run the same command again after any interruption: finished jobs stay finished and the rest continues.",
             _RUN_EPILOG,
         )
-        add, slots = run.add_argument, _number(1, MOST_JOBS)
+        add, slots = run.add_argument, _number(1, MAX_JOBS)
         self._add_path(run, "file", "JOBS.toml", "the jobs; - reads standard input")
         add("jobs", metavar="JOB", nargs="*", default=[], help="only these jobs and what they need")
         self._add_path(
@@ -267,9 +269,9 @@ class Parser:
             dest="slots",
             metavar="N",
             type=slots,
-            help="the most jobs at a time (default: the number of processors)",
+            help="run at most N jobs at a time (default: the number of processors)",
         )
-        add("-n", "--plan", action="store_true", help="only tell which jobs would run")
+        add("-n", "--plan", action="store_true", help="only show which jobs would run")
         mode = run.add_mutually_exclusive_group().add_argument
         mode("--retry", action="store_true", help="also run the jobs that failed or were cancelled")
         mode("--again", action="store_true", help="begin a new run if the last one has finished")
@@ -342,6 +344,6 @@ def _duration(text: str) -> timedelta:
         raise argparse.ArgumentTypeError(
             f"must be a number with a unit, such as 30s, 10m, 1h30m or 7d, not {text!r}"
         )
-    if seconds > _LONGEST.total_seconds():
+    if seconds > _MAX_DURATION.total_seconds():
         raise argparse.ArgumentTypeError("must be at most 100 years")
     return timedelta(seconds=seconds)

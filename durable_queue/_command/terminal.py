@@ -36,7 +36,7 @@ class Terminal:
     """What an output stream can show.
 
     Attributes:
-        width: the number of columns; None if the stream is no terminal.
+        width: the number of columns; None if the stream is not a terminal.
         height: the number of rows.
         has_colour: whether to use colour.
         can_redraw: whether escape sequences move the cursor.
@@ -62,15 +62,15 @@ class Terminal:
         return cls(max(20, columns or 80), rows or 24, has_colour, has_escapes)
 
     def paint(self, text: str, style: str) -> str:
-        """Return a text in a style: a colour, ``bold``, ``dim``, or a status such as ``failed``. Cut or wrap first."""
+        """Return text in a style: a colour, ``bold``, ``dim``, or a status such as ``failed``. Cut or wrap first."""
         return f"\x1b[{_STYLES[style]}m{text}\x1b[0m" if self.has_colour and style in _STYLES else text
 
     def fit(self, text: str) -> str:
-        """Return a text cut to one row."""
+        """Return a string cut to one row."""
         return text if self.width is None else cut(text, self.width)
 
     def wrap(self, text: str, indent: str = "") -> list[str]:
-        """Return the rows of a text, broken at spaces; `indent` precedes all but the first.
+        """Return the rows of a string, broken at spaces; `indent` precedes all but the first.
 
         A word that is longer than a row stays whole, so that a path or an id can be copied.
         """
@@ -87,7 +87,7 @@ class Terminal:
 
 
 def columns_of(text: str) -> int:
-    """Return how many columns a text without control characters takes."""
+    """Return how many columns a string without control characters takes."""
     if text.isascii():
         return len(text)
     spacing = (one for one in text if unicodedata.category(one) not in ("Mn", "Me", "Cf"))
@@ -95,7 +95,7 @@ def columns_of(text: str) -> int:
 
 
 def cut(text: str, width: int) -> str:
-    """Return a text of at most `width` columns, which ends with ``...`` if it was longer."""
+    """Return a string of at most `width` columns, which ends with ``...`` if it was longer."""
     if columns_of(text) <= width:
         return text
     kept = text[:width]
@@ -105,7 +105,7 @@ def cut(text: str, width: int) -> str:
 
 
 def pad(text: str, width: int) -> str:
-    """Return a text filled with spaces to `width` columns."""
+    """Return a string filled with spaces to `width` columns."""
     return text + " " * (width - columns_of(text))
 
 

@@ -45,7 +45,7 @@ MAX_POSITION = 64
 MAX_MEMBERS = 10
 """How many unfinished members of a group are explained one by one."""
 
-_UNPLANNED = "no program so far could tell when its schedule goes on; call schedule again"
+_UNPLANNED = "no program so far could compute the next run of its schedule; call schedule again"
 
 _RUN_STATE_REASONS = {
     RunState.IDLE: ReasonKind.QUEUE_IDLE,

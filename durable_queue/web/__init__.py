@@ -26,7 +26,7 @@ def dashboard(
     Args:
         queue: a `DurableQueue` of the server's event loop, or a `BlockingQueue`; started or not.
         allow_changes: whether visitors may retry, cancel, hold and release tasks.
-        show_payloads: whether they may see payloads, results, keys, progress messages and the texts of errors.
+        show_payloads: whether they may see payloads, results, keys, progress messages and error messages.
 
     Raises:
         TypeError: `queue` is not a queue, or an option is not a bool.

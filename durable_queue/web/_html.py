@@ -64,7 +64,7 @@ def _relative(ahead: timedelta) -> str:
 
 
 def _fit(text: str, width: int) -> str:
-    """Shorten a text in the middle to about so many narrow letters; the names in a fan differ at their ends."""
+    """Shorten a string in the middle to about so many narrow letters; the names in a fan differ at their ends."""
     text = _display.visible(text)
     sizes = [2 if unicodedata.east_asian_width(one) in "WF" else 1.3 if one.isupper() else 1 for one in text]
     if sum(sizes) <= width:

@@ -21,7 +21,7 @@ class Source(ABC):
     Attributes:
         title: what the page calls the queue.
         payload_option: the option that makes payloads visible.
-        asks_consumer: false if the last read put no question to a consumer in another process.
+        asks_consumer: false if the last read sent no query to a consumer in another process.
     """
 
     title = "durable-queue"

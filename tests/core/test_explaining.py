@@ -104,7 +104,7 @@ RUNNING = {"status": TaskStatus.RUNNING, "attempts": 1, "retry_policy": RETRY}
         (
             {**RUNNING, "cancel_requested": True},
             {"running": {"t"}},
-            "is running attempt 1 of 3, and its cancellation was requested.",
+            "is running attempt 1 of 3, and has been asked to stop.",
         ),
         (
             RUNNING,

@@ -20,8 +20,8 @@ ENVIRONMENT_PREFIX = "DURABLE_QUEUE_"
 
 POSIX_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
-MOST_RETRIES = 1_000_000
-NAME_LENGTH = 200
+MAX_RETRIES = 1_000_000
+MAX_NAME_LENGTH = 200
 
 _UNITS = {
     word: seconds
@@ -92,7 +92,7 @@ def suggestion(word: str, known: Iterable[str]) -> str:
 
 
 def parse_duration(text: str) -> float | None:
-    """Return the seconds of a text such as ``90 min`` or ``1h30m``, or None if it is invalid or ambiguous."""
+    """Return the seconds of a string such as ``90 min`` or ``1h30m``, or None if it is invalid or ambiguous."""
     text = text.strip()
     seconds, previous, position = 0.0, math.inf, 0
     while found := _DURATION_PART.match(text, position):
@@ -124,8 +124,8 @@ def _text(value: object) -> str:
 
 def _name(value: object) -> str:
     name = _text(value)
-    if len(name) > NAME_LENGTH:
-        raise BadValueError(f"must have at most {NAME_LENGTH} characters")
+    if len(name) > MAX_NAME_LENGTH:
+        raise BadValueError(f"must have at most {MAX_NAME_LENGTH} characters")
     # Not `str.isprintable`, which refuses joiners, all spaces but one, and characters that are newer than Python.
     if visible(name) != name:
         hidden = next(character for character in name if visible(character) != character)
@@ -244,7 +244,7 @@ JOB_KEYS: Mapping[str, Callable[[object], Any]] = {
     "needs": _names,
     "if_needed_fails": _policy,
     "priority": _integer(-(2**31), 2**31 - 1),
-    "retries": _integer(0, MOST_RETRIES),
+    "retries": _integer(0, MAX_RETRIES),
     "retry_delay": _duration,
     "timeout": _timeout,
     "cwd": _text,

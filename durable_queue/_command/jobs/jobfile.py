@@ -33,8 +33,8 @@ from durable_queue._display import quoted
 from durable_queue.tasks import DependencyFailurePolicy
 
 _SIZE_LIMIT = 64 * 2**20
-_MOST_MESSAGES = 20
-_MOST_COMPARISONS = 5000
+_MAX_MESSAGES = 20
+_MAX_COMPARISONS = 5000
 _FILE_KEYS = ("job", "shell", "limits")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _VARIABLE = re.compile(r"\$\w+|\$\{\w+\}" + (r"|%\w+%" if sys.platform == "win32" else ""))
@@ -159,7 +159,7 @@ def _located(path: Path, line: int | None, problem: str) -> str:
 def _messages(path: Path, lines: KeyLines, found: list[tuple[KeyPath, str]], kind: str) -> list[str]:
     ordered = sorted(((lines.line(at), text) for at, text in found), key=lambda each: each[0] or 0)
     prefix = "" if kind == "error" else f"{kind}: "
-    messages = [_located(path, line, prefix + text) for line, text in ordered[:_MOST_MESSAGES]]
+    messages = [_located(path, line, prefix + text) for line, text in ordered[:_MAX_MESSAGES]]
     if more := len(ordered) - len(messages):
         messages.append(f"{path}: and {more} more {kind}{'s' if more > 1 else ''}")
     return messages
@@ -221,7 +221,7 @@ class _Names:
 
     def suggestion(self, name: str) -> str:
         # Each suggestion compares all names, which is quadratic when every job has an error.
-        if name not in self._suggestions and len(self._suggestions) * len(self._names) < _MOST_COMPARISONS:
+        if name not in self._suggestions and len(self._suggestions) * len(self._names) < _MAX_COMPARISONS:
             self._suggestions[name] = suggestion(name, self._names)
         return self._suggestions.get(name, "")
 
@@ -261,7 +261,7 @@ class _Reader:
         if not self.errors:
             self._resolve_references()
         if not self.errors:
-            self._check_rings()
+            self._check_cycles()
             self._check_folders(first_run=first_run)
 
     def _value(self, at: KeyPath, subject: str, read: Callable[[object], Any], value: object) -> Any:
@@ -305,7 +305,9 @@ class _Reader:
             return
         if name in self.jobs:
             first = self._lines.line(("job", self._positions[name]))
-            self.errors.append(((*at, "name"), f"{label}: a job of this name stands on line {first} already"))
+            self.errors.append(
+                ((*at, "name"), f"{label}: there is already a job of this name on line {first}")
+            )
             return
         if isinstance(fields["run"], str):
             fields.setdefault("shell", shell)
@@ -351,7 +353,7 @@ class _Reader:
     def _resolve_references(self) -> None:
         jobs, limits = _Names(self.jobs), _Names(self.limits)
         for name, job in self.jobs.items():
-            needs = self._resolved(job, "needs", jobs, "is no job of this file")
+            needs = self._resolved(job, "needs", jobs, "is not a job of this file")
             uses = self._resolved(job, "uses", limits, "is not set under [limits]")
             if name in needs:
                 self.errors.append(self._about(job, "needs", "needs itself"))
@@ -371,14 +373,14 @@ class _Reader:
                 self.errors.append(self._about(job, key, problem))
         return tuple(dict.fromkeys(filter(None, found.values())))
 
-    def _check_rings(self) -> None:
+    def _check_cycles(self) -> None:
         try:
             graphlib.TopologicalSorter({job.name: job.needs for job in self.jobs.values()}).prepare()
         except graphlib.CycleError as error:
             # graphlib lists a cycle from dependency to dependent.
-            ring = " needs ".join(quoted(name) for name in reversed(error.args[1]))
+            cycle = " needs ".join(quoted(name) for name in reversed(error.args[1]))
             at = ("job", self._positions[error.args[1][-1]], "needs")
-            self.errors.append((at, f"job {ring}: a ring can never start"))
+            self.errors.append((at, f"job {cycle}: jobs in a cycle can never start"))
 
     def _check_folders(self, *, first_run: bool) -> None:
         # Any job that starts may make the folder of another, and a retry may wait for a drive to be mounted.
@@ -405,5 +407,5 @@ def _gives_lines_to_cmd(job: Job) -> bool:
 
 
 def _describe_escape(key: str, character: str) -> str:
-    cure = r"to keep a backslash, write the text in single quotes, as in 'D:\new'"
+    cure = r"to keep a backslash, write the string in single quotes, as in 'D:\new'"
     return f"{key} contains the control character {quoted(character)}; {cure}"

@@ -16,7 +16,7 @@ from durable_queue_sqlite._file.owner import create_file, create_folder
 
 _PLAIN = re.compile(r"[a-z0-9_-]+(?:\.[a-z0-9_-]+)*")
 _RESERVED = re.compile(r"(?:con|prn|aux|nul|com\d|lpt\d)(?:\..*)?")
-_LONGEST = 80
+_MAX_NAME_LENGTH = 80
 _TAIL_BYTES = 64 * 1024
 _BEGIN_MARK = re.compile(r"^--- [\d-]+ [\d:]+ attempt \d+ of \d+.*\n?", re.MULTILINE)
 _BEGIN_BYTES = re.compile(rb"--- \d{4}-\d\d-\d\d \d\d:\d\d:\d\d attempt (\d{1,10}) of ")
@@ -31,9 +31,9 @@ def log_name(name: str) -> str:
     and gets a digest after ``~``, which no plain name contains. So names that differ in case only do
     not collide where the file system ignores case.
     """
-    if _PLAIN.fullmatch(name) and not _RESERVED.fullmatch(name) and len(name) <= _LONGEST:
+    if _PLAIN.fullmatch(name) and not _RESERVED.fullmatch(name) and len(name) <= _MAX_NAME_LENGTH:
         return f"{name}.log"
-    kept = re.sub(r"[^a-z0-9_-]+", "-", name.lower())[:_LONGEST].strip("-")
+    kept = re.sub(r"[^a-z0-9_-]+", "-", name.lower())[:_MAX_NAME_LENGTH].strip("-")
     digest = hashlib.sha256(name.encode()).hexdigest()[:12]
     return f"{kept}~{digest}.log"
 

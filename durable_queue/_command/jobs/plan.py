@@ -1,6 +1,6 @@
 """Compare a jobs file with its stored run, and decide which jobs run. Nothing is written here.
 
-All tasks of a file are in one group. A job that has to run anew gets a task with a higher revision, which supersedes
+All tasks of a file are in one group. A job that has to run again gets a task with a higher revision, which supersedes
 the old one as soon as it is stored.
 """
 
@@ -233,7 +233,7 @@ class Plan:
         file: the jobs file.
         run: its stored run.
         selected: the names of the jobs that may run, in the order of the file.
-        starts_over: whether all of them run anew.
+        starts_over: whether all of them run again.
         actions: for every job of the file, selected or not; a job follows those that it needs.
         reasons: why a job needs a new task.
         to_run: the selected jobs that will run.

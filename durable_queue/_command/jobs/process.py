@@ -16,7 +16,7 @@ from typing import IO
 from durable_queue._command.jobs.process_tree import Command, ProcessTree
 from durable_queue._command.jobs.start_errors import describe_start_error
 
-_MOST_DESCRIPTORS = 64
+_MAX_DESCRIPTORS = 64
 """How many children are watched through a file descriptor; the logs need the other descriptors."""
 
 
@@ -79,7 +79,7 @@ class Processes:
         left: int | None = 0
         exited = None
         try:
-            exited = _watch(tree.root, by_descriptor=self.count <= _MOST_DESCRIPTORS)
+            exited = _watch(tree.root, by_descriptor=self.count <= _MAX_DESCRIPTORS)
             async with asyncio.timeout(None if timeout is None else timeout.total_seconds()):
                 await exited.wait()
             left = tree.count_to_end()

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import IO, Any
 
 Command = tuple[str, ...] | str
-"""A program and its arguments, or a text for the system's shell."""
+"""A program and its arguments, or a string for the system's shell."""
 
 _LOOK_INTERVAL = 0.02
 _KILL_PATIENCE = 0.3

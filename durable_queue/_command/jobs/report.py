@@ -29,8 +29,8 @@ from durable_queue.events import (
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskFailure, TaskStatus, kind_of
 
 _STORAGE_REPEAT = timedelta(minutes=1)
-_MOST_NAMED = 3
-_MOST_TAILS = 10
+_MAX_NAMED = 3
+_MAX_TAILS = 10
 _TAIL_LINES = 10
 _TAIL_COLUMNS = 500
 _NAME_COLUMNS = 30
@@ -47,7 +47,7 @@ class _Ending:
     def lines(self, names: Sequence[str], at: datetime | None) -> list[Line]:
         """Return a line for each job, or one for all if they are many."""
         reason = self.reason if self.cause is None else f"because of {self.cause}"
-        if len(names) <= _MOST_NAMED:
+        if len(names) <= _MAX_NAMED:
             return [Line(self.word, f"{name}: {reason}", at) for name in names]
         joint = ": " if self.cause is None else f" {self.word} "
         return [Line(self.word, f"{describe_count(len(names), 'job')}{joint}{reason}", at)]
@@ -131,7 +131,7 @@ class Report:
         lines += _lines(others, None)
         for position, (name, task) in enumerate(failed):
             lines.append(self._failed(name, task.attempts, task.last_failure, None))
-            if position >= len(failed) - _MOST_TAILS:
+            if position >= len(failed) - _MAX_TAILS:
                 lines += [
                     Quote(cut(line, _TAIL_COLUMNS)) for line in last_output(self._logs[name], _TAIL_LINES)
                 ]
@@ -166,7 +166,7 @@ def describe_progress(done: int, total: int, running: Sequence[StoredTask]) -> s
     now = datetime.now(UTC)
     names = [
         f"{job_name(task)} ({describe_duration(now - (task.started_at or task.updated_at))})"
-        for task in running[:_MOST_NAMED]
+        for task in running[:_MAX_NAMED]
     ]
     more = ", ..." if len(running) > len(names) else ""
     return f"{done}/{total} done" + (f", {len(running)} running: {', '.join(names)}{more}" if running else "")

@@ -64,7 +64,7 @@ STOP_GRACE = timedelta(seconds=2)
 
 _POLL_SECONDS = 0.5
 _LOST_SECONDS = 30
-_MOST_HOLDS_SHOWN = 20
+_MAX_HOLDS_SHOWN = 20
 _OUTCOMES = {
     TaskCompleted: TaskStatus.COMPLETED,
     TaskFailed: TaskStatus.FAILED,
@@ -93,7 +93,7 @@ def run_file(
         jobs: run only these jobs and those that they need.
         plan: only print what would run.
         retry: run failed and cancelled jobs too.
-        again: run all jobs anew if the last run has finished.
+        again: run all jobs again if the last run has finished.
 
     Returns:
         The exit status.
@@ -271,13 +271,13 @@ class _Call:
         store = RunStore(queue, self._file, self._database, runner)
         before = await find_run(queue, self._file, self._database)
         try:
-            await self._claim(queue, before)
+            await self._take_lock(queue, before)
         except RefusedError:
             plan = self._plan(before)
             if plan.to_run:
                 raise
             return self._print_finished(plan)
-        # Another process may have changed the database before the claim.
+        # Another process may have changed the database before the consumer lock was taken.
         run = await find_run(queue, self._file, self._database)
         await self._refuse_others(queue, run)
         plan = self._plan(run)
@@ -298,10 +298,10 @@ class _Call:
         # A signal closes the first queue, so this takes a second. After an error the next call releases them.
         with suppress(RefusedError, *_DATABASE_ERRORS):
             async with self._open(SqliteQueueStorage(self._database, shared=None)) as queue:
-                await self._claim(queue, await find_run(queue, self._file, self._database))
+                await self._take_lock(queue, await find_run(queue, self._file, self._database))
                 await release_others(queue, await find_run(queue, self._file, self._database), self._journal)
 
-    async def _claim(self, queue: DurableQueue, run: Run) -> None:
+    async def _take_lock(self, queue: DurableQueue, run: Run) -> None:
         await self._refuse_others(queue, run)
         try:
             await queue.start(paused=True)
@@ -344,7 +344,7 @@ class _Call:
     async def _work(self, queue: DurableQueue, run: Run) -> None:
         """Run the jobs until all have ended or a signal stops them; stop the queue."""
         self._learn_names(run)
-        # All tasks may end in one step, and the buffer must hold their events.
+        # All tasks may end in one transaction, and the buffer must hold their events.
         with queue.subscribe(*_SHOWN, buffer=2 * len(run.tasks) + 1000) as events:
             follower = asyncio.create_task(self._follow(events, run))
             stop = asyncio.create_task(self.signals.wait())
@@ -417,7 +417,7 @@ class _Call:
 
     async def _print_holds(self, queue: DurableQueue, run: Run, shown: set[str]) -> set[str]:
         """Print the held jobs that the run waits for, unless they are in `shown`; return their names."""
-        tasks = await queue.get_tasks(only_held=True, limit=_MOST_HOLDS_SHOWN + len(run.record.own_holds))
+        tasks = await queue.get_tasks(only_held=True, limit=_MAX_HOLDS_SHOWN + len(run.record.own_holds))
         held = {self._names[task.id] for task in tasks if task.id in self._remaining}
         for name in sorted(held - shown):
             task = name if can_be_pasted(name) and not name.startswith("-") else run.record.jobs[name].id

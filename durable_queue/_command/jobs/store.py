@@ -17,7 +17,7 @@ from durable_queue._command.jobs.logs import delete_log, log_name, rotate_log
 from durable_queue._command.jobs.plan import Action, Plan, Run, digest, read_run
 from durable_queue._command.jobs.stored_run import JOB_TYPE, job_name, log_folder, storable
 
-_LONGEST_TYPE = 200
+_MAX_TYPE_LENGTH = 200
 _BATCH = 500
 
 
@@ -159,14 +159,14 @@ async def release_others(queue: DurableQueue, run: Run, journal: Journal) -> Non
     journal.write(run.group, run.record)
 
 
-async def _for_each(verb: Callable[[str], Awaitable[object]], ids: list[str]) -> None:
+async def _for_each(method: Callable[[str], Awaitable[object]], ids: list[str]) -> None:
     # Concurrent calls share a transaction.
     for start in range(0, len(ids), _BATCH):
-        await asyncio.gather(*map(verb, ids[start : start + _BATCH]))
+        await asyncio.gather(*map(method, ids[start : start + _BATCH]))
 
 
 def _type_of(job: Job) -> str:
     uses = "+".join(sorted(job.uses))
-    if len(uses) > _LONGEST_TYPE or any("+" in name for name in job.uses):
+    if len(uses) > _MAX_TYPE_LENGTH or any("+" in name for name in job.uses):
         uses = hashlib.sha256(ascii(sorted(job.uses)).encode()).hexdigest()[:16]
     return f"{JOB_TYPE}:{uses}" if uses else JOB_TYPE

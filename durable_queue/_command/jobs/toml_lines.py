@@ -134,7 +134,7 @@ def _unclosed_string(text: str) -> int | None:
 def _cause(message: str, line: str, index: int) -> str | None:
     unclosed = message.startswith(("Unterminated", "Expected \"'")) or message.endswith(r"character '\n'")
     if re.search(r"hex value|Unescaped|Escaped", message) or _ESCAPE.findall(line).count(r"\"") % 2:
-        return r"a backslash begins an escape here; write the text in single quotes, as in 'C:\Users'"
+        return r"a backslash begins an escape here; write the string in single quotes, as in 'C:\Users'"
     if unclosed:
         marks = [character for character in line if _is_quotation_mark(character)]
         return _misplaced(marks[-1]) if marks else "a string of this line has no closing quotation mark"
@@ -171,9 +171,11 @@ def _foreign_syntax(message: str, line: str, index: int) -> str | None:
     if line[index:].startswith(":"):
         return "write key = value, with = in place of the colon"
     if re.search(r"""[=\[,]\s*(?:[\w./~$-]+\s*)?$""", line[:index]) and re.match(r"[\w./~$-]", line[index:]):
-        return 'text and durations need quotation marks, as in "10m"'
+        return 'strings and durations need quotation marks, as in "10m"'
     if message == "Unclosed array":
         return "a comma or the closing ] is missing"
     if line[:index].endswith(('"', "'")) and line[index:].strip(" ,"):
-        return "the string ends before this column; write a text that has quotation marks between ''' and '''"
+        return (
+            "the string ends before this column; write a string that has quotation marks between ''' and '''"
+        )
     return None

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 import attrs
 
 from durable_queue import StorageError, StoredTask, TaskStatus
-from durable_queue._command.operate.output import MOST_NAMED, cause_id, state_of
+from durable_queue._command.operate.output import MAX_NAMED, cause_id, state_of
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._ordering import order_key
 from durable_queue.tasks import kind_of
@@ -18,10 +18,10 @@ from durable_queue.tasks import kind_of
 SAMPLE = 500
 """How many tasks of each status are counted."""
 
-MOST_SEARCHED = 3000
+MAX_SEARCHED = 3000
 """How many tasks of each status are searched for further causes."""
 
-_MOST_TYPES = 100
+_MAX_TYPES = 100
 
 
 @attrs.define
@@ -52,13 +52,13 @@ class Search:
         found += [task for task in roots.values() if state_of(task) in ("failed", "cancelled")]
         return {task.id: task for task in found}
 
-    async def questions(self) -> list[StoredTask]:
+    async def to_ask_about(self) -> list[StoredTask]:
         """Return the tasks to ask the consumer about: a running one, and a handed-off and a ready one of each type."""
         file, now = self._file, datetime.now(UTC)
         try:
             types = sorted(await file.storage.get_ready_types(now))
-            if len(types) > _MOST_TYPES and not self.is_deep:
-                types, self.is_complete = types[:_MOST_TYPES], False
+            if len(types) > _MAX_TYPES and not self.is_deep:
+                types, self.is_complete = types[:_MAX_TYPES], False
             ready = [task for one in types for task in await file.storage.get_ready(now, 1, types=[one])]
         except StorageError as error:
             if error.kind != "denied":
@@ -88,7 +88,7 @@ class Search:
         """Return one task for each cause that occurs only after the first page of a status."""
         seen, examples, count = set(map(_cause_key, page)), [], len(page)
         while len(page) == SAMPLE:
-            if count >= MOST_SEARCHED and not self.is_deep:
+            if count >= MAX_SEARCHED and not self.is_deep:
                 self.is_complete = False
                 break
             page = await self._file.page([page[-1].status], newest_first=True, limit=SAMPLE, after=page[-1])
@@ -119,7 +119,7 @@ def _cause_key(task: StoredTask) -> tuple[str, str, str | None]:
 
 
 def category_of(task: StoredTask) -> str:
-    """Return a task's state, told apart by what mends it."""
+    """Return a task's state, told apart by what fixes it."""
     state = state_of(task)
     if cause_id(task):
         return "ended by a dependency"
@@ -145,5 +145,5 @@ def by_cause(tasks: Mapping[str, StoredTask]) -> list[list[StoredTask]]:
     for key in sorted(
         kinds, key=lambda key: key[0] not in ("held", "parked", "failed", "expired", "ended by a dependency")
     ):
-        causes += [kinds[key]] if len(kinds[key]) > MOST_NAMED else [[task] for task in kinds[key]]
+        causes += [kinds[key]] if len(kinds[key]) > MAX_NAMED else [[task] for task in kinds[key]]
     return causes

@@ -34,7 +34,7 @@ _T = TypeVar("_T")
 _BATCH = 500
 """How many calls are made at once; they share the consumer's polls and writes."""
 
-_MOST_ROWS = 20
+_MAX_ROWS = 20
 
 
 async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
@@ -71,9 +71,9 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
     elif options.dry_run:
         out.say(f"would retry {count}")
     elif held := await held_among(file, changed):
-        which = f"the first {_MOST_ROWS}" if len(held) > _MOST_ROWS else "it" if len(held) == 1 else "them"
+        which = f"the first {_MAX_ROWS}" if len(held) > _MAX_ROWS else "it" if len(held) == 1 else "them"
         out.say(f"retried {count}; still held: {describe_count(len(held), file.noun)}. To release {which}:")
-        out.command(await file.command_on("release", held[:_MOST_ROWS]))
+        out.command(await file.command_on("release", held[:_MAX_ROWS]))
     else:
         await _say_what_follows(file, options, out, f"{count} will run", changed, is_consumed=is_consumed)
     return await _warn_of(file, refused)
@@ -128,10 +128,10 @@ async def hold_or_release(file: QueueFile, options: Namespace, out: Output) -> i
         tasks, group = [task async for task in held if task.hold_reason == "requested"], None
 
     async def call(queue: DurableQueue | Preview, at_once: int) -> tuple[int, dict[str, Exception]]:
-        verb = queue.hold if is_hold else queue.release
+        method = queue.hold if is_hold else queue.release
         if group is not None:
-            return await verb(group=group), {}
-        answers, refused = await _call_each(verb, [task.id for task in tasks], at_once=at_once)
+            return await method(group=group), {}
+        answers, refused = await _call_each(method, [task.id for task in tasks], at_once=at_once)
         return sum(answers.values()), refused
 
     preview = file.queue.preview()
@@ -225,7 +225,7 @@ async def _report(
                 "dryRun": options.dry_run,
             }
         )
-    shown = changed if options.dry_run else [] if options.group else changed[:_MOST_ROWS]
+    shown = changed if options.dry_run else [] if options.group else changed[:_MAX_ROWS]
     related = await file.storage.get_many(related_ids(shown)) | after
 
     def outcome(task: StoredTask) -> str:
@@ -281,8 +281,8 @@ async def _with_names(file: QueueFile, task_id: str, error: Exception) -> str:
 
 
 async def _warn_of(file: QueueFile, refused: Mapping[str, Exception]) -> int:
-    for task_id in list(refused)[:_MOST_ROWS]:
+    for task_id in list(refused)[:_MAX_ROWS]:
         warn(await _with_names(file, task_id, refused[task_id]))
-    if len(refused) > _MOST_ROWS:
-        warn(f"and {len(refused) - _MOST_ROWS:,} more refused")
+    if len(refused) > _MAX_ROWS:
+        warn(f"and {len(refused) - _MAX_ROWS:,} more refused")
     return int(bool(refused))

@@ -19,16 +19,16 @@ from durable_queue._command.operate.shell_jobs import (
 from durable_queue._display import visible
 from durable_queue._ordering import order_key
 
-MOST_TASKS = 10_000
+MAX_TASKS = 10_000
 """The most tasks that are drawn without TASK or ``--group``."""
 
-MOST_CHOSEN = 100_000
+MAX_CHOSEN = 100_000
 """The most tasks that are drawn at all."""
 
-_MOST_SIMILAR = 3
+_MAX_SIMILAR = 3
 """More siblings than this are folded if they have no names, or names that differ only in numbers."""
 
-_MOST_SIBLINGS = 20
+_MAX_SIBLINGS = 20
 """More siblings than this are folded whatever their names."""
 
 _FILLS = {"completed": "#c8e6c9", "failed": "#ffcdd2", "cancelled": "#ffe0b2", "running": "#b3e5fc"}
@@ -65,7 +65,7 @@ async def graph(file: QueueFile, options: Namespace, out: Output) -> int:
         chosen = None if options.task is None else await file.find(options.task)
         if chosen is not None:
             tasks = await _around(file, chosen)
-        elif (total := sum((await file.counts()).values())) > (MOST_CHOSEN if options.group else MOST_TASKS):
+        elif (total := sum((await file.counts()).values())) > (MAX_CHOSEN if options.group else MAX_TASKS):
             raise CommandError(
                 f"{total:,} {file.noun}s are too many to draw; name a task or a smaller group:",
                 file.command("graph", "TASK"),
@@ -97,9 +97,9 @@ async def _around(file: QueueFile, task: StoredTask) -> dict[str, StoredTask]:
             else:
                 ids = set(await file.storage.get_dependent_ids(level))
             ids = {one for one in ids if one not in found}
-            if len(found) + len(ids) > MOST_CHOSEN:
+            if len(found) + len(ids) > MAX_CHOSEN:
                 raise CommandError(
-                    f"more than {MOST_CHOSEN:,} tasks are connected to {name_of(task)}; name another task"
+                    f"more than {MAX_CHOSEN:,} tasks are connected to {name_of(task)}; name another task"
                 )
             level = await file.storage.get_many(ids)
             found |= level
@@ -133,8 +133,8 @@ def _split(siblings: list[StoredTask]) -> list[list[StoredTask]]:
         by_name[re.sub(r"\d+", "0", given_name(task) or "")].append(task)
     parts = []
     for similar in by_name.values():
-        parts += [similar] if len(similar) > _MOST_SIMILAR else [[task] for task in similar]
-    return [siblings] if len(parts) > _MOST_SIBLINGS else parts
+        parts += [similar] if len(similar) > _MAX_SIMILAR else [[task] for task in similar]
+    return [siblings] if len(parts) > _MAX_SIBLINGS else parts
 
 
 def _tree(nodes: Sequence[_Node], deepest: int) -> Iterator[Row]:

@@ -35,7 +35,7 @@ from durable_queue._display import describe_time, short_id, visible
 from durable_queue._ordering import order_key
 from durable_queue.tasks import format_instant
 
-_MOST_NEIGHBOURS = 10
+_MAX_RELATED = 10
 _COLUMNS = ("id", "type", "name", "status", "attempts", "created_at", "ended_at", "error_type")
 _PAYLOAD_COLUMNS = ("payload", "result", "error")
 
@@ -67,7 +67,7 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
             (
                 StateCell(state_of(task)),
                 name,
-                f"{task.attempts}/{_most_attempts(task)}",
+                f"{task.attempts}/{_max_attempts(task)}",
                 describe_time(task.updated_at),
                 note,
             )
@@ -98,26 +98,26 @@ async def _newest(file: QueueFile, options: Namespace) -> list[StoredTask]:
 
 
 async def show(file: QueueFile, options: Namespace, out: Output) -> int:
-    """Print one task with its neighbours and attempts."""
+    """Print one task with its dependencies, dependents and attempts."""
     async with file.storage.snapshot():
         task = await file.find(options.task)
         dependents = sorted(await file.storage.get_dependent_ids([task.id]))
-        ids = {*task.depends_on[:_MOST_NEIGHBOURS], *dependents[:_MOST_NEIGHBOURS], *related_ids([task])}
+        ids = {*task.depends_on[:_MAX_RELATED], *dependents[:_MAX_RELATED], *related_ids([task])}
         related = await file.storage.get_many(ids)
         steps = await file.storage.get_step_names(task)
 
-    def neighbours(ids: Sequence[str]) -> str:
+    def with_states(ids: Sequence[str]) -> str:
         names = [
             f"{name_of(related[one])} ({state_of(related[one])})"
             if one in related
             else f"{short_id(one)} (deleted)"
-            for one in ids[:_MOST_NEIGHBOURS]
+            for one in ids[:_MAX_RELATED]
         ]
-        return some_of(names, len(ids), _MOST_NEIGHBOURS)
+        return some_of(names, len(ids), _MAX_RELATED)
 
     since = f" {'at' if task.status.is_terminal else 'since'} {describe_time(task.updated_at)}"
     if task.attempts:
-        since += f", attempt {task.attempts} of {_most_attempts(task)}"
+        since += f", attempt {task.attempts} of {_max_attempts(task)}"
     has_own_failure = task.status is TaskStatus.FAILED and not cause_id(task)
     note = out.note(task, related, has_consumer=await file.queue.consumer() is not None)
     group = f", group {task.group}" if task.group and not is_job(task) else ""
@@ -133,9 +133,9 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         ("report due", describe_time(task.hand_off_deadline) if task.hand_off_deadline else ""),
         ("schedule", task.schedule.name if task.schedule else ""),
         ("interruptions", str(task.interruptions or "")),
-        ("needs", neighbours(task.depends_on)),
-        ("needed by", neighbours(dependents)),
-        ("steps done", some_of(steps, most=_MOST_NEIGHBOURS)),
+        ("needs", with_states(task.depends_on)),
+        ("needed by", with_states(dependents)),
+        ("steps done", some_of(steps, most=_MAX_RELATED)),
         *_attempts(task, out),
         ("log", str(log_of(task, file.database) or "") if task.attempts else ""),
     ]
@@ -163,7 +163,7 @@ def _attempts(task: StoredTask, out: Output) -> Iterator[tuple[str, str]]:
             yield title, f"{describe_time(failure.failed_at)}  {out.error_of(task, failure)}"
 
 
-def _most_attempts(task: StoredTask) -> int:
+def _max_attempts(task: StoredTask) -> int:
     return max(task.attempts, task.retry_policy.max_attempts)
 
 

@@ -37,7 +37,7 @@ async def log(file: QueueFile, options: Namespace, out: Output) -> int:
     path = log_of(task, file.database)
     if path is None:
         raise CommandError(
-            f"{name_of(task)} is no shell job, so it has no log. Its error and result:",
+            f"{name_of(task)} is not a shell job, so it has no log. Its error and result:",
             await file.command_on("show", [task.id], "--payload"),
         )
     goes_on = options.follow and not task.status.is_terminal

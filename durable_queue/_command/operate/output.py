@@ -36,7 +36,7 @@ STATUSES = {
 }
 """The statuses by the words that the commands take and print."""
 
-MOST_NAMED = 3
+MAX_NAMED = 3
 """How many tasks an enumeration names."""
 
 _WORDS = {status: word for word, status in STATUSES.items()}
@@ -228,7 +228,7 @@ def describe_needs(task: StoredTask, related: Mapping[str, StoredTask]) -> str:
     )
 
 
-def some_of(names: Sequence[str], total: int = 0, most: int = MOST_NAMED) -> str:
+def some_of(names: Sequence[str], total: int = 0, most: int = MAX_NAMED) -> str:
     """Return ``a, b, c and 7 more``; `total` counts also those that `names` leaves out."""
     more = (total or len(names)) - len(names[:most])
     return ", ".join(names[:most]) + (f" and {more:,} more" if more else "")

@@ -40,7 +40,7 @@ _T = TypeVar("_T")
 PAGE = 200
 
 MIN_SUFFIX = 4
-"""The shortest end of an id that names a task; a shorter text could match by accident."""
+"""The shortest end of an id that names a task; a shorter one could match by accident."""
 
 _ESCAPE = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u[02][0-9a-f]{3})")
 
@@ -55,7 +55,7 @@ class _Rehearsal(ReadOnlySqliteStorage):
     would_change = False
 
     async def acquire_consumer(self) -> None:
-        """Take no claim."""
+        """Take no lock."""
 
     async def apply(self, changes: Sequence[Change]) -> None:
         self.would_change = True
@@ -247,21 +247,21 @@ class QueueFile:
         """Return whether FILE is a jobs file that was modified after an instant."""
         return self.is_jobs_file and self.path.exists() and self.path.stat().st_mtime > instant.timestamp()
 
-    def command(self, verb: str, *words: str) -> str:
+    def command(self, name: str, *words: str) -> str:
         """Return a command line for this file."""
-        return command_line(verb, _argument(self.path), *map(visible, words))
+        return command_line(name, _argument(self.path), *map(visible, words))
 
-    async def command_on(self, verb: str, ids: Iterable[str], *options: str) -> str:
+    async def command_on(self, name: str, ids: Iterable[str], *options: str) -> str:
         """Return a command line for exactly these tasks: by name where that is unique, else by the whole id."""
         words = []
         for task_id in ids:
             task = await self.queue.get_task(task_id)
-            name = (given_name(task) or "") if task else ""
-            is_unique = can_be_pasted(name) and [one.id for one in await self._matches(name)] == [task_id]
-            words.append(name if is_unique else task_id)
+            given = (given_name(task) or "") if task else ""
+            is_unique = can_be_pasted(given) and [one.id for one in await self._matches(given)] == [task_id]
+            words.append(given if is_unique else task_id)
         if any(word.startswith("-") for word in words):
-            return command_line(verb, *options, "--", _argument(self.path), *map(visible, words))
-        return self.command(verb, *words, *options)
+            return command_line(name, *options, "--", _argument(self.path), *map(visible, words))
+        return self.command(name, *words, *options)
 
     def run_command(self, task: StoredTask) -> str | None:
         """Return the command line that runs a job, or None for a task of a program."""

@@ -102,7 +102,7 @@ async def backup(file: QueueFile, options: Namespace, out: Output) -> int:
 
 
 async def purge(file: QueueFile, options: Namespace, out: Output) -> int:
-    """Delete old tasks that have ended, and tell which statuses were not chosen."""
+    """Delete old tasks that have ended, and print which statuses were not chosen."""
     statuses = [TaskStatus(word) for word in dict.fromkeys(options.status or ["completed"])]
     newest, runs = await file.page(newest_first=True, limit=1), Journal(file.database).path
     if newest and not runs.exists() and (run := file.run_command(newest[0])):

@@ -1,4 +1,4 @@
-"""The command `why`: the library's explanations, each with the command that mends the task."""
+"""The command `why`: the library's explanations, each with the command that fixes the task."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ from durable_queue._display import describe_count, describe_explanation, describ
 from durable_queue._sentences import Style, named_ids
 from durable_queue.tasks import ACTIVE_STATUSES
 
-MOST_CAUSES = 10
+MAX_CAUSES = 10
 
-_MOST_ARGUMENTS = 20
+_MAX_ARGUMENTS = 20
 
 _FOR_THE_PROGRAM = {
     ReasonKind.PARKED: "Start a version of the program that can run it.",
@@ -180,12 +180,12 @@ class _Examiner:
     async def everything(self, search: Search) -> list[_Finding]:
         """Print the counts, and return a finding for each cause; those with a command come last."""
         file, out = self.file, self.out
-        asked = await search.questions() if self._can_ask else []
+        asked = await search.to_ask_about() if self._can_ask else []
         answers, tasks, counts = await asyncio.gather(
             asyncio.gather(*map(self._ask, asked)), search.stored(), file.counts()
         )
         findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
-        # The file tells all about a hand-off, unless it is stuck.
+        # The stored state explains a hand-off, unless it is stuck.
         findings = [one for one in findings if one.is_stuck or category_of(one.task) != "handed off"]
         for finding in findings:
             if category_of(finding.task) == "handed off":
@@ -196,10 +196,10 @@ class _Examiner:
                 ]
                 finding.stand_for([tasks.pop(one.id) for one in reversed(alike)] or [finding.task])
         causes, is_partial = by_cause(tasks), search.is_sampled
-        left_out = len(causes[MOST_CAUSES:]) + sum(one.is_stuck for one in findings)
-        findings = sorted(findings, key=lambda one: not one.is_stuck)[:MOST_CAUSES]
+        left_out = len(causes[MAX_CAUSES:]) + sum(one.is_stuck for one in findings)
+        findings = sorted(findings, key=lambda one: not one.is_stuck)[:MAX_CAUSES]
         left_out -= sum(one.is_stuck for one in findings)
-        for alike in causes[:MOST_CAUSES]:
+        for alike in causes[:MAX_CAUSES]:
             with suppress(TaskNotFoundError):
                 findings.append(await self._cause(alike, list(tasks.values()), is_partial=is_partial))
         if self._standstill and (unfinished := await file.page(ACTIVE_STATUSES, limit=1)):
@@ -249,15 +249,15 @@ class _Examiner:
             # It was cancelled on request.
             finding.is_stuck = False
         if len(alike) > 1 and finding.command is not None:
-            verb, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
+            action, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
             if kind in ("held", "failed") and first.type.isprintable():
-                finding.purpose = f"To {verb} all {kind} {self.file.noun}s of this type"
-                finding.command = self.file.command(verb, option, f"--type={first.type}")
+                finding.purpose = f"To {action} all {kind} {self.file.noun}s of this type"
+                finding.command = self.file.command(action, option, f"--type={first.type}")
             else:
-                named = [task.id for task in alike[:_MOST_ARGUMENTS]]
+                named = [task.id for task in alike[:_MAX_ARGUMENTS]]
                 amount = len(named) if is_partial or len(named) < len(alike) else "all"
-                finding.purpose = f"To {verb} {amount} of them"
-                finding.command = await self.file.command_on(verb, named)
+                finding.purpose = f"To {action} {amount} of them"
+                finding.command = await self.file.command_on(action, named)
         return finding
 
     async def _described(self, task: StoredTask, told: Explanation) -> _Finding:

@@ -122,8 +122,8 @@ def test_durations(write, text, expected):
         ("colour = 1", 'unknown key "colour"'),
         ('needs = "b"', 'needs must be a list of strings, such as ["b"]'),
         ("needs = [1]", "needs must be a list of strings"),
-        ('needs = ["b"]', 'needs "b", which is no job of this file'),
-        ('needs = ["A"]', 'needs "A", which is no job of this file; did you mean "a"?'),
+        ('needs = ["b"]', 'needs "b", which is not a job of this file'),
+        ('needs = ["A"]', 'needs "A", which is not a job of this file; did you mean "a"?'),
         ('needs = ["a"]', "needs itself"),
         ('if_needed_fails = "skip"', 'if_needed_fails must be "cancel", "fail" or "run"'),
         ("if_needed_fails = true", 'if_needed_fails must be "cancel", "fail" or "run"'),
@@ -288,7 +288,7 @@ def test_a_name_is_used_once(write):
     """The second job of a name is refused, with the line of the first."""
     content = '[[job]]\nname = "a"\nrun = ["x"]\n[[job]]\nname = "b"\nrun = ["x"]\n[[job]]\nrun = ["x"]\nname = "a"\n'
 
-    assert problems(write(content)) == ['jobs.toml:9: job "a": a job of this name stands on line 1 already']
+    assert problems(write(content)) == ['jobs.toml:9: job "a": there is already a job of this name on line 1']
 
 
 def test_a_ring_is_refused(write):
@@ -296,8 +296,8 @@ def test_a_ring_is_refused(write):
     (problem,) = problems(write(job("a", needs=["b"]) + job("b", needs=["c"]) + job("c", needs=["b"])))
 
     assert problem in (
-        'jobs.toml:8: job "b" needs "c" needs "b": a ring can never start',
-        'jobs.toml:12: job "c" needs "b" needs "c": a ring can never start',
+        'jobs.toml:8: job "b" needs "c" needs "b": jobs in a cycle can never start',
+        'jobs.toml:12: job "c" needs "b" needs "c": jobs in a cycle can never start',
     )
 
 

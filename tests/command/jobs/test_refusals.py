@@ -21,8 +21,8 @@ ONE_JOB = job("one", script("note('done', 'one')"))
     [
         ("[[job]]\nname = ", "jobs.toml:2: not valid TOML: Invalid value (column 8)"),
         (job("b", need=[]), 'jobs.toml:4: job "b": unknown key "need"; did you mean "needs"?'),
-        (job("b", needs=["c"]), 'jobs.toml:4: job "b": needs "c", which is no job of this file'),
-        (job("b") + job("b"), 'jobs.toml:5: job "b": a job of this name stands on line 1 already'),
+        (job("b", needs=["c"]), 'jobs.toml:4: job "b": needs "c", which is not a job of this file'),
+        (job("b") + job("b"), 'jobs.toml:5: job "b": there is already a job of this name on line 1'),
         (job("b", needs=["b"]), 'jobs.toml:4: job "b": needs itself'),
     ],
 )

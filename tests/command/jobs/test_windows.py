@@ -30,7 +30,7 @@ def test_several_lines_for_cmd_are_refused(bench, keys):
 def test_a_path_that_became_a_line_break_is_explained(bench):
     bench.write(job(run="copy a D:\new"))
 
-    assert "write the text in single quotes" in bench.run().refusal()
+    assert "write the string in single quotes" in bench.run().refusal()
 
 
 def test_blank_lines_around_a_command_and_lines_for_another_shell_run(bench):

@@ -214,7 +214,7 @@ def test_graph_folds_alike_tasks(cli, monkeypatch):
         "lint                  failed",
     ]
     assert cli("graph q.db --format mermaid").out.count(" --> ") == 5
-    monkeypatch.setattr("durable_queue._command.operate.graph.MOST_TASKS", 32)
+    monkeypatch.setattr("durable_queue._command.operate.graph.MAX_TASKS", 32)
     assert "33 tasks are too many" in cli("graph q.db").err
     assert [line.split()[0] for line in cli("graph q.db test-7").lines] == ["compile", "test-7", "package"]
     assert cli("graph q.db --group g").lines == ["package  cancelled"]

@@ -1,4 +1,4 @@
-"""`why` names the cause, and the command that it ends with mends the task."""
+"""`why` names the cause, and the command that it ends with fixes the task."""
 
 import asyncio
 import threading
@@ -183,7 +183,7 @@ def test_an_old_stuck_task_is_found_or_the_search_is_called_incomplete(cli, monk
     told = cli("why q.db")
     assert (told.status, told.advice) == (1, "retry q.db it")
 
-    monkeypatch.setattr("durable_queue._command.operate.causes.MOST_SEARCHED", 500)
+    monkeypatch.setattr("durable_queue._command.operate.causes.MAX_SEARCHED", 500)
     told = cli("why q.db")
     assert "Nothing is stuck" not in told.out
     assert "durable-queue why q.db --deep" in told.err

@@ -410,7 +410,7 @@ async def test_a_schedule_is_parked_while_its_next_time_is_unknown(queue, clock,
     await queue.drain()
     assert notes.ran == [(1.0, 1)]
     assert str(await queue.explain(stuck.task_id)).endswith(
-        "is parked: no program so far could tell when its schedule goes on; call schedule again."
+        "is parked: no program so far could compute the next run of its schedule; call schedule again."
     )
 
     mended = await queue.schedule("hourly", Work(1), cron="0 * * * *", expires_in=MINUTE)
