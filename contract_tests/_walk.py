@@ -34,7 +34,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue.changes import Change
+from durable_queue.changes import TaskChange
 from durable_queue.storage import Survey
 
 IDS = ("a", "b", "c", "d", "e", "f")
@@ -54,7 +54,7 @@ class Step:
     """One step of a walk: `save`, `update`, `delete`, `apply`, `ask` at another time, or `reopen`."""
 
     verb: str
-    changes: tuple[Change, ...] = ()
+    changes: tuple[TaskChange, ...] = ()
     now: datetime | None = None
 
     def __str__(self) -> str:
@@ -63,7 +63,7 @@ class Step:
         return f"{self.verb} {self.now or ', '.join(map(_text, self.changes))}".rstrip()
 
 
-def _text(change: Change) -> str:
+def _text(change: TaskChange) -> str:
     if isinstance(change, Delete):
         return f"Delete({change.task_id!r})"
     return f"{type(change).__name__}({_changed_fields(change.task)})"
@@ -98,7 +98,7 @@ def _draw_task(random: Random) -> StoredTask:
     )
 
 
-def _draw_change(random: Random, verb: str) -> Change:
+def _draw_change(random: Random, verb: str) -> TaskChange:
     if verb == "delete":
         return Delete(random.choice(IDS))
     return Save(_draw_task(random)) if verb == "save" else Update(_draw_task(random))

@@ -7,6 +7,7 @@ Importing this package loads neither aiosqlite nor pytest.
 
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.subscriptions import Subscription
+from durable_queue._util.exports import set_module
 from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad
 from durable_queue.blocking import BlockingQueue, BlockingSubscription
 from durable_queue.changes import Delete, Save, Update
@@ -75,7 +76,7 @@ from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
 from durable_queue.serialization import Task
 from durable_queue.signals import stop_on_signals
-from durable_queue.storage import QueueStorage
+from durable_queue.storage import Capability, ForwardingStorage, QueueStorage
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskFailure, TaskStatus
 
 __all__ = [
@@ -83,6 +84,7 @@ __all__ = [
     "AttemptDurations",
     "BlockingQueue",
     "BlockingSubscription",
+    "Capability",
     "ConcurrencyDecision",
     "ConcurrencyReason",
     "Consumer",
@@ -102,6 +104,7 @@ __all__ = [
     "Explanation",
     "ExplanationReason",
     "FakeQueueClock",
+    "ForwardingStorage",
     "GroupExplanation",
     "HandOffError",
     "HandOffExpiredError",
@@ -164,3 +167,5 @@ __all__ = [
     "Update",
     "stop_on_signals",
 ]
+
+set_module(__name__, BlockingSubscription, Subscription, TaskContext)

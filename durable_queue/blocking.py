@@ -17,7 +17,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, ove
 from durable_queue._blocking.events import BlockingSubscription as BlockingSubscription
 from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.context import TaskContext
-from durable_queue._engine.registry import RegisterOptions, handler_decorator
+from durable_queue._engine.calls.register import RegisterOptions, handler_decorator
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.fork import Process
 from durable_queue.adaptive import ConcurrencyDecision

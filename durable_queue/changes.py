@@ -7,6 +7,8 @@ from typing import NamedTuple, TypeAlias
 
 import attrs
 
+from durable_queue.capabilities import Answer as Answer
+from durable_queue.capabilities import ForgetSteps as ForgetSteps
 from durable_queue.errors import StorageError
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -102,5 +104,11 @@ class Delete:
     preconditions: Preconditions | None = attrs.field(default=None, kw_only=True, eq=False, repr=False)
 
 
-Change: TypeAlias = Save | Update | Delete
-"""One change in a call of `QueueStorage.apply`. Its `preconditions` are about the store before the whole call."""
+TaskChange: TypeAlias = Save | Update | Delete
+"""A change of one task; every storage takes these."""
+
+Change: TypeAlias = TaskChange | Answer | ForgetSteps
+"""One change in a call of `QueueStorage.apply`. Its `preconditions` are about the store before the whole call.
+
+`Answer` and `ForgetSteps` go only to a storage that declares the capability for them.
+"""

@@ -14,8 +14,6 @@ from collections.abc import Awaitable, Callable, Container
 from datetime import UTC, datetime, timedelta
 from typing import Protocol, TypeVar
 
-from durable_queue._util.loops import running_loop
-
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MAX_WAIT = timedelta(days=365)
 """The longest delay of any kind."""
@@ -323,6 +321,14 @@ class _Timer:
 
     def cancel(self) -> None:
         self._clock._timers.pop(self, None)  # noqa: SLF001  # a timer is a part of its clock
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that the caller runs in, or None."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 def _raise(errors: list[Exception]) -> None:

@@ -1,7 +1,5 @@
 """Run plain functions on a Dask cluster: ``queue.register(..., run_in=DaskRunner(address))``."""
 
-# ruff: noqa: SLF001 - a runner is a part of its queue
-
 from __future__ import annotations
 
 try:
@@ -19,14 +17,13 @@ from datetime import timedelta
 from typing import Any
 
 from durable_queue._engine.attempts.local import LocalBackend
-from durable_queue._engine.attempts.runner import Runner
+from durable_queue._engine.attempts.runner import Runner, RunnerHost
 from durable_queue._engine.registry import TaskType
 from durable_queue._runners.dask.call import pack, sendable
 from durable_queue._runners.dask.watch import Link, Watch
 from durable_queue._runners.importing import is_being_defined
 from durable_queue._util.checks import check_delay
 from durable_queue.health import RunState
-from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask
 
 __all__ = ["DaskRunner"]
@@ -58,7 +55,7 @@ class DaskRunner(Runner):
     def __repr__(self) -> str:
         return f"DaskRunner({self._options['address']!r})"
 
-    def check(self, queue: DurableQueue, task_type: TaskType) -> None:
+    def accept(self, host: RunnerHost, task_type: TaskType) -> None:
         """Accept a type; TypeError if its handler cannot be pickled, ValueError if this serves another queue."""
         handler = task_type.handler
         try:
@@ -70,26 +67,26 @@ class DaskRunner(Runner):
                 f"the handler of {task_type.name!r} cannot be pickled for the cluster; "
                 "make connections and locks inside it"
             ) from error
-        if self._link is None or self._link.queue.is_closed:
+        if self._link is None or self._link.host.is_closed:
             name = f"dask {self._options['address']} ({secrets.token_hex(3)})"
-            self._link = Link(queue, name, self._options, self._lost_after, self)
-            queue.add_gate(name, self._link.gate)
-        elif self._link.queue is not queue:
+            self._link = Link(host, name, self._options, self._lost_after, self)
+            host.add_gate(name, self._link.gate)
+        elif self._link.host is not host:
             raise ValueError("this DaskRunner serves another queue; make one for each queue")
         task_type.gates |= {self._link.name}
 
-    def start(self, queue: DurableQueue) -> None:
+    def start(self) -> None:
         """Connect, and watch the stored hand-offs."""
         assert self._link is not None  # noqa: S101 - for the type checker
         if self._watch is None or self._watch.is_stopped:
-            if all(one.runner is not self for one in queue._registry.types.values()):
+            if not self._link.host.types_of(self):
                 return
             self._watch = Watch(self._link)
         self._watch.reload(
             [
-                runner._watch
-                for runner in queue._registry.runners
-                if isinstance(runner, DaskRunner) and runner._watch and not runner._watch.is_stopped
+                watch
+                for runner in self._link.host.runners
+                if isinstance(runner, DaskRunner) and (watch := runner._watch) and not watch.is_stopped  # noqa: SLF001 - the same class
             ]
         )
 
@@ -109,7 +106,7 @@ class DaskRunner(Runner):
     def stop(self) -> None:
         """Disconnect; the calls on the cluster go on."""
         if self._link is not None and self._watch is not None:
-            self._watch.stop(is_orderly=self._link.queue.run_state is RunState.STOPPING)
+            self._watch.stop(is_orderly=self._link.host.run_state is RunState.STOPPING)
 
     async def wait_stopped(self) -> None:
         """Wait a few seconds at most for the last messages to the scheduler."""
@@ -136,6 +133,6 @@ def _client_options(scheduler: object) -> dict[str, Any]:
             get_backend(scheme).get_address_host_port(location)
     except ValueError as error:
         raise ValueError(
-            f'{scheduler!r} is no address of a Dask scheduler; write "tcp://host:8786"'
+            f'{scheduler!r} is not the address of a Dask scheduler; write "tcp://host:8786"'
         ) from error
     return {"address": scheduler}

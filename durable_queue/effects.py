@@ -5,67 +5,28 @@ For a SQLite file, use `durable_queue_sqlite.SqliteEffects`.
 
 from __future__ import annotations
 
-from contextvars import ContextVar
 from datetime import timedelta
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import cattrs
 
-from durable_queue._util.json_text import JsonText
+from durable_queue._engine.attempts.context import TaskContext, backend_of
+from durable_queue._engine.attempts.running_step import RunningStep as RunningStep
+from durable_queue._engine.attempts.running_step import running_step as running_step
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import EffectDoneError, TaskNotFoundError, TaskStateError
 from durable_queue.memory import Marker, MemoryQueueStorage
 from durable_queue.serialization import encode_result, make_converter
-from durable_queue.storage import StoredStep
-from durable_queue.tasks import StoredTask, TaskStatus, effect_key
-
-if TYPE_CHECKING:
-    from durable_queue._engine.attempts.context import TaskContext
-
-
-class RunningStep:
-    """A step whose function is being called; an effect that is marked meanwhile is that of the step (S20.3).
-
-    Attributes:
-        task: its task.
-        name: its name.
-        outer: the steps that it is called in.
-        is_marked: whether its result may have been stored with an effect.
-        has_seen_request: whether its function has seen that the task is asked to stop.
-    """
-
-    has_seen_request = False
-
-    def __init__(self, task: StoredTask, name: str) -> None:
-        self.task, self.name, self.is_marked = task, name, False
-        caller = running_step.get()
-        self.outer: tuple[RunningStep, ...] = () if caller is None else (caller, *caller.outer)
-
-    def stored(self, result_text: JsonText | None) -> StoredStep:
-        """Return the record for a result."""
-        return StoredStep(self.task.id, self.task.created_at, self.name, result_text or JsonText("null"))
-
-    def note_marker(self, *, is_new: bool) -> None:
-        """Record a marker; raise if the step was stored already, so that the transaction is rolled back."""
-        was_marked, self.is_marked = self.is_marked, True
-        if was_marked and not is_new:
-            raise TaskStateError(
-                f"the step {self.name!r} has marked its effect already; make two steps of it"
-            )
-        if not is_new:
-            raise EffectDoneError(self.task.id)
-
-
-running_step: ContextVar[RunningStep | None] = ContextVar("durable_queue_step", default=None)
+from durable_queue.tasks import TaskStatus, effect_key
 
 
 def step_of(context: TaskContext) -> RunningStep | None:
-    """Return the step of this task that the caller is in, or None; TaskStateError if that cannot be told."""
+    """Return the step of this task that the caller is in, or None; TaskStateError if that is unclear."""
     step = running_step.get()
     if step is not None and step.task.id == context.task_id:
         return step
-    if context._backend.running_steps:  # noqa: SLF001 - hidden from handlers
+    if backend_of(context).running_steps:
         # A marker for the whole task would skip its remaining steps.
         raise TaskStateError(
             f"a step of task {context.task_id!r} is running, but done was called outside its context; start threads "
@@ -138,7 +99,7 @@ def usual_converter() -> cattrs.Converter:
 
 def note_marker(context: TaskContext) -> None:
     """Record that an attempt has marked its effect."""
-    context._backend.has_marked = True  # noqa: SLF001 - hidden from handlers
+    backend_of(context).has_marked = True
 
 
 def second_marker(
@@ -153,7 +114,7 @@ def second_marker(
     """
     task_id = context.task_id
     # The id alone is not enough: the marker may be from an earlier attempt whose thread outlived `stop`.
-    if marked_by == task_id and context._backend.has_marked:  # noqa: SLF001 - as above
+    if marked_by == task_id and backend_of(context).has_marked:
         # EffectDoneError would complete the task with part of its work rolled back.
         return TaskStateError(
             f"task {task_id!r} has marked its effect as done already; mark it once, in the last transaction"

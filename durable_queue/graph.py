@@ -34,7 +34,7 @@ class TaskGraph:
             The node's name.
 
         Raises:
-            TypeError: an option is not known, or `depends_on` is no list of texts.
+            TypeError: an option is not known, or `depends_on` is not a list of strings.
             ValueError: the name is taken, is not usable text, or starts with ``#``.
         """
         known = known_options({**options, "name": name}, EnqueueOptions, is_in_graph=True)

@@ -1,7 +1,7 @@
 """Requests: how a call reaches the process that consumes a store.
 
 A storage that several processes can open offers a `Mailbox`. A request is *posted* by its caller, *taken* by the holder
-of the consumer claim, *answered* in the transaction of its effect, and deleted by its caller.
+of the consumer lock, *answered* in the transaction of its effect, and deleted by its caller.
 """
 
 from __future__ import annotations
@@ -10,70 +10,32 @@ import asyncio
 import json
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import ContextVar
 from os import urandom
-from typing import Any, NamedTuple
+from typing import Any
 
+from durable_queue._compat.adapters import answers as answers
+from durable_queue._compat.adapters import is_borrowing as is_borrowing
 from durable_queue._util.error_json import error_from_json
+from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
+from durable_queue.capabilities import Request as Request
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueInUseError, StorageError
 from durable_queue.health import Consumer, Outage
 
-PATIENCE = 10.0
+REQUEST_TIMEOUT = 10.0
 """Seconds that a caller waits for a consumer to take its request, or to appear at all."""
 
 ABANDONED_AFTER = 30
 """Seconds after which a request that is still not taken is void: its caller was killed, or could not withdraw it."""
 
-BRIEFLY = 0.5
-"""Seconds that a write which can be done without waits for a lock."""
+SHORT_TIMEOUT = 0.5
+"""Seconds that an optional write waits for a lock."""
 
-MOST_ARRIVALS = 100
-"""How many tasks one `News` names."""
-
-is_borrowing = ContextVar("durable_queue_is_borrowing", default=False)
-"""True inside an `acquire_consumer` that is for one call."""
-
-
-class Request(NamedTuple):
-    """A stored request.
-
-    Attributes:
-        id: chosen by the caller.
-        verb: what to do.
-        body: JSON: the arguments, or the answer once it is answered.
-        is_taken: whether it is too late to withdraw it.
-        is_answered: whether it has been carried out.
-    """
-
-    id: str
-    verb: str
-    body: str
-    is_taken: bool = False
-    is_answered: bool = False
-
-    def __repr__(self) -> str:
-        return f"<Request {self.verb}>"
-
-
-answers: ContextVar[Sequence[Request]] = ContextVar("durable_queue_answers", default=())
-"""Inside `apply`, which may then have no changes: requests that replace the stored ones in the same transaction."""
-
-
-class News(NamedTuple):
-    """What other connections have stored.
-
-    Attributes:
-        arrivals: the id and type of the first `MOST_ARRIVALS` new tasks.
-        more: how many further tasks are new.
-        has_requests: whether any request is unanswered.
-    """
-
-    arrivals: Sequence[tuple[str, str]] = ()
-    more: int = 0
-    has_requests: bool = False
+# Earlier names.
+PATIENCE, BRIEFLY, MOST_ARRIVALS = REQUEST_TIMEOUT, SHORT_TIMEOUT, MAX_ARRIVALS
+News = ExternalChanges
 
 
 class Stopwatch:
@@ -92,22 +54,17 @@ class Stopwatch:
 
 
 class Mailbox(ABC):
-    """The requests of one store.
-
-    Its storage is `atomic` and overrides `changes_elsewhere`. Its `acquire_consumer` reads `is_borrowing`, and its
-    `apply` reads `answers`: context variables pass through subclasses and wrappers that know nothing of them.
+    """The requests of one store, for a storage with `Capability.REQUESTS`.
 
     Attributes:
-        news: appended to by the storage in `changes_elsewhere` and `apply`, from the first `changes_elsewhere` of a
-            claim on; the queue empties it.
-        allows_questions: whether `explain`, `health` and `progress` may post one; else they return what is stored.
+        allows_questions: whether `explain`, `health` and `progress` may post a query; else they return what is stored.
     """
 
     allows_questions = True
 
     def __init__(self) -> None:
-        # Bounded: behind a wrapper that hides the mailbox it is never emptied.
-        self.news: deque[News] = deque(maxlen=64)
+        # For earlier adapters, which have no listener. Bounded: behind a wrapper it may never be emptied.
+        self.news: deque[ExternalChanges] = deque(maxlen=64)
         self._callers = 0
 
     @abstractmethod
@@ -131,13 +88,13 @@ class Mailbox(ABC):
 
     @abstractmethod
     async def consumer(self) -> Consumer | None:
-        """Return the holder of the consumer claim, or None, without taking the claim."""
+        """Return the holder of the consumer lock, or None, without taking the lock."""
 
     async def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:  # noqa: B027 - optional
-        """Have `consumer` return these fields, in any process, until the claim that this storage holds ends."""
+        """Have `consumer` return these fields, in any process, until the lock that this storage holds ends."""
 
     async def compact(self) -> int:
-        """Return free space to the system, with the claim held, and return the number of bytes saved."""
+        """Return free space to the system, with the lock held, and return the number of bytes saved."""
         return 0
 
     async def ask(
@@ -152,17 +109,17 @@ class Mailbox(ABC):
         """Post a request, and return or raise its answer (S19.4).
 
         Args:
-            verb: what to do.
+            verb: the name of the operation.
             arguments: a JSON object.
             clock: measures the time for taking the request up.
             meanwhile: awaited before each look for the answer; what it raises ends the wait.
             is_repeatable: whether it changes no task, so that it can be withdrawn even when it is taken.
 
         Raises:
-            QueueInUseError: it was not taken within `PATIENCE`, and is withdrawn.
+            QueueInUseError: it was not taken within `REQUEST_TIMEOUT`, and is withdrawn.
         """
         request = Request(urandom(16).hex(), verb, json.dumps(arguments))
-        timeout, is_posted = BRIEFLY if is_repeatable else None, False
+        timeout, is_posted = SHORT_TIMEOUT if is_repeatable else None, False
         self._callers += 1
         try:
             await self.post(request, timeout=timeout)
@@ -180,8 +137,8 @@ class Mailbox(ABC):
         if not answer:
             raise QueueInUseError(
                 f"{await self.consumer() or 'the consumer'} has not taken up the request to {verb} within "
-                f"{PATIENCE:.0f} s, so nothing was changed; it is blocked or stopped, cannot write, or is too old "
-                "to know requests"
+                f"{REQUEST_TIMEOUT:.0f} s, so nothing was changed; it is blocked or stopped, cannot write, or is "
+                "too old to know requests"
             )
         if "error" in answer:
             raise error_from_json(answer["error"])
@@ -189,7 +146,7 @@ class Mailbox(ABC):
 
     async def _discard(self, request_id: str, *, force: bool) -> bool:
         with suppress(StorageError):
-            return await self.delete(request_id, force=force, timeout=BRIEFLY)
+            return await self.delete(request_id, force=force, timeout=SHORT_TIMEOUT)
         return False
 
     async def _answer_to(
@@ -205,8 +162,8 @@ class Mailbox(ABC):
                 )
             if request.is_answered:
                 return request.body
-            if not request.is_taken and waited.seconds >= PATIENCE and await self.delete(request_id):
+            if not request.is_taken and waited.seconds >= REQUEST_TIMEOUT and await self.delete(request_id):
                 return "{}"
             # Many callers look less often, or their looks would take the time that their answers need.
-            await asyncio.sleep(max(pause, min(self._callers / 2000, BRIEFLY)))
+            await asyncio.sleep(max(pause, min(self._callers / 2000, SHORT_TIMEOUT)))
             pause = min(2 * pause, 0.05)

@@ -13,8 +13,9 @@ from datetime import UTC, datetime
 from heapq import merge
 from itertools import chain, islice, takewhile
 from operator import attrgetter, itemgetter
+from os import getpid
 from types import TracebackType
-from typing import Any, ClassVar, NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 from sortedcontainers import SortedList
 
@@ -23,7 +24,16 @@ from durable_queue._util.json_text import JsonText
 from durable_queue.changes import Change, Delete, Preconditions, Save, WriteConflictError
 from durable_queue.clock import check_instant
 from durable_queue.errors import TaskAlreadyExistsError, TaskNotFoundError
-from durable_queue.storage import QueueStorage, ReadyHead, StoredStep, Survey, check_limit
+from durable_queue.storage import (
+    Capability,
+    ForgetSteps,
+    QueueStorage,
+    ReadyHead,
+    StoredStep,
+    Survey,
+    Update,
+    check_limit,
+)
 from durable_queue.tasks import (
     ACTIVE_STATUSES,
     CLAIMABLE_STATUSES,
@@ -35,6 +45,7 @@ from durable_queue.tasks import (
 
 _UNSUCCESSFUL = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED})
 _LONGEST_TUPLE = 8
+_WRITES_A_RECORD = (Update, Save)
 _row_id = itemgetter(-1)
 _task_id = attrgetter("id")
 
@@ -73,11 +84,11 @@ class _Lookup:
 class MemoryQueueStorage(QueueStorage):
     """Keeps tasks in the process: for tests, and for work that need not survive a restart.
 
-    It implements the whole storage contract, including the optional methods, and is the reference that the contract
-    tests compare other storages with. Records live as long as the object; `close` keeps them.
+    It has every capability that a store in one process can have, and is the reference that the contract tests
+    compare other storages with. Records live as long as the object; `close` keeps them.
     """
 
-    atomic: ClassVar[bool] = True
+    capabilities = Capability.ATOMIC | Capability.READ_AHEAD | Capability.MARKERS | Capability.STEPS
 
     def __init__(self) -> None:
         self._tasks: dict[str, StoredTask] = {}
@@ -96,6 +107,11 @@ class MemoryQueueStorage(QueueStorage):
         self._eligible_by_type: dict[str, SortedList] = defaultdict(SortedList)  # rows: `ready_key`
         self._due = SortedList()  # rows: (next_attempt_at, id), up to `_now`; these tasks are eligible
         self._scheduled = SortedList()  # the same after `_now`
+
+    @property
+    def identity(self) -> str:  # type: ignore[override]  # nobody sets it
+        """Names this object."""
+        return f"memory {getpid()} {id(self)}"
 
     async def __aenter__(self) -> Self:
         return self
@@ -129,11 +145,15 @@ class MemoryQueueStorage(QueueStorage):
         """Apply all changes in order, or none."""
         # Check the whole list before the first write. None stands for a deleted record.
         outcome: dict[str, StoredTask | None] = {}
+        forgotten: tuple[str, ...] = ()
         for change in changes:
             if change.preconditions is not None:
                 self._check(change.preconditions)
-            if isinstance(change, Delete):
-                outcome[change.task_id] = None
+            if not isinstance(change, _WRITES_A_RECORD):
+                if isinstance(change, Delete):
+                    outcome[change.task_id] = None
+                elif isinstance(change, ForgetSteps):
+                    forgotten += (change.task_id,)
                 continue
             task = change.task
             stored = outcome[task.id] if task.id in outcome else self._tasks.get(task.id)
@@ -145,6 +165,9 @@ class MemoryQueueStorage(QueueStorage):
             outcome[task.id] = task
         for task_id, record in outcome.items():
             self._replace(task_id, record)
+        for task_id in forgotten:
+            if stored := self._tasks.get(task_id):
+                self._steps.pop((task_id, stored.created_at), None)
 
     def _check(self, preconditions: Preconditions) -> None:
         if conflicts := preconditions.find_conflicts(
@@ -322,12 +345,6 @@ class MemoryQueueStorage(QueueStorage):
         """Store the steps that are new, of tasks that may still run."""
         for step in steps:
             self._save_step(step)
-
-    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
-        """Apply changes, and delete the steps of some tasks."""
-        await self.apply(changes)
-        for task in filter(None, map(self._tasks.get, task_ids)):
-            self._steps.pop((task.id, task.created_at), None)
 
     def _save_step(self, step: StoredStep) -> bool:
         task = self._tasks.get(step.task_id)

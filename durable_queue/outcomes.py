@@ -58,7 +58,7 @@ class Postponed:
     """The handler returned after asking to be called again later."""
 
     until: datetime
-    duration: timedelta
+    duration: timedelta | None = None
 
 
 @attrs.frozen

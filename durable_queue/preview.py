@@ -18,7 +18,7 @@ _T = TypeVar("_T")
 class Preview:
     """A dry run from `DurableQueue.preview`. Its methods return and raise what those of the queue would (S6.10).
 
-    Each call sees the changes of the calls before it; await them one at a time. It needs neither the consumer claim nor
+    Each call sees the changes of the calls before it; await them one at a time. It needs neither the consumer lock nor
     write permission. With a `BlockingQueue`, pass the calls to its `call`.
     """
 

@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, Unpack, overload
 
@@ -19,12 +20,14 @@ from durable_queue._core.operations import purgeable
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.attempts.local import calling_task
+from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.calls import operations
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.enqueue import FIRST, Drafter, chained_nodes, listed_nodes, one_node
 from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.options import EnqueueOptions, SharedOptions, label
 from durable_queue._engine.calls.queries import Queries
+from durable_queue._engine.calls.register import RegisterOptions, RunIn, handler_decorator
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.lifecycle import Lifecycle
@@ -32,15 +35,9 @@ from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.migration import Migrate
 from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.registry import (
-    ErrorGates,
-    RegisterOptions,
-    Registry,
-    RunIn,
-    TaskType,
-    handler_decorator,
-)
+from durable_queue._engine.registry import ErrorGates, Registry, TaskType
 from durable_queue._engine.retention import Retention
+from durable_queue._engine.runner_host import Host
 from durable_queue._engine.status import Status
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._util.checks import (
@@ -190,16 +187,26 @@ class DurableQueue:
             slots=max_concurrent_tasks,
             keep_failures=failure_history,
             random_fraction=random_fraction or random.random,
+            wake=self._wake_writer,
         )
-        self._writer = writer = Writer(storage, clock, worker, faults, notifier)
-        worker.wake, worker.start_runners = writer.wake, self._start_runners
+        self._writer = writer = Writer(
+            storage, clock, worker, faults, notifier, on_requests=self._take_requests
+        )
         self._status = status = Status()
         self._queries = Queries(storage, clock, writer, worker, faults, status=status)
         self._hand_offs = HandOffs(writer, worker)
         self._waits = Waits(storage, clock, writer, worker=worker, notifier=notifier, status=status)
         engine = operations.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
         self._dispatcher = Dispatcher(storage, writer, faults, engine)
-        writer.on_requests = self._dispatcher.notice_requests
+        self._host = Host(
+            storage,
+            clock,
+            faults=faults,
+            notifier=notifier,
+            status=status,
+            worker=worker,
+            hand_offs=self._hand_offs,
+        )
         self._retention = Retention(
             clock,
             retention,
@@ -223,7 +230,7 @@ class DurableQueue:
         )
 
     def __repr__(self) -> str:
-        state = "closed" if self._lifecycle.is_closed else self.run_state.value
+        state = "closed" if self._status.is_closed else self.run_state.value
         return f"<DurableQueue {state}, {len(self._worker.attempts)} running>"
 
     # Types and limits
@@ -301,8 +308,7 @@ class DurableQueue:
             version=version,
             migrate=migrate,
             replace=replace,
-            run_in=run_in,
-            accept=self._accept,
+            accept=partial(self._accept, run_in),
         )
         if self._worker.is_started and self._worker.loop is not None:
             call_in(self._worker.loop, self._start_runners)
@@ -839,7 +845,7 @@ class DurableQueue:
             How many members were reopened.
 
         Raises:
-            QueueStateError: a member was asked to end and this queue is not started, or the call comes from inside a
+            QueueStateError: a member was asked to stop and this queue is not started, or the call comes from inside a
                 handler of this queue.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
@@ -986,7 +992,7 @@ class DurableQueue:
 
         Args:
             task_id: the id of the task.
-            error: an exception, or a text, which `retry_if` sees as a HandOffError.
+            error: an exception, or a string, which `retry_if` sees as a HandOffError.
             reference: the reference that it was handed off under.
 
         Returns:
@@ -1002,7 +1008,7 @@ class DurableQueue:
         check_name(reference, "reference")
         cause = HandOffError(error) if isinstance(error, str) else error
         if not isinstance(cause, BaseException):
-            raise TypeError(f"error must be an exception or a text, not {type(error).__name__}")
+            raise TypeError(f"error must be an exception or a string, not {type(error).__name__}")
         trace = failure_of(cause, at=self._clock.now(), attempt=0).stack_trace
         return await self._call(operations.FailHandOff(task_id, reference, cause, trace))
 
@@ -1094,7 +1100,7 @@ class DurableQueue:
         return await self._queries.get_tasks(wanted, newest_first=newest_first, limit=limit, after=after)
 
     async def find_tasks(self, text: str, *, limit: int = 10) -> list[StoredTask]:
-        """Return the tasks that a person may mean by a text, newest first.
+        """Return the tasks that a person may mean by a string, newest first.
 
         That is the task with this id; else those with this name; else those whose id ends with it. The end, because
         ids begin with the time.
@@ -1179,7 +1185,7 @@ class DurableQueue:
         if answer is None and consumer is not None:
             counts["outage"] = consumer.outage
             counts["warning"] = (
-                f"the consumer, {consumer}, {self._dispatcher.silence}, so this is all that the file tells"
+                f"the consumer, {consumer}, {self._dispatcher.silence}, so this is the stored state only"
             )
         return attrs.evolve(answer or self._queries.health(), consumer=consumer, **counts)
 
@@ -1223,7 +1229,7 @@ class DurableQueue:
     @property
     def is_closed(self) -> bool:
         """Whether `close` has ended the queue."""
-        return self._lifecycle.is_closed
+        return self._status.is_closed
 
     @property
     def background_timers(self) -> list[TimerHandle]:
@@ -1243,7 +1249,7 @@ class DurableQueue:
         """Raise unless the queue is open and belongs to the caller's event loop."""
         lifecycle = self._lifecycle
         if (
-            lifecycle.is_closed
+            self._status.is_closed
             or lifecycle.process.in_forked_child
             or lifecycle.loop is not asyncio.get_running_loop()
         ):
@@ -1251,7 +1257,7 @@ class DurableQueue:
             lifecycle.bind()
 
     def _check_open(self) -> None:
-        if self._lifecycle.is_closed:
+        if self._status.is_closed:
             raise QueueClosedError("the queue is closed; make a new DurableQueue over the same storage")
 
     def _check_can_wait(self, method: str) -> None:
@@ -1264,14 +1270,38 @@ class DurableQueue:
                 "enqueue a task that depends on the other one, or call it from outside"
             )
 
-    def _accept(self, task_type: TaskType) -> None:
-        if task_type.runner is not None:
-            task_type.runner.check(self, task_type)
+    def _wake_writer(self) -> None:
+        self._writer.wake()
+
+    def _take_requests(self) -> None:
+        self._dispatcher.notice_requests()
+
+    def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
+        runner = None if task_type.handler is None else self._runner_for(run_in)
+        if runner is not None:
+            if not task_type.is_plain:
+                raise TypeError(
+                    "run_in is for plain functions; a coroutine function runs in the queue's event loop"
+                )
+            runner.accept(self._host, task_type)
         self._worker.limiter.add_type(task_type)
+        self._worker.runners.assign(task_type.name, runner)
+
+    def _runner_for(self, run_in: RunIn) -> Runner | None:
+        if isinstance(run_in, Runner):
+            return run_in
+        if run_in == "thread":
+            return None
+        if run_in == "process":
+            from durable_queue._runners.process.pool import ProcessRunner  # noqa: PLC0415 - slow to load
+
+            pools = (runner for runner in self._worker.runners.all if isinstance(runner, ProcessRunner))
+            return next(pools, None) or ProcessRunner(self._host)
+        raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def _start_runners(self) -> None:
-        for runner in self._registry.runners if self._worker.is_started else ():
-            runner.start(self)
+        if self._worker.is_started:
+            self._worker.runners.start()
 
     def _type_names(self, types: Collection[str | type]) -> list[str]:
         check_kind(types, Collection, "types", "a list of classes or type names")
@@ -1282,8 +1312,8 @@ class DurableQueue:
     def _end_waits(self) -> None:
         self._notifier.close()
 
-    async def _call(self, method: operations.Operation[_T]) -> _T:
-        return await self._dispatcher.call(method, self._begin_call)
+    async def _call(self, operation: operations.Operation[_T]) -> _T:
+        return await self._dispatcher.call(operation, self._begin_call)
 
     async def _explain(
         self,

@@ -1,8 +1,8 @@
 """Support for adapters that enqueue inside a transaction of the application.
 
 The adapter passes the call to a `Submitter`, which validates it and returns a `Submission`. Inside the transaction it
-calls `Submission.decide` and inserts the records. The rules are those of `DurableQueue.enqueue`. For an example see
-`durable_queue_sqlite.SqliteEnqueuer`.
+calls `Submission.decide` or `decide_async`, and inserts the records. The rules are those of `DurableQueue.enqueue`.
+For an example see `durable_queue_sqlite.SqliteEnqueuer`.
 """
 
 from __future__ import annotations
@@ -11,12 +11,13 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, 
 from operator import itemgetter
 from typing import Any, Generic, Protocol, TypeVar, Unpack, cast
 
+from durable_queue._compat.adapters import with_defaults
 from durable_queue._core.admission import Overdue, admit
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.calls.enqueue import FIRST, Drafter, Node, chained_nodes, listed_nodes, one_node
 from durable_queue._engine.calls.options import EnqueueOptions as EnqueueOptions
 from durable_queue._engine.calls.options import SharedOptions as SharedOptions
-from durable_queue._engine.registry import RegisterOptions as RegisterOptions
+from durable_queue._engine.calls.register import RegisterOptions as RegisterOptions
 from durable_queue._engine.registry import Registry
 from durable_queue._ordering import is_expired
 from durable_queue._util.checks import check_kind
@@ -25,17 +26,14 @@ from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.graph import TaskGraph, graph_nodes
 from durable_queue.queue import DurableQueue
 from durable_queue.serialization import Task
-from durable_queue.storage import QueueStorage
+from durable_queue.storage import Capability, ForwardingStorage, QueueStorage
 from durable_queue.tasks import StoredTask
 
 T = TypeVar("T")
 
 
 class Lookups(Protocol):
-    """The reads of `QueueStorage` that an enqueue needs inside a transaction.
-
-    The coroutines must not wait for anything: they may run without an event loop.
-    """
+    """The reads of `QueueStorage` that an enqueue needs inside a transaction. `TransactionReader` has the others."""
 
     async def get(self, task_id: str) -> StoredTask | None:
         """See `QueueStorage.get`."""
@@ -50,10 +48,26 @@ class Lookups(Protocol):
         """See `QueueStorage.find_active_by_deduplication_key`.
 
         Pass over records for which `Submission.is_expired` is true: they would hide the next holder of the key.
-
-        If the object also has `get_waiting_dependents_of`, that is used to find a task which has taken over the key
-        of a running one (``deduplicate_running=False``). Otherwise the enqueue finds only the running task.
         """
+
+
+class TransactionReader(Lookups):
+    """A base class for `Lookups`, with defaults for the reads that only ``deduplicate_running=False`` needs.
+
+    Attributes:
+        has_steps: whether `get_step_names` is asked.
+    """
+
+    has_steps = False
+    capabilities = Capability.ATOMIC
+
+    async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:  # noqa: ARG002
+        """Find a task that follows a running one with the same key. Default: none, so only the running one is found."""
+        return []
+
+    async def get_step_names(self, task: StoredTask) -> list[str]:  # noqa: ARG002 - for overrides
+        """See `QueueStorage.get_step_names`."""
+        return []
 
 
 class Submission(Generic[T]):
@@ -73,6 +87,10 @@ class Submission(Generic[T]):
         return is_expired(task, self._now)
 
     def decide(self, lookups: Lookups) -> tuple[list[StoredTask], T]:
+        """Do what `decide_async` does, for lookups that never wait; it needs no event loop."""
+        return _run_sync(self.decide_async(lookups))
+
+    async def decide_async(self, lookups: Lookups) -> tuple[list[StoredTask], T]:
         """Return the records to insert. Call it inside the transaction, with the write lock held.
 
         Args:
@@ -84,21 +102,20 @@ class Submission(Generic[T]):
         Raises:
             Exception: as `DurableQueue.enqueue` and the others raise; nothing is to be inserted then.
         """
-        tx = Transaction(cast(QueueStorage, lookups), self._now)
-        ids = _run_sync(self._admit(tx)) if self._drafts else {}
-        return [task for task in tx.records.values() if task is not None], self._answer(ids)
-
-    async def _admit(self, tx: Transaction) -> dict[str, str]:
-        first = await tx.storage.get_max_sequence() + 1
-        # Only the consumer may cancel an expired holder of a key.
-        return await admit(
+        if not self._drafts:
+            return [], self._answer({})
+        # `admit` reads nothing else of a storage while it passes expired holders over.
+        tx = Transaction(cast(QueueStorage, with_defaults(lookups, TransactionReader)), self._now)
+        ids = await admit(
             tx,
             self._drafts,
             self._created_at,
-            first,
+            await lookups.get_max_sequence() + 1,
             ids_may_repeat=self._ids_may_repeat,
+            # Only the consumer may cancel an expired holder of a key.
             overdue=Overdue.PASS_OVER,
         )
+        return [task for task in tx.records.values() if task is not None], self._answer(ids)
 
 
 class Submitter:
@@ -116,8 +133,11 @@ class Submitter:
 
     @property
     def storage(self) -> QueueStorage | None:
-        """The storage of the queue that was given, or None."""
-        return self._queue._storage if self._queue else None  # noqa: SLF001 - one package
+        """The storage of the queue that was given, without any `ForwardingStorage` around it; or None."""
+        storage = self._queue._storage if self._queue else None  # noqa: SLF001 - one package
+        while isinstance(storage, ForwardingStorage):
+            storage = storage.inner
+        return storage
 
     def register(self, task_class: type[Task], **options: Unpack[RegisterOptions]) -> None:
         """Register a task class; see `DurableQueue.register`.
@@ -127,6 +147,8 @@ class Submitter:
         """
         if self._queue is not None:
             raise QueueStateError("the types are those of the queue that was given; register this one there")
+        # Where a handler runs is of no concern to an enqueue.
+        options.pop("run_in", None)
         self._drafter.registry.register(task_class, **options)
 
     def enqueue(self, task: Task, options: EnqueueOptions) -> Submission[str]:

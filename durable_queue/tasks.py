@@ -31,7 +31,7 @@ class TaskStatus(Enum):
     PENDING = "pending"
     """Ready, or scheduled for a later time that it has not reached."""
     WAITING = "waiting"
-    """At least one dependency has not been judged yet."""
+    """At least one dependency has not ended yet, or its end has not been evaluated."""
     RUNNING = "running"
     """Claimed: its handler is running, or has handed it off."""
     RETRY_SCHEDULED = "retryScheduled"
@@ -40,7 +40,7 @@ class TaskStatus(Enum):
     FAILED = "failed"
     CANCELLED = "cancelled"
 
-    # Every step looks statuses up in dicts and sets, and Enum computes its hash in Python.
+    # Every transaction looks statuses up in dicts and sets, and Enum computes its hash in Python.
     __hash__ = object.__hash__
 
     def __str__(self) -> str:
@@ -207,7 +207,7 @@ class StoredTask:
         schedule: for the next run of a schedule, the rule that it hands on when it starts; None otherwise.
         started_at: the start of the latest attempt; None before the first, or if the storage drops it. Not compared.
         name: a label for people; None without one, or if the storage drops it. Not compared.
-        attempts_reset: whether `attempts` has ever been set back, by a retry, a postponement or a put-back, so that the
+        attempts_reset: whether `attempts` has ever been set back, by a retry, a postponement or a requeue, so that the
             number of an attempt may repeat. A storage may drop it. Not compared.
 
     Raises:
@@ -284,7 +284,7 @@ class StoredTask:
         """
         value = json_text.decode(self.payload_text)
         if not isinstance(value, dict):
-            raise PayloadError(f"the stored payload is no JSON object but {type(value).__name__}")
+            raise PayloadError(f"the stored payload is not a JSON object but {type(value).__name__}")
         return value
 
     @property

@@ -94,7 +94,7 @@ class Connection:
     Attributes:
         path: the path of the session's database.
         is_inherited: whether this process is a fork of the one that opened it.
-        on_closing: called when it is about to be closed; returns what `QueueStorage.end_claim` does.
+        on_closing: called when it is about to be closed; returns what `QueueStorage.notify_lock_lost` does.
     """
 
     def __init__(self, session: Session) -> None:
@@ -162,7 +162,7 @@ class Connection:
 
     def release_lost_lock(self, is_needed: Callable[[], bool] | None) -> None:
         """See `ConsumerLock.release_lost`."""
-        self._session.claim.release_lost(is_needed)
+        self._session.lock.release_lost(is_needed)
 
     def take_unreadable(self) -> list[CorruptRecordError]:
         """Return and clear the errors of the records that queries skipped."""
@@ -203,7 +203,7 @@ class Connection:
     @property
     def has_steps(self) -> bool:
         """Whether any step may be stored; only the consumer knows that there is none."""
-        return self._session.has_steps or not self._session.claim.is_consuming
+        return self._session.has_steps or not self._session.lock.is_consuming
 
     @property
     def _is_alive(self) -> bool:
@@ -233,7 +233,7 @@ class Connection:
 
     def _start_closing(self) -> asyncio.Task[None]:
         if (is_working := self.on_closing()) is not None:
-            self._session.is_claim_needed = is_working
+            self._session.is_lock_needed = is_working
         self._closing = asyncio.Task(self._shut())
         return self._closing
 

@@ -7,14 +7,13 @@ import math
 import secrets
 import sqlite3
 import time
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from threading import Event, Thread, current_thread
 from typing import Any, Final, TypeAlias, TypeVar
 
+from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
-from durable_queue.mailbox import MOST_ARRIVALS, News
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for, kind_of
 from durable_queue_sqlite._file.consumer_lock import ConsumerLock
@@ -48,18 +47,18 @@ class Session:
         writer: what marks the rows that this session inserts.
         unreadable: the records that queries skipped, by id, until `take_unreadable`.
         seen: the data version and the last row number that `changes_elsewhere` has reported.
-        is_new_consumer: whether `changes_elsewhere` has not run since the claim was acquired.
+        is_new_consumer: whether `changes_elsewhere` has not run since the lock was acquired.
         last_own_row: the last row number given out as of the last own write.
         cache: the rows that can be updated without a SELECT.
         has_markers: whether any effect is marked as done, as of the last own write.
         has_steps: whether any step may be stored, likewise.
-        claim: the right to consume, held or not.
-        is_claim_needed: says whether the claim has to outlive `close`, because a handler still runs.
+        lock: the right to consume, held or not.
+        is_lock_needed: says whether the lock has to outlive `close`, because a handler still runs.
         has_other_writers: whether others have written since it was opened.
         is_cancelled: says whether the caller of the operation under way was cancelled.
         is_repeating: whether the write under way may be stored already.
-        news: where to report what others have stored while this session consumes.
-        announced: the last row number that `news` has covered.
+        announce: reports what others have stored while this session consumes.
+        announced: the last row number that `announce` has covered.
     """
 
     def __init__(self, path: str, synchronous: str, shared: bool | None) -> None:
@@ -73,12 +72,12 @@ class Session:
         self.last_own_row = 0
         self.cache = RowCache()
         self.has_markers = self.has_steps = False
-        self.claim = ConsumerLock(path)
-        self.is_claim_needed: Callable[[], bool] = lambda: False
+        self.lock = ConsumerLock(path)
+        self.is_lock_needed: Callable[[], bool] = lambda: False
         self.has_other_writers = False
         self.is_repeating = False
         self.is_cancelled: Callable[[], bool] | None = None
-        self.news: deque[News] | None = None
+        self.announce: Callable[[ExternalChanges], None] | None = None
         self.announced = 0
         self._has_thread = Event()
         self._synchronous = synchronous
@@ -101,7 +100,7 @@ class Session:
         return self
 
     def wait_for_thread(self) -> None:
-        """Wait until the thread, which has been wrapped to stop, has done so; for other threads."""
+        """Wait until the thread, which has been told to stop, has done so; for other threads."""
         self._has_thread.wait()
         if self.thread is not None:
             self.thread.join()
@@ -115,13 +114,13 @@ class Session:
         self.refresh_markers()
 
     def close(self) -> None:
-        """Close the database and give the claim back; closing twice is a no-op."""
+        """Close the database and give the lock back; closing twice is a no-op."""
         was_open, self._is_open = self._is_open, False
         try:
             self._disconnect()
         finally:
             if was_open:
-                self.claim.release_after(self.is_claim_needed)
+                self.lock.release_after(self.is_lock_needed)
 
     @property
     def has_log(self) -> bool:
@@ -177,20 +176,20 @@ class Session:
             if is_outermost:
                 database.rollback()
 
-    def write(self, work: Callable[[], _Result], *, needs_claim: bool = False) -> _Result:
+    def write(self, work: Callable[[], _Result], *, needs_lock: bool = False) -> _Result:
         """Run work in one transaction that has the write lock from the start.
 
         Args:
             work: what to do in it.
-            needs_claim: whether to verify the consumer claim, if this session holds one.
+            needs_lock: whether to verify the consumer lock, if this session holds one.
         """
         self.ensure_log()
-        result = self._write(work, needs_claim)
+        result = self._write(work, needs_lock)
         while self.ensure_log():
             # The log was replaced, and the new one may lack this write.
             self.is_repeating = True
             try:
-                result = self._write(work, needs_claim)
+                result = self._write(work, needs_lock)
             finally:
                 self.is_repeating = False
         return result
@@ -255,21 +254,21 @@ class Session:
     def _may_checkpoint(self) -> bool:
         """Whether no other queue consumes: SQLite's WAL-reset bug needs a checkpoint beside another's write."""
         with suppress(OSError):
-            return self.claim.is_held or self.claim.holder() is None
+            return self.lock.is_held or self.lock.holder() is None
         return False
 
-    def _write(self, work: Callable[[], _Result], needs_claim: bool) -> _Result:
+    def _write(self, work: Callable[[], _Result], needs_lock: bool) -> _Result:
         database = self.database
         database.execute(sql.BEGIN_WRITE)
         try:
-            if needs_claim and self.is_cancelled is not None and self.is_cancelled():
+            if needs_lock and self.is_cancelled is not None and self.is_cancelled():
                 # A stop has given this write up while it waited for a lock: no handler would run for its claims.
                 raise StorageError(f"{self.path}: the write was cancelled")
             result = work()
             # Checked last, because BEGIN may have waited for seconds.
             self.check_file()
-            if needs_claim:
-                self.claim.renew()
+            if needs_lock:
+                self.lock.renew()
             database.execute(sql.COMMIT)
         except BaseException:
             # Even a COMMIT that raises may have been stored, so the next write reads everything again.
@@ -286,11 +285,11 @@ class Session:
 
         Otherwise each queued call would wait the full timeout in turn. Without a log, reads and commits wait too.
         """
-        patience = time.monotonic() - self._timed_out_at
+        allowed = time.monotonic() - self._timed_out_at
         try:
-            if patience >= BUSY_SECONDS:
+            if allowed >= BUSY_SECONDS:
                 return operation(self, *arguments)
-            with self.busy_timeout(patience):
+            with self.busy_timeout(allowed):
                 return operation(self, *arguments)
         except sqlite3.OperationalError as error:
             if kind_of(error, self.path) == "locked":
@@ -349,7 +348,7 @@ class Session:
             has_its_log = (
                 self._log_lock.is_in_place(wait=False) if self._log_lock else not identity(f"{self.path}-shm")
             )
-            if has_its_log and identity(self.path) == self._identity and not self.claim.needs_renewal():
+            if has_its_log and identity(self.path) == self._identity and not self.lock.needs_renewal():
                 with self.busy_timeout(0):
                     return self.data_version() == self.seen[0]
         return False
@@ -369,18 +368,16 @@ class Session:
                 kind="missing",
             )
 
-    def begin_consuming(self, news: deque[News] | None, is_borrowed: bool) -> None:
-        """Take the consumer claim, and report to `news` from now on."""
-        self.claim.acquire(is_borrowed=is_borrowed)
-        self.is_new_consumer, self.news = True, news
+    def begin_consuming(self, announce: Callable[[ExternalChanges], None] | None, is_borrowed: bool) -> None:
+        """Take the consumer lock, and report to `announce` from now on."""
+        self.lock.acquire(is_borrowed=is_borrowed)
+        self.is_new_consumer, self.announce = True, announce
         try:
             # Since the last write, others may have run tasks.
             self.refresh_markers()
         except BaseException:
-            self.claim.release()
+            self.lock.release()
             raise
-        if news is not None:
-            news.clear()
 
     def catch_up(self) -> int:
         """Drop cached state if another connection has committed or a write has failed; call it first in a write.
@@ -391,7 +388,7 @@ class Session:
         version = self.data_version()
         if version != self._caught_up_with:
             self.cache.clear()
-            self.last_own_row = self.read_news()
+            self.last_own_row = self.announce_external()
             self.refresh_markers()
             self._caught_up_with = version
         return self.last_own_row
@@ -411,18 +408,18 @@ class Session:
         """Return the last row number that was given out."""
         return int(self.fetch(sql.LAST_ROW)[0][0])
 
-    def read_news(self) -> int:
+    def announce_external(self) -> int:
         """Return `last_row`, and report to a consumer what others have stored."""
-        if self.news is None or not self.claim.is_consuming:
+        if self.announce is None or not self.lock.is_consuming:
             return self.last_row()
-        # NULL selects no row: what was stored before the start is no news.
+        # NULL selects no row: what was stored before the start is not announced.
         foreign = (None if self.is_new_consumer else max(self.announced, self.last_own_row), self.writer)
-        self.announced, has_requests, count, head = self.fetch(sql.NEWS, (*foreign, *foreign, MOST_ARRIVALS))[
+        self.announced, has_requests, count, head = self.fetch(sql.NEWS, (*foreign, *foreign, MAX_ARRIVALS))[
             0
         ]
         if count or has_requests:
             arrivals = json.loads(head)
-            self.news.append(News(arrivals, count - len(arrivals), bool(has_requests)))
+            self.announce(ExternalChanges(arrivals, count - len(arrivals), bool(has_requests)))
         return int(self.announced)
 
     def records(self, rows: Iterable[row_format.Row]) -> list[StoredTask]:

@@ -48,7 +48,7 @@ class SqliteEffects(Generic[ConnectionT_co]):
         clock: QueueClock | None = None,
         converter: cattrs.Converter | None = None,
     ) -> None:
-        self._guest = CallerTransaction(connection)
+        self._transaction = CallerTransaction(connection)
         self._clock = clock or SystemQueueClock()
         self._converter = converter or usual_converter()
 
@@ -99,7 +99,7 @@ class SqliteEffects(Generic[ConnectionT_co]):
             return result
 
         step = step_of(context)
-        return self._guest.run("done", mark if step is None else partial(mark_step, step))
+        return self._transaction.run("done", mark if step is None else partial(mark_step, step))
 
     @overload
     def purge(self: SqliteEffects[sqlite3.Connection], *, older_than: timedelta) -> int: ...
@@ -121,6 +121,6 @@ class SqliteEffects(Generic[ConnectionT_co]):
             StorageError: as for `done`.
         """
         not_after = to_micros(self._clock.now() - older_than)
-        return self._guest.run(
+        return self._transaction.run(
             "purge", lambda session: session.database.execute(sql.PURGE_MARKERS, (not_after,)).rowcount
         )

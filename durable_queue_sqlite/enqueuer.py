@@ -10,7 +10,14 @@ import aiosqlite
 
 from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
 from durable_queue.serialization import Task
-from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
+from durable_queue.submission import (
+    EnqueueOptions,
+    RegisterOptions,
+    SharedOptions,
+    Submission,
+    Submitter,
+    TransactionReader,
+)
 from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, reading, step_rows, writing
@@ -42,7 +49,7 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
     def __init__(self, connection: ConnectionT_co, queue: DurableQueue | BlockingQueue | None = None) -> None:
         self._submitter = Submitter(queue.asynchronous if isinstance(queue, BlockingQueue) else queue)
         storage = self._submitter.storage
-        self._guest = CallerTransaction(
+        self._transaction = CallerTransaction(
             connection, storage.path if isinstance(storage, SqliteQueueStorage) else None
         )
 
@@ -129,11 +136,11 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
                 writing.insert(session, tasks)
             return answer
 
-        return self._guest.run("enqueue", store)
+        return self._transaction.run("enqueue", store)
 
 
-class _Lookups:
-    """What the open transaction sees; see `durable_queue.submission.Lookups`."""
+class _Lookups(TransactionReader):
+    """What the open transaction sees."""
 
     has_steps = True
 

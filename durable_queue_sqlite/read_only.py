@@ -27,7 +27,7 @@ _Result = TypeVar("_Result")
 class ReadOnlySqliteStorage(SqliteQueueStorage):
     """Reads the file of any queue, shared or not, in use or not; it never creates, migrates or consumes one (S19.11).
 
-    Writes raise a StorageError of the kind ``"denied"``. Only a question to a live consumer, as of `explain`, is a row
+    Writes raise a StorageError of the kind ``"denied"``. Only a query to a live consumer, as of `explain`, is a row
     in the file until it is answered. A file of an older format is read from a temporary copy, and one without write
     permission only while no program has it open; see `is_live`.
 
@@ -35,6 +35,7 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
         path: the file.
     """
 
+    capabilities = SqliteQueueStorage.capabilities
     _session: _ReadOnlySession
 
     def __init__(self, path: str | os.PathLike[str], **_: object) -> None:
@@ -58,7 +59,7 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
 
     @property
     def is_asking_safe(self) -> bool:
-        """Whether a question to the consumer, which is a write, is out of reach of SQLite's WAL-reset bug."""
+        """Whether a query to the consumer, which is a write, is out of reach of SQLite's WAL-reset bug."""
         return opening.warning() is None or opening.identity(f"{self.path}-wal") is None
 
     @asynccontextmanager
@@ -89,6 +90,10 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
         """Raise StorageError."""
         _refuse(self.path)
 
+    async def borrow_consumer(self) -> None:
+        """Raise StorageError."""
+        _refuse(self.path)
+
     async def compact(self) -> int:
         """Raise StorageError."""
         _refuse(self.path)
@@ -105,7 +110,7 @@ class _ReadOnlySession(Session):
             raise StorageError(f"{path}: the file cannot be read; run this as its owner", kind="denied")
         self.is_live = opening.is_writable(path)
         if not self.is_live and (
-            opening.is_in_use(path) or ((holder := self.claim.holder()) and holder.is_confirmed)
+            opening.is_in_use(path) or ((holder := self.lock.holder()) and holder.is_confirmed)
         ):
             raise StorageError(
                 f"{path}: a program has the file open, or was killed with it open; to read it then, SQLite needs write "
@@ -151,7 +156,7 @@ class _ReadOnlySession(Session):
     def ensure_log(self) -> bool:
         return False
 
-    def write(self, work: Callable[[], _Result], *, needs_claim: bool = False) -> _Result:  # noqa: ARG002
+    def write(self, work: Callable[[], _Result], *, needs_lock: bool = False) -> _Result:  # noqa: ARG002
         _refuse(self.path)
 
     def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:

@@ -5,29 +5,44 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import socket
+import weakref
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from types import TracebackType
-from typing import Any, ClassVar, Literal, Self, TypeVar, TypeVarTuple
+from typing import Any, Literal, Self, TypeVar, TypeVarTuple
 
 from durable_queue.changes import Change, Delete, Save, Update
 from durable_queue.clock import check_instant
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageClosedError
-from durable_queue.mailbox import answers, is_borrowing
 from durable_queue.serialization import JsonText
-from durable_queue.storage import QueueStorage, ReadyHead, StoredStep, Survey, TaskFilter, check_limit
+from durable_queue.storage import (
+    Capability,
+    ExternalChanges,
+    QueueStorage,
+    ReadyHead,
+    StoredStep,
+    Survey,
+    TaskFilter,
+    check_limit,
+)
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key, from_micros, to_micros
+from durable_queue_sqlite import _compat
 from durable_queue_sqlite._connection import Connection
 from durable_queue_sqlite._file import maintenance
 from durable_queue_sqlite._file.maintenance import Backup, Checkpointer
-from durable_queue_sqlite._file.opening import MEMORY, resolve
+from durable_queue_sqlite._file.opening import MEMORY, identity, resolve
 from durable_queue_sqlite._mailbox import SqliteMailbox, ask_to_compact
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, reading, row_format, step_rows, writing
 
 _Result = TypeVar("_Result")
 _Ts = TypeVarTuple("_Ts")
+
+_CAPABILITIES = (
+    Capability.ATOMIC | Capability.READ_AHEAD | Capability.MARKERS | Capability.STEPS | Capability.SHARED
+)
 
 
 class SqliteQueueStorage(QueueStorage):
@@ -50,8 +65,6 @@ class SqliteQueueStorage(QueueStorage):
         ValueError: the path is empty, or `synchronous` is neither.
     """
 
-    atomic: ClassVar[bool] = True
-
     def __init__(
         self,
         path: str | os.PathLike[str],
@@ -70,6 +83,11 @@ class SqliteQueueStorage(QueueStorage):
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._path!r})"
+
+    @property
+    def capabilities(self) -> Capability:  # type: ignore[override]  # they follow from the path
+        """All of them, but ``":memory:"`` takes no requests."""
+        return _CAPABILITIES if self.consumer_mailbox is None else _CAPABILITIES | Capability.REQUESTS
 
     @property
     def path(self) -> str:
@@ -117,8 +135,9 @@ class SqliteQueueStorage(QueueStorage):
         await connection.open()
         if self._connection is None:
             self._connection = connection
+            self.identity = _identity_of(self._path)
             # The queue is notified before the lock is released, so before another consumer can take its tasks.
-            connection.on_closing = self.end_claim
+            connection.on_closing = self.notify_lock_lost
         else:
             # A concurrent call has opened it.
             await connection.close()
@@ -127,9 +146,9 @@ class SqliteQueueStorage(QueueStorage):
         return Session(self._path, self._synchronous, self._shared)
 
     async def close(self) -> None:
-        """Checkpoint, release the consumer claim, close the file and end the thread; closing twice is a no-op.
+        """Checkpoint, release the consumer lock, close the file and end the thread; closing twice is a no-op.
 
-        While a handler of its queue still runs, the claim is kept (S7.12). In a process that was forked from the one
+        While a handler of its queue still runs, the lock is kept (S7.12). In a process that was forked from the one
         that opened it, nothing happens.
         """
         connection = self._connection
@@ -207,7 +226,7 @@ class SqliteQueueStorage(QueueStorage):
 
     async def apply(self, changes: Sequence[Change]) -> None:
         """Carry out all changes in their order in one transaction, or none."""
-        await self._consume("apply", writing.apply, list(changes), answers.get())
+        await self._consume("apply", writing.apply, [*changes, *_compat.answers()])
 
     async def get_pending(self) -> list[StoredTask]:
         """Return every pending record, in order."""
@@ -305,7 +324,7 @@ class SqliteQueueStorage(QueueStorage):
         )
 
     async def get_judgeable(self, ids: Collection[str]) -> list[StoredTask]:
-        """Return exactly the waiting dependents of these ids that can be judged now."""
+        """Return exactly the waiting dependents of these ids that can be decided now."""
         return await self._records("get_judgeable", queries.GET_JUDGEABLE, reading.as_json(frozenset(ids)))
 
     async def get_dependents(self, task_id: str) -> list[StoredTask]:
@@ -343,7 +362,7 @@ class SqliteQueueStorage(QueueStorage):
         return row_format.counts(await self._run("count_group", Session.fetch, queries.COUNT_GROUP, (group,)))
 
     async def get_ids_ending(self, suffix: str, limit: int) -> Collection[str]:
-        """Return up to `limit` of the ids that end with a text; it scans the index of the ids."""
+        """Return up to `limit` of the ids that end with a suffix; it scans the index of the ids."""
         pattern = "*" + re.sub(r"[*?[]", r"[\g<0>]", suffix)
         return [
             row[0]
@@ -389,10 +408,6 @@ class SqliteQueueStorage(QueueStorage):
         """Store the steps that are new, of tasks that may still run, in one transaction."""
         await self._consume("save_steps", step_rows.save, list(steps))
 
-    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
-        """Carry out changes and delete the steps of some tasks in one transaction."""
-        await self._consume("forget_steps", writing.apply, list(changes), answers.get(), list(task_ids))
-
     async def get_held_ids(self, error_type: str) -> Collection[str]:
         """Return the ids of the active held records whose last failure is of this type."""
         rows = await self._run("get_held_ids", Session.fetch, queries.HELD_IDS, (error_type,))
@@ -414,7 +429,7 @@ class SqliteQueueStorage(QueueStorage):
         def poll(session: Session) -> list[str] | None:
             session.check_file()
             session.ensure_log()
-            session.claim.renew()
+            session.lock.renew()
             # The queue asks twice a second, also when it has nothing to write.
             log.poll(session.database)
             return reading.changes_elsewhere(session)
@@ -422,13 +437,30 @@ class SqliteQueueStorage(QueueStorage):
         return await self._consume("changes_elsewhere", poll)
 
     async def acquire_consumer(self) -> None:
-        """Claim the right to consume this file, for this object alone among all processes."""
-        news = self.consumer_mailbox.news if self.consumer_mailbox else None
-        await self._run("acquire_consumer", Session.begin_consuming, news, is_borrowing.get())
+        """Take the consumer lock of this file, for this object alone among all processes."""
+        await self._run(
+            "acquire_consumer", Session.begin_consuming, self._announcer(), _compat.is_borrowing()
+        )
+
+    async def borrow_consumer(self) -> None:
+        """Take the consumer lock for one call."""
+        await self._run("acquire_consumer", Session.begin_consuming, None, True)
 
     async def release_consumer(self) -> None:
-        """Release the consumer claim; a no-op without one."""
-        await self._run("release_consumer", lambda session: session.claim.release())
+        """Release the consumer lock; a no-op without one."""
+        await self._run("release_consumer", lambda session: session.lock.release())
+
+    def _announcer(self) -> Callable[[ExternalChanges], None] | None:
+        """Return what the connection's thread calls; it must not keep a dropped storage alive."""
+        if self.consumer_mailbox is None:
+            return None
+        reference, keep = weakref.ref(self), _compat.without_listener(self.consumer_mailbox)
+
+        def announce(changes: ExternalChanges) -> None:
+            listener = storage.consumer_listener if (storage := reference()) else None
+            (keep if listener is None else listener.announce)(changes)
+
+        return announce
 
     async def _records(self, name: str, statement: str, *parameters: Any) -> list[StoredTask]:
         return await self._run(name, lambda session: session.records(session.fetch(statement, parameters)))
@@ -448,7 +480,7 @@ class SqliteQueueStorage(QueueStorage):
         try:
             return await self._run(name, operation, *arguments)
         except QueueInUseError:
-            is_working = self.end_claim(stays_open=True)
+            is_working = self.notify_lock_lost(stays_open=True)
             if self._connection is not None:
                 self._connection.release_lost_lock(is_working)
             raise
@@ -464,6 +496,15 @@ class SqliteQueueStorage(QueueStorage):
                 f"{self._path}: the storage is closed; open it first, for example by 'async with'"
             )
         return self._connection
+
+
+def _identity_of(path: str) -> str:
+    # With the inode, because containers on one host can have the same name and path on different volumes.
+    return (
+        f"memory {os.urandom(16).hex()}"
+        if path == MEMORY
+        else f"{socket.gethostname()} {path} {(identity(path) or (0, 0))[1]}"
+    )
 
 
 class _Opening:

@@ -94,8 +94,8 @@ class ThirteenMethodStorage(QueueStorage):
 class YieldingStorage(FlakyStorage):
     """Passes every method on, and lets others have a turn before and after it, as a storage with I/O does."""
 
-    async def _call(self, operation, method, *args, **options):
-        return await _between_turns(super()._call, operation, method, *args, **options)
+    async def forward(self, name, method, /, *args, **options):
+        return await _between_turns(super().forward, name, method, *args, **options)
 
 
 def fill_meter(queue):

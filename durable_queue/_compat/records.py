@@ -15,6 +15,12 @@ from durable_queue.errors import FailureKind
 PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
 """Ends the traceback of a "payload" failure, so that it is recognised on an adapter that drops `kind`."""
 
+MOVED_MODULES = {
+    "durable_queue._engine.cluster_call": "durable_queue._runners.dask.call",
+    "durable_queue._engine.remote": "durable_queue._runners.remote",
+}
+"""The modules that the pickled outcomes on a Dask cluster may name, and where they are now."""
+
 _EARLIER_PAYLOAD_TRACE = re.compile(
     r", in (?:_run|_remember|_collect)\n(?:    .*\n)*"
     r"  File \".*(?:registry|serialization)\.py\", line \d+, in (?:decode|encode_result)\n"

@@ -55,7 +55,7 @@ class Overdue(Enum):
     SETTLE = 1
     """Cancel it in the same transaction; only the consumer may change stored tasks."""
     REFUSE = 2
-    """Raise `OverdueHolderError`: the caller may be able to take the claim of the consumer."""
+    """Raise `OverdueHolderError`: the caller may be able to take the consumer lock."""
     PASS_OVER = 3
     """Treat the key as free; the live consumer will cancel the holder."""
 
@@ -109,7 +109,7 @@ async def admit(
         if (key := record.deduplication_key) is not None:
             if key not in id_by_key and (holder := await find_holder(tx, key, overdue)):
                 holders[holder.id] = state_of(holder.id, holder)
-                # With remembered steps, a task does not redo its work either (S20.5).
+                # With stored steps, a task does not redo its work either (S20.5).
                 if not draft.deduplicate_running and (
                     holder.status is TaskStatus.RUNNING or await tx.step_names(holder)
                 ):

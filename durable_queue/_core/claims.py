@@ -7,11 +7,13 @@ from collections.abc import Callable, Collection
 from datetime import datetime
 from typing import Protocol
 
+from durable_queue._compat.adapters import capabilities_of
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import is_eligible, is_expired, ready_key
+from durable_queue.capabilities import Capability
 from durable_queue.events import TaskStarted
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
@@ -158,7 +160,7 @@ class ReadyCache:
     """
 
     def __init__(self, storage: QueueStorage, slots: int = 0, running: Collection[str] = ()) -> None:
-        self.is_used = storage.reads_ahead
+        self.is_used = Capability.READ_AHEAD in capabilities_of(storage)
         self.childless: set[str] = set()
         self._storage = storage
         self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))

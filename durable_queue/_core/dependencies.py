@@ -145,7 +145,7 @@ async def settle(tx: Transaction, finished: Sequence[StoredTask], *, alone: bool
     while completed or blocking:
         dependents: dict[str, StoredTask] = {}
         if completed:
-            dependents |= {task.id: task for task in await tx.waiting_dependents(completed, judgeable=alone)}
+            dependents |= {task.id: task for task in await tx.waiting_dependents(completed, decided=alone)}
         if blocking:
             dependents |= {task.id: task for task in await tx.waiting_dependents(blocking)}
         # A cascade never completes a task, so only failures and cancellations propagate further.

@@ -152,7 +152,7 @@ async def reopen(
         state = "missing" if verdict.state.status is None else verdict.state.status.value
         first = await _first_to_retry(tx, task)
         advice = (
-            "a task that it needs is deleted, so enqueue it anew"
+            "a task that it needs is deleted, so enqueue it again"
             if first is None
             else f"retry {first.id!r} first"
         )
@@ -182,7 +182,7 @@ async def _with_causes(tx: Transaction, task: StoredTask) -> dict[str, StoredTas
         blockers = await tx.get_many(ids)
         if missing := [id_ for id_ in ids if id_ not in blockers]:
             raise TaskStateError(
-                f"task {task.id!r} cannot be retried: it needs {missing[0]!r}, which is deleted, so enqueue it anew"
+                f"task {task.id!r} cannot be retried: it needs {missing[0]!r}, which is deleted, so enqueue it again"
             )
         found |= blockers
         left += blockers.values()

@@ -10,10 +10,13 @@ from typing import Any, NamedTuple, TypeAlias
 
 import attrs
 
+from durable_queue import events
+from durable_queue._compat.adapters import capabilities_of
 from durable_queue._core.reads import Reads
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, is_expired, order_key
-from durable_queue.changes import Change, Delete, KnownDependents, Save, Update
+from durable_queue.capabilities import Answer, Capability, ForgetSteps
+from durable_queue.changes import Change, Delete, KnownDependents, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
 from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
 from durable_queue.mailbox import Request
@@ -29,6 +32,8 @@ READ_BATCH = 500
 
 Entry: TypeAlias = tuple[str, StoredTask | None, type[QueueEvent] | None, timedelta | None]
 """One change: the id, the new record or None for a deletion, the class of its event, and the attempt's duration."""
+
+_ATOMIC = Capability.ATOMIC
 
 _FINAL_EVENTS = {
     TaskStatus.COMPLETED: TaskCompleted,
@@ -72,8 +77,8 @@ class Transaction:
 
     __slots__ = (
         "_by_key",
+        "_conflicting",
         "_reads",
-        "_rivals",
         "by_dependency",
         "forgotten",
         "journal",
@@ -98,7 +103,12 @@ class Transaction:
         self.by_dependency: dict[str, list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
         self._reads: Reads | None = None
-        self._rivals: dict[str | None, list[StoredTask]] = {}
+        self._conflicting: dict[str | None, list[StoredTask]] = {}
+
+    @property
+    def is_atomic(self) -> bool:
+        """Whether the storage writes all of it or nothing."""
+        return _ATOMIC in capabilities_of(self.storage)
 
     @property
     def reads(self) -> Reads:
@@ -107,10 +117,10 @@ class Transaction:
             self._reads = Reads()
         return self._reads
 
-    async def include_rivals(self, ids: Collection[str]) -> None:
+    async def include_conflicting(self, ids: Collection[str]) -> None:
         """Make `key_holders` see the tasks that an earlier try has conflicted with: a storage finds one for a key."""
         for task in (await self.get_many(ids)).values():
-            self._rivals.setdefault(task.deduplication_key, []).append(task)
+            self._conflicting.setdefault(task.deduplication_key, []).append(task)
 
     # Changes
 
@@ -157,18 +167,18 @@ class Transaction:
         if len(self.journal) > mark:
             kept = self.only(self.journal[:mark])
             kept.requests, kept.forgotten = self.requests, self.forgotten
-            kept._reads, kept._rivals = self._reads, self._rivals  # noqa: SLF001 - the same class
+            kept._reads, kept._conflicting = self._reads, self._conflicting  # noqa: SLF001 - the same class
             for name in self.__slots__:
                 setattr(self, name, getattr(kept, name))
 
-    def changes(self) -> list[Change]:
-        """Return the write: inserts in their order, then updates, then deletions.
+    def changes(self) -> Sequence[Change]:
+        """Return the write: inserts in their order, then updates, deletions, and the other changes.
 
         A storage that is not atomic gets the updates in an order that recovery can continue wherever it stops (S4.7).
         """
-        changes: list[Change] = []
+        changes: list[TaskChange] = []
         updates: dict[str, StoredTask] = {}
-        deletes: list[Change] = []
+        deletes: list[Delete] = []
         for task_id, task in self.records.items():
             if task is None:
                 deletes.append(Delete(task_id))
@@ -177,10 +187,12 @@ class Transaction:
             else:
                 updates[task_id] = task
         if updates:
-            changes += map(Update, updates.values() if self.storage.atomic else _safe_order(updates))
+            changes += map(Update, updates.values() if self.is_atomic else _safe_order(updates))
         changes += deletes
         if changes and self._reads and (needed := self._reads.preconditions(self.records, self._by_key)):
             changes[0] = attrs.evolve(changes[0], preconditions=needed)
+        if self.requests or self.forgotten:
+            return [*changes, *map(Answer, self.requests.values()), *map(ForgetSteps, self.forgotten)]
         return changes
 
     def events(self) -> list[QueueEvent]:
@@ -241,15 +253,15 @@ class Transaction:
         tasks = await self.get_many([task_id for task_id in found if task_id not in without])
         return sorted(tasks.values(), key=order_key)
 
-    async def waiting_dependents(self, ids: Collection[str], *, judgeable: bool = False) -> list[StoredTask]:
+    async def waiting_dependents(self, ids: Collection[str], *, decided: bool = False) -> list[StoredTask]:
         """Return the waiting dependents of these tasks.
 
-        With `judgeable` the storage may leave out those that have another dependency which it holds as active.
+        With `decided` the storage may leave out those that have another dependency which it holds as active.
         """
-        read = self.storage.get_judgeable if judgeable else self.storage.get_waiting_dependents_of
+        read = self.storage.get_judgeable if decided else self.storage.get_waiting_dependents_of
         stored = await read(ids)
         found = self._overlay(stored, self._changed_dependents(ids))
-        if not judgeable:
+        if not decided:
             known = [task.id for task in stored]
             self.reads.dependents.append(KnownDependents(tuple(ids), known, only_waiting=True))
         return [task for task in found if task.status is TaskStatus.WAITING]
@@ -275,16 +287,11 @@ class Transaction:
         """Return the active tasks with a deduplication key in order, but one that follows another after that one."""
         first = await self.storage.find_active_by_deduplication_key(key)
         stored = [] if first is None else [first]
-        # The lookups of an application's transaction need not have this method; see `submission.Lookups`.
-        if (
-            first is not None
-            and (first.attempts or await self.step_names(first))
-            and hasattr(self.storage, "get_waiting_dependents_of")
-        ):
+        if first is not None and (first.attempts or await self.step_names(first)):
             stored += await self.storage.get_waiting_dependents_of([first.id])
         if first is not None and is_expired(first, self.now):
             stored += await self._hidden_holders(key)
-        stored[:0] = self._rivals.get(key, ())
+        stored[:0] = self._conflicting.get(key, ())
         self.reads.expect_holders(key, {task.id for task in stored if not task.status.is_terminal})
         found = self._overlay(stored, self._by_key.get(key, ()))
         active = {
@@ -297,8 +304,8 @@ class Transaction:
 
     async def _hidden_holders(self, key: str) -> list[StoredTask]:
         """Search for the task that another queue has stored behind an expired holder, which it may not cancel."""
-        # With transactions the write conflicts with that task instead, and `submission.Lookups` skip expired ones.
-        if not isinstance(self.storage, QueueStorage) or self.storage.atomic:
+        if self.is_atomic:
+            # The write conflicts with that task instead.
             return []
         return [
             task
@@ -310,8 +317,7 @@ class Transaction:
 
     async def step_names(self, task: StoredTask) -> Sequence[str]:
         """Return the names under which `context.step` has stored results for a task."""
-        # The lookups of an application's transaction need not know of them.
-        if task.started_at is None or not getattr(self.storage, "has_steps", False):
+        if task.started_at is None or not self.storage.has_steps:
             return ()
         return await self.storage.get_step_names(task)
 
@@ -341,18 +347,28 @@ def _safe_order(updates: dict[str, StoredTask]) -> list[StoredTask]:
 
 
 def _event(kind: type[QueueEvent], task: StoredTask, duration: timedelta | None, now: datetime) -> QueueEvent:
-    """Make an event from the record that its change has left; each class takes the facts that it has fields for."""
-    # An attempt that does not count has left the task pending, with one attempt less.
-    is_requeued = task.status is TaskStatus.PENDING
-    facts: dict[str, Any] = {
-        "task_id": task.id,
-        "task_type": task.type,
-        "at": now if kind is TaskEnqueued else task.updated_at,
-        "attempt": task.attempts + is_requeued,
-        "failure": task.last_failure,
-        "next_attempt_at": task.next_attempt_at or task.updated_at,
-        "reference": task.hand_off_reference,
-        "duration": duration,
-        "result": task.result_text,
-    }
-    return kind(**{field.alias: facts[field.alias] for field in attrs.fields(kind)})
+    """Make an event from the record that its change has left."""
+    about: dict[str, Any] = {"task_id": task.id, "task_type": task.type, "at": task.updated_at}
+    failure, due = task.last_failure, task.next_attempt_at or task.updated_at
+    match kind:
+        case events.TaskEnqueued:
+            return TaskEnqueued(task_id=task.id, task_type=task.type, at=now)
+        case events.TaskStarted:
+            return events.TaskStarted(**about, attempt=task.attempts)
+        case events.TaskCompleted:
+            return TaskCompleted(**about, attempt=task.attempts, duration=duration, result=task.result_text)
+        case events.TaskFailed if failure:
+            return TaskFailed(**about, attempt=task.attempts, failure=failure, duration=duration)
+        case events.TaskCancelled:
+            return TaskCancelled(**about, failure=failure)
+        case events.TaskRetryScheduled if failure:
+            # A requeued task is pending, with one attempt less.
+            attempt = task.attempts + (task.status is TaskStatus.PENDING)
+            return events.TaskRetryScheduled(
+                **about, attempt=attempt, failure=failure, next_attempt_at=due, duration=duration
+            )
+        case events.TaskPostponed:
+            return events.TaskPostponed(**about, next_attempt_at=due, duration=duration)
+        case events.TaskHandedOff if task.hand_off_reference:
+            return events.TaskHandedOff(**about, attempt=task.attempts, reference=task.hand_off_reference)
+    raise AssertionError(f"a {task.status.value} task has no {kind.__name__}")

@@ -73,7 +73,7 @@ def schedule_retry(task: StoredTask, failure: TaskFailure, due: datetime, now: d
 
 
 def postpone(task: StoredTask, due: datetime, now: datetime) -> StoredTask:
-    """Let a running task begin anew at a later time; it has started, so it no longer expires (S20.6)."""
+    """Let a running task begin again at a later time; it has started, so it no longer expires (S20.6)."""
     return _move(
         "postpone",
         task,

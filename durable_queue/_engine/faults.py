@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -132,7 +131,12 @@ class Faults:
             await within(self._clock, self.delay, (until or asyncio.Event()).wait(), "")
 
     async def retry(
-        self, operation: str, call: Callable[[], Awaitable[_T]], *, while_: Callable[[], bool]
+        self,
+        operation: str,
+        call: Callable[[], Awaitable[_T]],
+        *,
+        while_: Callable[[], bool],
+        is_write: bool = False,
     ) -> _T:
         """Return the answer of a call to the storage, waiting out its faults while a condition holds."""
         has_failed = False
@@ -143,7 +147,7 @@ class Faults:
                 if isinstance(error, NotImplementedError) or not while_():
                     raise
                 has_failed = True
-                self.report(operation, error)
+                self.report(operation, error, is_write=is_write)
                 await self.wait()
             else:
                 if has_failed:
@@ -175,18 +179,6 @@ class Faults:
 def is_locked(error: Exception) -> bool:
     """Whether a storage has failed because another program holds a lock."""
     return isinstance(error, StorageError) and error.kind == "locked"
-
-
-def operation_of(error: Exception) -> str:
-    """Return the name of the storage method that has raised an error, from its traceback; else "read"."""
-    for frame, _ in traceback.walk_tb(error.__traceback__):
-        name = frame.f_code.co_name
-        is_of_engine = frame.f_globals["__name__"].startswith(
-            ("durable_queue._core", "durable_queue._engine")
-        )
-        if not is_of_engine and name in vars(QueueStorage):
-            return "get_ready" if name == "read_ahead" else name
-    return "read"
 
 
 def _clear_tracebacks(error: BaseException) -> None:

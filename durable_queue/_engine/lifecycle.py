@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
-import weakref
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,12 +12,13 @@ from datetime import timedelta
 from functools import partial
 
 from durable_queue._core.recovery import note_stopped, recover_batch
-from durable_queue._core.transaction import Transaction, checkpoint
+from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
 from durable_queue._engine.attempts.runner import RemoteProcess
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.faults import Faults
+from durable_queue._engine.listener import ConsumerListener
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
@@ -26,11 +26,9 @@ from durable_queue._engine.retention import Retention
 from durable_queue._engine.standby import Standby, acquire_with_retry
 from durable_queue._engine.status import Status
 from durable_queue._util.fork import Process
-from durable_queue._util.loops import call_in
 from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RecoveryReport, RunState
-from durable_queue.mailbox import MOST_ARRIVALS, News
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
 
@@ -40,11 +38,8 @@ logger = logging.getLogger("durable_queue")
 class Lifecycle:
     """Moves one queue between its run states.
 
-    The storage knows it as its `consumed_by`, and so calls `lose_claim`; other queues call `written_elsewhere`.
-
     Attributes:
-        dispatcher: carries out requests.
-        standby: waits for the claim.
+        standby: waits for the lock.
         loop: the event loop that the queue belongs to; None before its first use and after a stop.
         process: the process of that loop.
     """
@@ -66,10 +61,9 @@ class Lifecycle:
     ) -> None:
         self._status = status
         self._waits = waits
-        self.dispatcher = dispatcher
+        self._dispatcher = dispatcher
         self.standby = Standby(clock, faults)
         self._starts_as_standby = standby
-        self.is_closed = False
         self.loop: asyncio.AbstractEventLoop | None = None
         self.process = Process.current
         self._storage = storage
@@ -84,8 +78,11 @@ class Lifecycle:
         self._closing: asyncio.Task[None] | None = None
         self._grace_timers: list[TimerHandle] = []
         self._is_grace_over = False
-        # Handlers that a stop could not end. While one runs, the consumer claim is kept (S7.12).
+        # Handlers that a stop could not end. While one runs, the consumer lock is kept (S7.12).
         self._abandoned: list[Attempt] = []
+        self._listener = ConsumerListener(
+            writer, worker, on_requests=self._take_requests_if_stopped, on_lock_lost=self._lose_lock
+        )
 
     @property
     def is_forked(self) -> bool:
@@ -137,7 +134,7 @@ class Lifecycle:
 
         async def take_over() -> None:
             if any(attempt.is_running for attempt in self._abandoned):
-                raise QueueInUseError("handlers from before the claim was lost are still running")
+                raise QueueInUseError("handlers from before the lock was lost are still running")
             await self._consume(paused=True)
             if not standby.is_paused:
                 self.resume()
@@ -150,7 +147,7 @@ class Lifecycle:
         return self._is_stop_asked or (self._starts_as_standby and seconds >= 1)
 
     async def _consume(self, *, paused: bool) -> None:
-        """Take the consumer claim, recover, then start the worker (S7.1)."""
+        """Take the consumer lock, recover, then start the worker (S7.1)."""
         self._is_starting, self._is_stop_asked = True, False
         mailbox = self._storage.consumer_mailbox
         try:
@@ -163,9 +160,9 @@ class Lifecycle:
             await self._recover()
             # Another process may have inserted waiting tasks while there was no consumer to evaluate them.
             self._worker.housekeeping.to_review += await self._storage.changes_elsewhere() or ()
-            if mailbox is not None and any(news.has_requests for news in mailbox.news.copy()):
+            if any(changes.has_requests for changes in self._writer.external.copy()):
                 # Before the first claim: a request that was left behind may be to cancel or hold a task.
-                await self.dispatcher.serve()
+                await self._dispatcher.serve()
         except BaseException:
             await self._writer.exclusive(self._release_lock)
             raise
@@ -194,7 +191,11 @@ class Lifecycle:
             statuses.update(became)
             for task in tasks:
                 worker.timers.add_deadline(task)
-                worker.outages.check_watched(task, worker.registry.types.get(task.type))
+                worker.outages.check_watched(
+                    task,
+                    worker.runners.by_type.get(task.type),
+                    is_registered=task.type in worker.registry.types,
+                )
             if after is None:
                 break
         await self._faults.report_unreadable(self._storage)
@@ -243,7 +244,7 @@ class Lifecycle:
             interrupted = list(await asyncio.shield(self._stopping))
         # Another caller of the same stop may have started the queue again by now.
         if self._status.state is RunState.IDLE:
-            self.dispatcher.stop()
+            self._dispatcher.stop()
             self.loop = None
         return interrupted
 
@@ -253,7 +254,7 @@ class Lifecycle:
             self._enter(RunState.IDLE)
 
     def _tell_runners(self, grace: timedelta) -> None:
-        for runner in self._worker.registry.runners:
+        for runner in self._worker.runners.all:
             runner.set_grace(grace)
 
     def _end_grace(self) -> None:
@@ -272,8 +273,8 @@ class Lifecycle:
                 interrupted = list(dict.fromkeys([*worker.requeued, *left]))
             finally:
                 worker.stop()
-                self.dispatcher.stop()
-            for runner in worker.registry.runners:
+                self._dispatcher.stop()
+            for runner in worker.runners.all:
                 await runner.wait_stopped()
             if self._abandoned:
                 with suppress(TimeoutError):
@@ -282,7 +283,7 @@ class Lifecycle:
                 for attempt in self._abandoned:
                     attempt.when_done(partial(self._writer.exclusive, self._release_unused_lock))
             elif self._writer.is_changing:
-                # That call has read under the claim, and must write under it.
+                # That call has read under the lock, and must write under it.
                 released = self._writer.exclusive(self._release_lock)
                 released.add_done_callback(lambda _: self._notifier.check_conditions())
                 await self._notifier.until(lambda: self._is_grace_over or released.done())
@@ -324,7 +325,7 @@ class Lifecycle:
     def _abandon_work(self) -> list[str]:
         """Stop the worker without writing, and return the ids of the tasks that may be left running."""
         worker = self._worker
-        self.dispatcher.stop()
+        self._dispatcher.stop()
         left = [*worker.attempts, *self._writer.abandon()]
         for attempt in worker.attempts.values():
             attempt.answer_early_report(written=False)
@@ -341,15 +342,15 @@ class Lifecycle:
             self._closing = asyncio.Task(self._close(grace), name="durable_queue close")
         elif grace is not None:
             await self.stop(grace)
-        if not self.is_closed:
+        if not self._status.is_closed:
             await asyncio.shield(self._closing)
 
     async def _close(self, grace: timedelta | None) -> None:
         try:
             await self.stop(grace)
-            await self.dispatcher.close()
+            await self._dispatcher.close()
         finally:
-            self.is_closed = True
+            self._status.is_closed = True
             self._notifier.close()
 
     async def crash(self) -> None:
@@ -369,20 +370,20 @@ class Lifecycle:
                 attempt.abort()
         return left
 
-    # The consumer claim
+    # The consumer lock
 
     async def _acquire_lock(self) -> None:
         if not self._writer.has_consumer:
             await self._storage.acquire_consumer()
             self._writer.has_consumer = True
-            # Weak: a queue that is dropped without a stop must not live on in its storage.
-            self._storage.consumed_by = weakref.ref(self)
+            self._writer.external.clear()
+            self._storage.consumer_listener = self._listener
 
     async def _release_lock(self) -> None:
         if self._writer.has_consumer:
             self._writer.has_consumer = False
-            self._storage.consumed_by = None
-            # The claim ends with the process anyway, so a stop does not fail over it.
+            self._storage.consumer_listener = None
+            # The lock ends with the process anyway, so a stop does not fail over it.
             with suppress(Exception):
                 await self._storage.release_consumer()
 
@@ -391,8 +392,8 @@ class Lifecycle:
         if self._status.state is RunState.IDLE and not self._is_starting and not self._abandoned:
             await self._release_lock()
 
-    def lose_claim(self, *, stays_open: bool = False) -> Callable[[], bool]:
-        """Stop consuming at once; see `QueueStorage.end_claim` (S7.9)."""
+    def _lose_lock(self, stays_open: bool) -> Callable[[], bool]:
+        """Stop consuming at once; see `QueueStorage.notify_lock_lost` (S7.9)."""
         self._stop_consuming(stands_by=stays_open or self._starts_as_standby)
         threads, loop, abandoned = self._worker.threads, self._worker.loop, self._abandoned
 
@@ -409,7 +410,7 @@ class Lifecycle:
             self._status.state in (RunState.IDLE, RunState.STANDBY)
             or self._worker.loop is not asyncio.get_running_loop()
         ):
-            # The claim was left over from a stop with abandoned, or from an event loop that has ended.
+            # The lock was left over from a stop with abandoned handlers, or from an event loop that has ended.
             return
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
         self._abandoned = [attempt for attempt in self._worker.running if attempt.has_threads]
@@ -422,23 +423,16 @@ class Lifecycle:
         is_final = self.standby.timer is None
         self._faults.report_end(
             QueueStateError(
-                "the queue has lost its claim on the storage, which was closed or is consumed by another queue; "
-                + ("start the queue again to go on" if is_final else "it stands by until the claim is free")
+                "the queue has lost its lock on the storage, which was closed or is consumed by another queue; "
+                + ("start the queue again to go on" if is_final else "it stands by until the lock is free")
             ),
             is_final=is_final,
         )
 
-    def written_elsewhere(self, tx: Transaction) -> None:
-        """Wake the worker for a transaction that another queue has written through the same storage object."""
-        if self._worker.loop is not None:
-            waiting = [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
-            new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
-            call_in(
-                self._worker.loop,
-                self._notifier.announce,
-                News(new[:MOST_ARRIVALS], len(new[MOST_ARRIVALS:])),
-            )
-            call_in(self._worker.loop, self._worker.invalidate, waiting)
+    def _take_requests_if_stopped(self) -> None:
+        # It has kept the lock for abandoned handlers. A start takes the requests itself, after its recovery.
+        if self._writer.has_consumer and not self._is_starting:
+            self._dispatcher.notice_requests()
 
     @property
     def _is_in_use(self) -> bool:

@@ -11,10 +11,10 @@ from typing import Any
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.subscriptions import Subscription
+from durable_queue.capabilities import ExternalChanges
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import QueueClosedError, TaskNotFoundError
 from durable_queue.events import EventsMissed, QueueEvent, TaskEnqueued
-from durable_queue.mailbox import News
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask
 
 
@@ -87,14 +87,14 @@ class Notifier:
                 if not waiter.left:
                     waiter.finish(None)
 
-    def announce(self, news: News) -> None:
+    def announce(self, changes: ExternalChanges) -> None:
         """Deliver `TaskEnqueued` for the tasks that others have stored (S19.9)."""
         if self._subscriptions:
             now = self._clock.now()
-            for task_id, task_type in news.arrivals:
+            for task_id, task_type in changes.arrivals:
                 self.emit(TaskEnqueued(at=now, task_id=task_id, task_type=task_type))
-            if news.more:
-                self.emit(EventsMissed(at=now, count=news.more), TaskEnqueued)
+            if changes.more:
+                self.emit(EventsMissed(at=now, count=changes.more), TaskEnqueued)
 
     def close(self) -> None:
         """End all event streams and all waits for tasks."""
@@ -110,7 +110,7 @@ class Notifier:
 
         Raises:
             QueueClosedError: the streams have ended.
-            TypeError: something wanted is no event class.
+            TypeError: something wanted is not an event class.
             ValueError: the buffer holds nothing.
         """
         if self.is_closed:

@@ -6,13 +6,12 @@ import inspect
 import logging
 from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
-from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, get_origin
+from typing import Any, Literal, TypeAlias
 
 import attrs
 import cattrs
 
 from durable_queue._core.failures import leaves_of, no_handler
-from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.migration import Migrate, migrated
 from durable_queue._util.checks import (
     check_count,
@@ -37,35 +36,13 @@ from durable_queue.tasks import StoredTask
 
 logger = logging.getLogger("durable_queue")
 
-_Handler = TypeVar("_Handler")
 
 ErrorGates: TypeAlias = Mapping[type[BaseException], str]
 """Maps exception classes to the gates that they close."""
 
 
-RunIn: TypeAlias = Literal["thread", "process"] | Runner
-
 MAX_VERSION = 10_000
 """The highest payload version. `migrate` runs once per version, so dates are not usable as versions."""
-
-
-class RegisterOptions(TypedDict, total=False):
-    """The options of `DurableQueue.register`."""
-
-    type: str | None
-    retry_policy: RetryPolicy | None
-    retry_if: Callable[[BaseException], bool] | None
-    retry_delay: Callable[[BaseException], timedelta | None] | None
-    timeout: timedelta | None
-    rerun_interrupted: bool | None
-    max_concurrent: int | None
-    rate_limit: RateLimit | None
-    requires: Collection[str]
-    defer_on: ErrorGates | None
-    version: int
-    migrate: Migrate | None
-    replace: bool
-    run_in: RunIn
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -76,7 +53,6 @@ class TaskType:
         name: the stored type name.
         codec: converts between instances of the class and payloads.
         converter: encodes results.
-        runner: what runs the handler outside this process, or None.
         is_plain: whether the handler is a plain function, which by default runs in a thread.
         gates: the names of the gates that must be open, from `requires` and `defer_on`.
     """
@@ -96,7 +72,6 @@ class TaskType:
     defer_on: ErrorGates = attrs.field(factory=dict)
     version: int = 1
     migrate: Migrate | None = None
-    runner: Runner | None = None
     is_plain: bool = attrs.field(init=False)
     gates: frozenset[str] = attrs.field(init=False)
 
@@ -110,10 +85,6 @@ class TaskType:
                 "without yield"
             )
         self.is_plain = self.handler is not None and not is_coroutine_function(self.handler)
-        if self.runner is not None and not self.is_plain:
-            raise TypeError(
-                "run_in is for plain functions; a coroutine function runs in the queue's event loop"
-            )
         check_kind(self.retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
         check_plain(self.retry_if, "retry_if")
         check_plain(self.retry_delay, "retry_delay")
@@ -214,7 +185,6 @@ class Registry:
         converter: encodes payloads and results.
         types: the types by their stored names.
         registrations: how many there have been; each may let parked tasks run.
-        runners: those of the types, replaced ones included.
     """
 
     def __init__(
@@ -228,7 +198,6 @@ class Registry:
         self.converter = converter or make_converter()
         self.types: dict[str, TaskType] = {}
         self.registrations = 0
-        self.runners: list[Runner] = []
         self._by_class: dict[type, TaskType] = {}
         self._max_interruptions = max_interruptions
         self._on_unknown_type = on_unknown_type
@@ -241,7 +210,6 @@ class Registry:
         *,
         type: str | None = None,
         replace: bool = False,
-        run_in: RunIn = "thread",
         accept: Callable[[TaskType], None] | None = None,
         **options: Any,
     ) -> None:
@@ -256,28 +224,12 @@ class Registry:
                 f"{task_class.__qualname__} is registered already, as {known.name!r}"
             )
         codec: PayloadCodec[Any] = PayloadCodec(self.converter, task_class)
-        runner = self._runner_for(run_in) if handler is not None else None
-        task_type = TaskType(
-            name=name, codec=codec, converter=self.converter, handler=handler, runner=runner, **options
-        )
+        task_type = TaskType(name=name, codec=codec, converter=self.converter, handler=handler, **options)
         if accept is not None:
             accept(task_type)
         # A replaced class stays known: a handler that still runs may enqueue it.
         self.types[name] = self._by_class[task_class] = task_type
         self.registrations += 1
-        if runner is not None and runner not in self.runners:
-            self.runners.append(runner)
-
-    def _runner_for(self, run_in: RunIn) -> Runner | None:
-        if isinstance(run_in, Runner):
-            return run_in
-        if run_in == "thread":
-            return None
-        if run_in == "process":
-            from durable_queue._runners.process.pool import ProcessRunner  # noqa: PLC0415 - slow to load
-
-            return next((one for one in self.runners if isinstance(one, ProcessRunner)), ProcessRunner())
-        raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def of(self, task: object) -> TaskType:
         """Return the type of an object that is to be enqueued.
@@ -372,17 +324,3 @@ def _takes_two_arguments(function: Callable[..., Any]) -> bool:
 def _passes_arguments_on(function: Callable[..., Any]) -> bool:
     first = next(iter(inspect.signature(function, follow_wrapped=False).parameters.values()), None)
     return first is not None and first.kind is first.VAR_POSITIONAL
-
-
-def handler_decorator(
-    register: Callable[..., None], task_class: type, options: RegisterOptions
-) -> Callable[[_Handler], _Handler]:
-    """Return the decorator of `DurableQueue.handler`; TypeError if that was itself used as one."""
-    if not isinstance(get_origin(task_class) or task_class, type):
-        raise TypeError("handler takes the task class: write @queue.handler(TaskClass) above the function")
-
-    def decorate(function: _Handler) -> _Handler:
-        register(task_class, function, **options)
-        return function
-
-    return decorate

@@ -1,4 +1,4 @@
-"""Waiting for the consumer claim: until a call gives it back, or as a standby until its holder has gone."""
+"""Waiting for the consumer lock: until a call gives it back, or as a standby until its holder has gone."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from datetime import timedelta
 from durable_queue._engine.faults import Faults
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.errors import QueueInUseError, StorageClosedError
-from durable_queue.mailbox import PATIENCE, Mailbox
+from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox
 
 logger = logging.getLogger("durable_queue")
 
@@ -19,13 +19,13 @@ TRY_EVERY = timedelta(milliseconds=500)
 
 CONFIRMATIONS, CONFIRM_AFTER = 5, 0.02
 """How often in a row, and how many seconds apart, a holder must look like a consumer: it names itself only after it
-has taken the claim."""
+has taken the lock."""
 
 
 async def acquire_with_retry(
     acquire: Callable[[], Awaitable[None]], mailbox: Mailbox, gives_up: Callable[[float], bool]
 ) -> None:
-    """Take the claim, waiting while it is held for one call.
+    """Take the lock, waiting while it is held for one call.
 
     Raises:
         QueueInUseError: a started queue holds it, or `gives_up` is true of the seconds waited.
@@ -40,7 +40,7 @@ async def acquire_with_retry(
             refusals = 0 if holder is not None and holder.is_borrowed else refusals + 1
             if refusals == CONFIRMATIONS or gives_up(tries * CONFIRM_AFTER):
                 raise
-            if tries == round(PATIENCE / CONFIRM_AFTER):
+            if tries == round(REQUEST_TIMEOUT / CONFIRM_AFTER):
                 logger.warning("the start still waits for %s to finish a call", holder)
         await asyncio.sleep(CONFIRM_AFTER)
 
@@ -69,7 +69,7 @@ class Standby:
         self.timer = self._clock.call_later(TRY_EVERY, fire)
 
     def stop(self) -> None:
-        """Stop trying; a take-over that is under way gives the claim back."""
+        """Stop trying; a take-over that is under way gives the lock back."""
         for pending in (self.timer, self._trying):
             if pending is not None:
                 pending.cancel()

@@ -9,7 +9,8 @@ from durable_queue.health import RecoveryReport, RunState
 
 @attrs.define
 class Status:
-    """The run state of a queue and what its last start has recovered; only `Lifecycle` changes them."""
+    """The state of a queue and what its last start has recovered; only `Lifecycle` changes them."""
 
     state: RunState = RunState.IDLE
     recovery: RecoveryReport | None = None
+    is_closed: bool = False

@@ -37,7 +37,7 @@ MAX_CAUSES = 50
 
 
 class RemoteBackend(Backend):
-    """A subclass connects it to the queue: it sets `is_asked_to_end`, and implements `report_progress`.
+    """A subclass connects it to the queue: it sets `is_cancel_requested`, and implements `report_progress`.
 
     Args:
         task: the running record.
@@ -67,8 +67,8 @@ class RemoteBackend(Backend):
             self.check_finished()
         return value
 
-    async def wait_asked_to_end(self) -> None:
-        while not self.is_asked_to_end:
+    async def wait_cancel_requested(self) -> None:
+        while not self.is_cancel_requested:
             if self.has_ended:
                 raise asyncio.CancelledError
             await asyncio.sleep(POLL_SECONDS)

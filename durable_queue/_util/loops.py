@@ -6,13 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    """Return the event loop that the caller runs in, or None."""
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
+from durable_queue.clock import running_loop as running_loop
 
 
 def is_in(loop: asyncio.AbstractEventLoop) -> bool:

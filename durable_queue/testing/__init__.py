@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, overload
 
+from durable_queue._util.exports import set_module
 from durable_queue.clock import FAKE_START, FakeQueueClock
 from durable_queue.effects import MemoryEffects
 from durable_queue.events import QueueEvent
@@ -37,6 +38,8 @@ __all__ = [
     "crash",
     "run_until_idle",
 ]
+
+set_module(__name__, FlakyStorage, Gate)
 
 
 class CollectedEvents(Sequence[QueueEvent]):

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import inspect
-import weakref
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection
-from datetime import datetime
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, ParamSpec, TypeVar
 
 from durable_queue.errors import StorageError
-from durable_queue.storage import QueueStorage, ReadyHead
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.storage import Change, ForgetSteps, ForwardingStorage, QueueStorage
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -21,13 +17,25 @@ _T = TypeVar("_T")
 WRITES = frozenset({"save", "update", "delete", "apply", "save_steps", "forget_steps"})
 """The operations of a storage that change it, for `FlakyStorage`."""
 
+_COUNTED_AS = {"read_ahead": "get_ready", "borrow_consumer": "acquire_consumer"}
 
-class FlakyStorage(QueueStorage):
+OPERATIONS = WRITES | {
+    name
+    for name, method in vars(QueueStorage).items()
+    if inspect.iscoroutinefunction(method) and name not in _COUNTED_AS
+}
+"""The names that `FlakyStorage` counts and plans by: those of the methods of `QueueStorage`.
+
+`read_ahead` counts as ``get_ready``, `borrow_consumer` as ``acquire_consumer``, and an `apply` that deletes steps as
+``forget_steps``.
+"""
+
+
+class FlakyStorage(ForwardingStorage):
     """A storage wrapper that fails or blocks chosen calls.
 
-    It forwards every method, including `apply`, and is `atomic` if the wrapped storage is. `fail` and
-    `fail_until_cleared` plan faults; `gate` blocks one call until the test releases it. Each plan counts matching
-    calls from the moment it is made.
+    `fail` and `fail_until_cleared` plan faults; `gate` blocks one call until the test releases it. Each plan counts
+    matching calls from the moment it is made. The names of the calls are in `OPERATIONS`.
 
     Args:
         inner: the storage to wrap.
@@ -37,17 +45,10 @@ class FlakyStorage(QueueStorage):
         calls: how often each method has been called, by name.
     """
 
-    def __new__(cls, inner: QueueStorage) -> FlakyStorage:  # noqa: PYI034  # it chooses a subclass
-        # A queue polls `changes_elsewhere` if it is overridden, so override it only if the wrapped storage does.
-        if type(inner).changes_elsewhere is not QueueStorage.changes_elsewhere:
-            bases = (_FlakySharedStorage,) if cls is FlakyStorage else (cls, _FlakySharedStorage)
-            cls = type(cls.__name__, bases, {})  # noqa: PLW0642  # this is what __new__ is for
-        return super().__new__(cls)
+    capabilities = ForwardingStorage.capabilities
 
     def __init__(self, inner: QueueStorage) -> None:
-        self.inner = inner
-        self.atomic = inner.atomic  # type: ignore[misc]  # a class attribute elsewhere, here the inner one's
-        self.consumer_mailbox = inner.consumer_mailbox
+        super().__init__(inner)
         self.calls: Counter[str] = Counter()
         self._plans: list[_Plan] = []
 
@@ -107,92 +108,15 @@ class FlakyStorage(QueueStorage):
         for plan in plans:
             plan.forget()
 
-    async def save(self, task: StoredTask) -> None:
-        """See `QueueStorage.save`."""
-        await self._call("save", self.inner.save, task)
+    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
+        """Pass on the call of a wrapper that does not know `ForgetSteps`."""
+        return await self.forward("forget_steps", self.inner.forget_steps, task_ids, changes)
 
-    async def get(self, task_id: str) -> StoredTask | None:
-        """See `QueueStorage.get`."""
-        return await self._call("get", self.inner.get, task_id)
-
-    async def update(self, task: StoredTask) -> None:
-        """See `QueueStorage.update`."""
-        await self._call("update", self.inner.update, task)
-
-    async def delete(self, task_id: str) -> None:
-        """See `QueueStorage.delete`."""
-        await self._call("delete", self.inner.delete, task_id)
-
-    async def get_pending(self) -> list[StoredTask]:
-        """See `QueueStorage.get_pending`."""
-        return await self._call("get_pending", self.inner.get_pending)
-
-    async def get_by_status(
-        self, status: TaskStatus, *, limit: int | None = None, after: StoredTask | None = None
-    ) -> list[StoredTask]:
-        """See `QueueStorage.get_by_status`."""
-        return await self._call("get_by_status", self.inner.get_by_status, status, limit=limit, after=after)
-
-    async def get_next_ready(self, now: datetime) -> StoredTask | None:
-        """See `QueueStorage.get_next_ready`."""
-        return await self._call("get_next_ready", self.inner.get_next_ready, now)
-
-    async def get_next_wake_at(self) -> datetime | None:
-        """See `QueueStorage.get_next_wake_at`."""
-        return await self._call("get_next_wake_at", self.inner.get_next_wake_at)
-
-    async def get_max_sequence(self) -> int:
-        """See `QueueStorage.get_max_sequence`."""
-        return await self._call("get_max_sequence", self.inner.get_max_sequence)
-
-    async def get_all(self) -> list[StoredTask]:
-        """See `QueueStorage.get_all`."""
-        return await self._call("get_all", self.inner.get_all)
-
-    async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
-        """See `QueueStorage.find_active_by_deduplication_key`."""
-        find = self.inner.find_active_by_deduplication_key
-        return await self._call("find_active_by_deduplication_key", find, key)
-
-    async def get_waiting_dependents(self, task_id: str) -> list[StoredTask]:
-        """See `QueueStorage.get_waiting_dependents`."""
-        return await self._call("get_waiting_dependents", self.inner.get_waiting_dependents, task_id)
-
-    async def get_by_group(self, group: str, *, status: TaskStatus | None = None) -> list[StoredTask]:
-        """See `QueueStorage.get_by_group`."""
-        return await self._call("get_by_group", self.inner.get_by_group, group, status=status)
-
-    @property
-    def consumed_by(self) -> weakref.ref[Any] | None:
-        """The queue that has claimed the inner storage, which notifies it on closing."""
-        return self.inner.consumed_by
-
-    @consumed_by.setter
-    def consumed_by(self, consumer: weakref.ref[Any] | None) -> None:
-        self.inner.consumed_by = consumer
-
-    @property
-    def reads_ahead(self) -> bool:
-        """Whether the inner storage supports `read_ahead`."""
-        return self.inner.reads_ahead
-
-    @property
-    def has_steps(self) -> bool:
-        """See `QueueStorage.has_steps`."""
-        return self.inner.has_steps
-
-    @property
-    def has_markers(self) -> bool:
-        """Whether the inner storage may hold markers."""
-        return self.inner.has_markers
-
-    async def read_ahead(self, now: datetime, limit: int) -> ReadyHead:
-        """See `QueueStorage.read_ahead`; counts and plans treat it as `get_ready`."""
-        return await self._call("get_ready", self.inner.read_ahead, now, limit)
-
-    async def _call(
-        self, operation: str, method: Callable[_P, Awaitable[_T]], *args: _P.args, **options: _P.kwargs
+    async def forward(
+        self, name: str, method: Callable[_P, Awaitable[_T]], /, *args: _P.args, **options: _P.kwargs
     ) -> _T:
+        """Count a call, and carry out the plans for it."""
+        operation = _operation_of(name, args)
         self.calls[operation] += 1
         plans = [plan for plan in self._plans if plan.is_hit_by(operation)]
         for plan in plans:
@@ -205,33 +129,10 @@ class FlakyStorage(QueueStorage):
         return answer
 
 
-class _FlakySharedStorage(FlakyStorage):
-    """A `FlakyStorage` for a storage that reports changes by other writers."""
-
-    async def changes_elsewhere(self) -> list[str] | None:
-        return await self._call("changes_elsewhere", self.inner.changes_elsewhere)
-
-
-def _pass_on(name: str) -> Callable[..., Awaitable[Any]]:
-    async def method(self: FlakyStorage, *args: Any, **options: Any) -> Any:
-        return await self._call(name, getattr(self.inner, name), *args, **options)
-
-    # The name in tracebacks, from which a `QueueStorageFailure` takes its operation.
-    method.__code__ = method.__code__.replace(co_name=name)
-    return functools.wraps(getattr(QueueStorage, name))(method)
-
-
-OPERATIONS = frozenset(
-    name
-    for name, method in vars(QueueStorage).items()
-    # Counted as `get_ready`.
-    if inspect.iscoroutinefunction(method) and name != "read_ahead"
-)
-"""The names of the methods of `QueueStorage`, for `FlakyStorage`; `read_ahead` counts as `get_ready`."""
-
-# Forward the optional methods too: their defaults would bypass the overrides of the wrapped storage.
-for _name in OPERATIONS - vars(FlakyStorage).keys() - {"changes_elsewhere"}:
-    setattr(FlakyStorage, _name, _pass_on(_name))
+def _operation_of(name: str, args: tuple[Any, ...]) -> str:
+    if name == "apply" and any(isinstance(change, ForgetSteps) for change in args[0]):
+        return "forget_steps"
+    return _COUNTED_AS.get(name, name)
 
 
 class Gate:

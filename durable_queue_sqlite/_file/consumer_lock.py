@@ -1,4 +1,4 @@
-"""The consumer claim: a lock on a file beside the database, which also names its holder."""
+"""The consumer lock: an OS lock on a file beside the database, which also names its holder."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _NOTE_AT: Final = int(sys.platform == "win32")
 _KEEP_POLL_SECONDS: Final = 0.1
 
 _kept: dict[tuple[int, str], Callable[[], bool]] = {}
-"""For each claim that has outlived its storage, by process id and path: what releases it if it is no longer needed."""
+"""For each lock that has outlived its storage, by process id and path: what releases it if it is no longer needed."""
 
 
 class ConsumerLock:
@@ -59,7 +59,7 @@ class ConsumerLock:
         self._note = Consumer()
 
     def acquire(self, *, is_borrowed: bool = False) -> None:
-        """Take the claim; `is_borrowed` if it is for one call.
+        """Take the lock; `is_borrowed` if it is for one call.
 
         Raises:
             QueueInUseError: it is taken, through this object, another one, or by another process.
@@ -86,7 +86,7 @@ class ConsumerLock:
         return self._is_held and not self._is_borrowed
 
     def holder(self) -> Consumer | None:
-        """Return who holds the claim, or None if it is known to be free."""
+        """Return who holds the lock, or None if it is known to be free."""
         if release_if_unused := _kept.get((os.getpid(), self._path)):
             release_if_unused()
         found = self._file_holder()
@@ -106,7 +106,7 @@ class ConsumerLock:
                 file.seek(_NOTE_AT)
                 note = json.loads(file.read(4096))
             if sys.platform != "win32" and note["host"] == platform.node():
-                # Raises for the note of a killed holder, which release 0.1 does not replace when it takes the claim.
+                # Raises for the note of a killed holder, which release 0.1 does not replace when it takes the lock.
                 with suppress(PermissionError):
                     os.kill(note["pid"], 0)
             return Consumer(
@@ -131,7 +131,7 @@ class ConsumerLock:
                 if sys.platform == "win32":
                     file.read(1)
                 else:
-                    # Shared, so that `_take` can tell a look from a claim. Released by hand, in case of a fork.
+                    # Shared, so that `_take` can tell a look from a consumer. Released by hand, in case of a fork.
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                     fcntl.flock(file, fcntl.LOCK_UN)
             except (BlockingIOError, PermissionError):
@@ -139,7 +139,7 @@ class ConsumerLock:
         return False
 
     def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
-        """Change what `holder` returns while this claim is held."""
+        """Change what `holder` returns while this lock is held."""
         self._note = attrs.evolve(self._note, is_stopped=is_stopped, outage=outage)
         if self._lock is not None and not self.needs_renewal():
             self._write_note()
@@ -153,7 +153,7 @@ class ConsumerLock:
             program=Path(sys.argv[0].removesuffix("__main__.py") if sys.argv else sys.executable).name,
             is_borrowed=self._is_borrowed,
         )
-        # The claim holds without it, for example on a full disk.
+        # The lock holds without it, for example on a full disk.
         with suppress(OSError), Path(self._lock_path).open("r+b") as file:
             # Padded instead of truncated, so that a reader never finds the end of a longer note after it.
             length = file.seek(0, os.SEEK_END) - _NOTE_AT
@@ -161,14 +161,14 @@ class ConsumerLock:
             file.write(json.dumps(self._note.to_json()).encode().ljust(length - 1) + b"\n")
 
     def needs_renewal(self) -> bool:
-        """Whether it is held by a lock whose file is no longer there."""
+        """Whether it is held on a lock file that is no longer there."""
         return self._is_held and identity(self._lock_path) != self._locked
 
     def renew(self) -> None:
         """Make the lock file again if it was deleted; until then, a queue that sees no `FolderLock` can start.
 
         Raises:
-            QueueInUseError: another queue has had the claim meanwhile, and with it the tasks; this claim has ended,
+            QueueInUseError: another queue has had the lock meanwhile, and with it the tasks; this lock has ended,
                 and `release_lost` or `release` must follow.
         """
         if not self.needs_renewal():
@@ -191,7 +191,7 @@ class ConsumerLock:
 
     @contextmanager
     def held(self) -> Iterator[None]:
-        """Hold the claim during a block, acquiring it if necessary.
+        """Hold the lock during a block, acquiring it if necessary.
 
         Raises:
             QueueInUseError: another queue has it.
@@ -207,7 +207,7 @@ class ConsumerLock:
             self.release()
 
     def release(self) -> None:
-        """Release the claim, if it is held."""
+        """Release the lock, if it is held."""
         self._is_held = False
         self._folder_lock.release()
         self.release_lost(None)
@@ -219,7 +219,7 @@ class ConsumerLock:
             self._lock = None
 
     def release_after(self, is_needed: Callable[[], bool]) -> None:
-        """Release the claim once a function, which any thread may call, returns False; do not wait for that."""
+        """Release the lock once a function, which any thread may call, returns False; do not wait for that."""
         if self._lock is None or not is_needed():
             self.release()
             return
@@ -239,7 +239,7 @@ class ConsumerLock:
 
         # Every user who may write to the database may consume it.
         mode = stat.S_IMODE(os.stat(self._path).st_mode) & 0o666 | 0o600  # noqa: PTH116 - the path is text
-        # Not per thread: a queue takes the claim in one thread and may close in another.
+        # Not per thread: a queue takes the lock in one thread and may close in another.
         lock = FileLock(self._lock_path, mode=mode, thread_local=False)
         holder, give_up_at = None, time.monotonic() + 1
         try:
@@ -286,6 +286,6 @@ def _keep(path: str, is_needed: Callable[[], bool], release: Callable[[], None])
             time.sleep(_KEEP_POLL_SECONDS)
 
     _kept[key] = release_if_unused
-    # No thread starts while the interpreter exits, and then the claim ends with the process.
+    # No thread starts while the interpreter exits, and then the lock ends with the process.
     with suppress(RuntimeError):
         Thread(target=poll, name="durable_queue lock", daemon=True).start()

@@ -255,7 +255,7 @@ def changes_elsewhere(session: Session) -> list[str] | None:
     """
     version, last_row = session.seen
     if session.is_new_consumer:
-        session.seen = (session.data_version(), session.read_news())
+        session.seen = (session.data_version(), session.announce_external())
         session.is_new_consumer = False
         return [row[0] for row in session.fetch(queries.STRANDED)]
     if session.data_version() == version:
@@ -263,7 +263,7 @@ def changes_elsewhere(session: Session) -> list[str] | None:
         session.seen = (version, max(last_row, session.last_own_row))
         return None
     with session.snapshot():
-        seen = (session.data_version(), session.read_news())
+        seen = (session.data_version(), session.announce_external())
         rows = session.fetch(queries.WAITING_FROM_ELSEWHERE, (last_row, session.writer))
     session.seen = seen
     return [row[0] for row in rows]

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import chain
 
-from durable_queue.changes import Change, Delete, Save
+from durable_queue.changes import Change, Delete, ForgetSteps, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError
-from durable_queue.mailbox import Request
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import preconditions
@@ -18,20 +17,12 @@ from durable_queue_sqlite._sql.row_cache import MAX_ROWS, NOTHING, Known
 from durable_queue_sqlite._sql.row_format import Row, fixed_columns, fixed_fields, state_columns
 
 
-def apply(
-    session: Session,
-    changes: Sequence[Change],
-    answers: Sequence[Request] = (),
-    forgotten: Collection[str] = (),
-    equal_is_saved: bool = True,
-) -> None:
+def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = True) -> None:
     """Write all changes in one transaction, or none.
 
     Args:
         session: the open database.
         changes: the changes, in order.
-        answers: requests that replace the stored ones.
-        forgotten: the ids of tasks whose steps are deleted.
         equal_is_saved: whether a `Save` that finds an equal record counts as done.
 
     Raises:
@@ -39,25 +30,27 @@ def apply(
         TaskNotFoundError: an `Update` found none.
         WriteConflictError: the preconditions of a change do not hold.
     """
+    kinds = set(map(type, changes))
 
     def write() -> int:
+        of_tasks: list[TaskChange] = []
         for change in changes:
             # A write that may be stored already would conflict with itself.
             if change.preconditions is not None and not session.is_repeating:
                 preconditions.check(session, change.preconditions)
-        if forgotten:
-            session.database.execute(sql.DELETE_STEPS, (as_json(forgotten),))
-        for request in answers:
-            session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
-        return _Writer(session).apply(changes, equal_is_saved or session.is_repeating)
+            if isinstance(change, (Save, Update, Delete)):
+                of_tasks.append(change)
+            elif isinstance(change, ForgetSteps):
+                session.database.execute(sql.DELETE_STEPS, (as_json([change.task_id]),))
+            else:
+                request = change.request
+                session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
+        return _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
 
-    if changes or answers or forgotten:
+    if changes:
         # Assigned after the commit: a row number that was rolled back may go to another connection.
-        session.last_own_row = session.write(
-            write,
-            # Any connection may enqueue; only the consumer changes what is stored (S7.13).
-            needs_claim=bool(answers) or set(map(type, changes)) != {Save},
-        )
+        # Any connection may enqueue; only the consumer changes what is stored (S7.13).
+        session.last_own_row = session.write(write, needs_lock=kinds != {Save})
 
 
 def insert(session: Session, tasks: Sequence[StoredTask]) -> None:
@@ -78,7 +71,7 @@ class _Writer:
         self._cache = session.cache
         self._edges: list[tuple[int, tuple[str, ...]]] = []
 
-    def apply(self, changes: Sequence[Change], equal_is_saved: bool) -> int:
+    def apply(self, changes: Sequence[TaskChange], equal_is_saved: bool) -> int:
         """Write the changes and return the last row number in use."""
         last_row = self._session.catch_up()
         known = self._look_up(changes)
@@ -117,7 +110,7 @@ class _Writer:
             self._database.execute(sql.CLOSE_EDGES, (as_json(closed),))
         return last_row + len(inserted)
 
-    def _look_up(self, changes: Sequence[Change]) -> dict[str, Known]:
+    def _look_up(self, changes: Sequence[TaskChange]) -> dict[str, Known]:
         """Return what is stored under each id, from the cache where possible."""
         known: dict[str, Known] = {}
         new: list[str] = []
@@ -142,7 +135,7 @@ class _Writer:
         return bool(self._session.fetch(sql.IS_ANY_KNOWN, (as_json(ids),)))
 
     def _fold(
-        self, changes: Sequence[Change], known: Mapping[str, Known], equal_is_saved: bool
+        self, changes: Sequence[TaskChange], known: Mapping[str, Known], equal_is_saved: bool
     ) -> dict[str, StoredTask | None]:
         """Return the final record of each id, None for a deleted one; raise for the first invalid change."""
         final: dict[str, StoredTask | None] = {}

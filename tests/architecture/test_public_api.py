@@ -15,7 +15,7 @@ from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStora
 
 DURABLE_QUEUE = {
     *("AdaptiveConcurrency", "ConcurrencyDecision", "ConcurrencyReason", "SystemLoad"),
-    *("ManualGate", "Outage", "PollingGate", "RateLimit"),
+    *("Capability", "ForwardingStorage", "ManualGate", "Outage", "PollingGate", "RateLimit"),
     *("DurableQueue", "QueueStorage", "MemoryQueueStorage", "StoredTask", "TaskStatus", "TaskFailure"),
     *("RetryPolicy", "DependencyFailurePolicy", "TaskContext", "TaskGraph", "QueueClock", "SystemQueueClock"),
     *("FakeQueueClock", "RunState", "DrainResult", "Subscription", "Save", "Update", "Delete"),

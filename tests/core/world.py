@@ -3,9 +3,10 @@
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 
-from durable_queue import DependencyFailurePolicy, Save, StoredTask, TaskStatus, Update
+from durable_queue import Capability, DependencyFailurePolicy, Save, StoredTask, TaskStatus, Update
 from durable_queue._core.dependencies import DependencyState
 from durable_queue._core.transaction import Transaction
+from durable_queue._ordering import order_key
 from durable_queue.errors import CorruptRecordError
 
 CANCEL, FAIL, RUN = DependencyFailurePolicy.CANCEL, DependencyFailurePolicy.FAIL, DependencyFailurePolicy.RUN
@@ -33,13 +34,18 @@ class World:
         longest_run: the most records that were changed between two of those.
     """
 
-    atomic = reads_ahead = False
+    capabilities = Capability.NONE
+    has_steps = False
 
     def __init__(self, *records):
         self.stored = {task.id: task for task in records}
         self.unreadable = set()
         self.reads = Counter()
         self.checkpoints = self.longest_run = self.dependent_queries = 0
+
+    async def get_by_status(self, status, *, limit=None, after=None):
+        later = (task for task in self.stored.values() if after is None or order_key(task) > order_key(after))
+        return sorted((task for task in later if task.status is status), key=order_key)[:limit]
 
     def run(self, rule, tx):
         """Run a rule whose transaction lies over this world, and return what it returns; nothing is stored."""

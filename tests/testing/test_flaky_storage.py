@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from durable_queue import (
+    Capability,
     MemoryQueueStorage,
     QueueStorage,
     Save,
@@ -24,9 +25,8 @@ def test_every_method_of_a_storage_is_known():
     """S10.1: faults can be planned for every method that the interface has."""
     methods = {name for name, value in vars(QueueStorage).items() if iscoroutinefunction(value)}
 
-    assert methods - {"read_ahead"} == OPERATIONS
+    assert methods - {"read_ahead", "borrow_consumer"} == OPERATIONS - {"forget_steps"}
     assert {"save", "update", "delete", "apply", "save_steps", "forget_steps"} == WRITES
-    assert methods - vars(FlakyStorage).keys() == {"changes_elsewhere"}
 
 
 @pytest.mark.parametrize("operation", sorted(OPERATIONS))
@@ -36,6 +36,7 @@ async def test_every_method_is_passed_on_once_and_counted(operation):
     storage = FlakyStorage(type("Recorder", (MemoryQueueStorage,), methods)())
     needed = {
         "get_by_status": ((TaskStatus.PENDING,), {"limit": 3, "after": None}),
+        "get_matching": (("wanted",), {"newest_first": True, "limit": 3, "after": None}),
         "get_by_group": (("g",), {"status": None}),
         "get_ready": ((FAKE_START, 5), {"types": ["a"]}),
         "get_expired": ((FAKE_START, 5), {}),
@@ -81,9 +82,8 @@ def test_a_queue_looks_for_foreign_writes_only_where_the_inner_storage_can():
 
     plain, shared = FlakyStorage(MemoryQueueStorage()), FlakyStorage(Shared())
 
-    assert type(plain).changes_elsewhere is QueueStorage.changes_elsewhere
-    assert type(shared).changes_elsewhere is not QueueStorage.changes_elsewhere
-    assert isinstance(shared, FlakyStorage)
+    assert Capability.SHARED not in plain.capabilities
+    assert Capability.SHARED in shared.capabilities
 
 
 async def test_a_call_fails_before_its_commit(storage, inner):

@@ -11,6 +11,8 @@ from enum import Enum
 from functools import partial
 from typing import Any, TypeAlias
 
+import attrs
+
 from durable_queue._core.failures import no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
@@ -25,7 +27,7 @@ from durable_queue._engine.attempts.errors import (
 )
 from durable_queue._engine.attempts.local import LocalBackend, Services
 from durable_queue._engine.attempts.places import place_of
-from durable_queue._engine.attempts.runner import RaisedElsewhere
+from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
 from durable_queue._engine.registry import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
@@ -92,6 +94,7 @@ class Attempt:
         self,
         task: StoredTask,
         task_type: TaskType | None,
+        runner: Runner | None,
         services: Services,
         on_end: Callable[[Attempt], None],
     ) -> None:
@@ -99,19 +102,20 @@ class Attempt:
         self.task = task
         self._backend = LocalBackend(task, services)
         self._type = task_type
+        self._runner = runner
         self._services = services
         self._clock = services.clock
         self._start = (
             services.limiter.expect(task) if services.limiter.is_limited or task.expires_at else None
         )
         self._began = self._clock.monotonic()
-        self._runner = asyncio.Task(self._main(), name=f"durable_queue {task.type} {task.id}")
-        self._runner.add_done_callback(self._on_runner_done)
+        self._main_task = asyncio.Task(self._main(), name=f"durable_queue {task.type} {task.id}")
+        self._main_task.add_done_callback(self._on_main_done)
 
     @property
     def is_running(self) -> bool:
         """Whether the handler has not ended yet."""
-        return not (self._backend.has_ended or self._runner.done())
+        return not (self._backend.has_ended or self._main_task.done())
 
     @property
     def has_threads(self) -> bool:
@@ -119,9 +123,10 @@ class Attempt:
         return self.is_in_thread or (self._backend.steps is not None and self._backend.steps.threads > 0)
 
     @property
-    def hand_off(self) -> tuple[str, datetime | None] | None:
-        """The reference and deadline that the handler has set, or None."""
-        return self._backend.handed_off
+    def hand_off(self) -> HandedOff | None:
+        """The hand-off that the handler has asked for, or None."""
+        requested = self._backend.requested
+        return requested if isinstance(requested, HandedOff) else None
 
     @property
     def hands_off(self) -> bool:
@@ -129,7 +134,7 @@ class Attempt:
         return self.hand_off is not None and (self.outcome is None or isinstance(self.outcome, HandedOff))
 
     async def _main(self) -> None:
-        """Run the attempt and end it in the same turn; `_on_runner_done` ends one that is cancelled or exits."""
+        """Run the attempt and end it in the same turn; `_on_main_done` ends one that is cancelled or exits."""
         backend, process = self._backend, Process.current
         current_backend.set(backend)
         try:
@@ -159,29 +164,36 @@ class Attempt:
         if self._start is not None and self._start.is_late:
             return Requeued(has_started=False)
         self._in_handler = True
-        if task_type.runner is not None:
-            value = await task_type.runner.run(
-                task_type, self.task, instance, backend, self._on_handler_start
+        value = await self._invoke(task_type, task_type.handler, instance)
+        if (requested := backend.requested) is not None:
+            return (
+                attrs.evolve(requested, duration=self._elapsed())
+                if isinstance(requested, Postponed)
+                else requested
             )
-        elif task_type.is_plain:
-            self.is_in_thread = True
-            call = partial(task_type.handler, instance, TaskContext(backend))
-            value = await self._services.threads.run(call, self._on_handler_start)
-            self.is_in_thread = False
-        else:
-            self._on_handler_start()
-            value = await task_type.handler(instance, TaskContext(backend))
-        while value is not None and inspect.isawaitable(value):
-            # The handler is a plain wrapper around a coroutine function.
-            value = await self._await_unless_stopped(value)
-        if backend.handed_off is not None:
-            return HandedOff(reference=backend.handed_off[0], deadline=backend.handed_off[1])
-        if backend.postponed_until is not None:
-            return Postponed(until=backend.postponed_until, duration=self._elapsed())
         if value is None and task_type.is_plain:
             backend.check_finished()
         self._in_handler = False
         return Completed(result_text=encode_result(task_type.converter, value), duration=self._elapsed())
+
+    async def _invoke(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Any:
+        """Call the handler where it runs, and return its value."""
+        if self._runner is not None:
+            value = await self._runner.run(
+                task_type, self.task, instance, self._backend, self._on_handler_start
+            )
+        elif task_type.is_plain:
+            self.is_in_thread = True
+            call = partial(handler, instance, TaskContext(self._backend))
+            value = await self._services.threads.run(call, self._on_handler_start)
+            self.is_in_thread = False
+        else:
+            self._on_handler_start()
+            value = await handler(instance, TaskContext(self._backend))
+        while value is not None and inspect.isawaitable(value):
+            # The handler is a plain wrapper around a coroutine function.
+            value = await self._await_unless_stopped(value)
+        return value
 
     async def _finish_steps(self, *, has_returned: bool) -> None:
         """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
@@ -205,23 +217,23 @@ class Attempt:
         if steps is not None and steps.is_cut_short:
             raise asyncio.CancelledError
         # A postponed task comes back to it.
-        if unawaited and backend.postponed_until is None:
+        if unawaited and not isinstance(backend.requested, Postponed):
             raise TaskStateError(
                 f"the step {unawaited[0]!r} was never awaited, so it has not run; "
                 "write await context.step(...), or in a plain function context.call(context.step(...))"
             )
 
-    def _on_runner_done(self, runner: asyncio.Task[None]) -> None:
-        if runner.cancelled():
+    def _on_main_done(self, main: asyncio.Task[None]) -> None:
+        if main.cancelled():
             # A cancellation from outside the queue means that the program is exiting (S5.12).
-            is_exiting = self._stopped is None and runner.cancelling() > 0
-            self._end(None if is_exiting else _cancellation_of(runner))
+            is_exiting = self._stopped is None and main.cancelling() > 0
+            self._end(None if is_exiting else _cancellation_of(main))
         else:
-            error = runner.exception()
+            error = main.exception()
             self._end(None if isinstance(error, (KeyboardInterrupt, SystemExit)) else error)
 
     def _end(self, error: BaseException | None) -> None:
-        self._runner.remove_done_callback(self._on_runner_done)
+        self._main_task.remove_done_callback(self._on_main_done)
         self._backend.has_ended = True
         if self._start is not None:
             self._start.end()
@@ -261,7 +273,7 @@ class Attempt:
         task_type = self._type
         if isinstance(error, RaisedElsewhere):
             self.raised_at = error.place
-        elif self._in_handler and task_type is not None and task_type.runner is None:
+        elif self._in_handler and task_type is not None and self._runner is None:
             self.raised_at = place_of(error, task_type.handler)
         if skipped := skipped_outcome(error):
             return skipped
@@ -288,7 +300,7 @@ class Attempt:
 
     def request_cancellation(self, *, force: bool = False) -> None:
         """Ask the handler to stop; with `force` also cancel its coroutine."""
-        self._backend.ask_to_end()
+        self._backend.request_cancel()
         if force:
             self.stop(Stopped.FORCE)
 
@@ -297,7 +309,7 @@ class Attempt:
 
         While the handler cleans up after an earlier cancellation, a further one waits for `CLEANUP_GRACE`.
         """
-        self._backend.ask_to_end()
+        self._backend.request_cancel()
         if why in self._stop_reasons:
             return
         self._stop_reasons += (why,)
@@ -315,17 +327,17 @@ class Attempt:
         else:
             message = _CancelMessage()
             self._cancellation = weakref.ref(message)
-            self._runner.cancel(message)
+            self._main_task.cancel(message)
 
     def when_done(self, callback: Callable[[], object]) -> None:
         """Call a function once the handler has ended."""
-        self._runner.add_done_callback(lambda _: callback())
+        self._main_task.add_done_callback(lambda _: callback())
 
     def abort(self) -> None:
         """Cancel the handler unconditionally, as the exit of the program would."""
         if self._backend.steps is not None:
             self._backend.steps.abort()
-        self._runner.cancel()
+        self._main_task.cancel()
 
     def conclusion(
         self, tx: Transaction, draw_jitter: Callable[[], float]

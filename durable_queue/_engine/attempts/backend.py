@@ -10,10 +10,10 @@ from contextvars import ContextVar
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
+from durable_queue._engine.attempts.running_step import RunningStep, running_step
 from durable_queue._engine.threads import Returned
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
-from durable_queue.effects import RunningStep, running_step
 from durable_queue.errors import QueueStateError, TaskCancelledError
 from durable_queue.tasks import StoredTask
 
@@ -29,7 +29,7 @@ class Backend(ABC):
     Attributes:
         task: the record as it was claimed.
         process: the process that the handler was called in.
-        is_asked_to_end: whether cancellation was requested; reading this does not count as seeing it.
+        is_cancel_requested: whether cancellation was requested; reading this does not count as seeing it.
         has_seen_request: whether the handler has seen that.
         has_marked: whether it has marked its effect.
         has_ended: whether the attempt is over.
@@ -40,7 +40,7 @@ class Backend(ABC):
     def __init__(self, task: StoredTask) -> None:
         self.task = task
         self.process = Process.current
-        self.is_asked_to_end = task.cancel_requested
+        self.is_cancel_requested = task.cancel_requested
 
     @property
     def running_steps(self) -> Collection[RunningStep]:
@@ -53,7 +53,7 @@ class Backend(ABC):
         Args:
             only_caller: whether to leave the steps alone if the caller is not known to be in one.
         """
-        if not self.is_asked_to_end:
+        if not self.is_cancel_requested:
             return False
         self.has_seen_request = True
         step, running = running_step.get(), self.running_steps
@@ -70,9 +70,7 @@ class Backend(ABC):
     def check_finished(self) -> None:
         """Raise if a plain handler that has returned None has given up (S5.10)."""
         if self.has_seen_request and not self.has_marked:
-            raise TaskCancelledError(
-                "the handler returned without a result after it had seen that it is to end"
-            )
+            raise TaskCancelledError("the handler returned without a result after cancellation was requested")
 
     def submit(
         self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop
@@ -94,7 +92,7 @@ class Backend(ABC):
             raise
 
     @abstractmethod
-    async def wait_asked_to_end(self) -> None:
+    async def wait_cancel_requested(self) -> None:
         """Wait until cancellation is requested."""
 
     @abstractmethod

@@ -70,11 +70,11 @@ class TaskContext:
                 after its time-out the attempt fails, and otherwise the task is cancelled.
         """
         if self.cancellation_requested:
-            raise TaskCancelledError("the handler ended because it was asked to")
+            raise TaskCancelledError("the handler ended after cancellation was requested")
 
     async def wait_cancelled(self) -> None:
         """Wait until the task is asked to stop; see `cancellation_requested`."""
-        await self._backend.wait_asked_to_end()
+        await self._backend.wait_cancel_requested()
         self._backend.see_request()
 
     def hand_off(self, reference: str | None = None, *, deadline: datetime | None = None) -> str:
@@ -127,7 +127,7 @@ class TaskContext:
     def postpone(self, *, delay: timedelta | None = None, until: datetime | None = None) -> None:
         """Have the task run again later, once the handler returns; until then it holds no slot.
 
-        The count of attempts starts anew and the return value is dropped. If the handler raises, this is void.
+        The count of attempts starts again and the return value is dropped. If the handler raises, this is void.
 
         Args:
             delay: how long from now, at least a second.
@@ -196,3 +196,8 @@ class TaskContext:
             RuntimeError: the event loop has been closed.
         """
         return self._backend.call(coroutine)
+
+
+def backend_of(context: TaskContext) -> Backend:
+    """Return the attempt behind a context, for the markers of effects."""
+    return context._backend  # noqa: SLF001 - hidden from handlers

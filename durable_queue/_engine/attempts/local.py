@@ -16,12 +16,13 @@ import cattrs
 from durable_queue._engine.attempts.backend import Backend, calling_backend
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.attempts.references import default_reference
+from durable_queue._engine.attempts.running_step import RunningStep
 from durable_queue._engine.faults import Faults
+from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_delay, check_name, is_generator_function
 from durable_queue._util.loops import is_in, running_loop
 from durable_queue.clock import QueueClock, check_instant, later
-from durable_queue.effects import RunningStep
 from durable_queue.errors import (
     EffectDoneError,
     HandOffError,
@@ -30,13 +31,13 @@ from durable_queue.errors import (
     TaskStateError,
 )
 from durable_queue.health import ProgressReport
+from durable_queue.outcomes import HandedOff, Postponed
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
     from durable_queue._engine.attempts.step_store import StepStore
     from durable_queue._engine.attempts.steps import Steps
-    from durable_queue._engine.limits.limiter import Limiter
 
 T = TypeVar("T")
 
@@ -58,13 +59,13 @@ class Services:
     threads: HandlerThreads = attrs.Factory(HandlerThreads)
     _step_store: StepStore | None = None
 
-    def steps_of(self, task: StoredTask, asked_to_end: asyncio.Event) -> Steps:
+    def steps_of(self, task: StoredTask, cancel_requested: asyncio.Event) -> Steps:
         """Return the steps of a new attempt."""
         from durable_queue._engine.attempts.step_store import StepStore  # noqa: PLC0415 - as above
         from durable_queue._engine.attempts.steps import Steps  # noqa: PLC0415 - most programs have no steps
 
         self._step_store = self._step_store or StepStore(self.storage, self.faults, self.is_started)
-        return Steps(task, asked_to_end, self._step_store, self.converter)
+        return Steps(task, cancel_requested, self._step_store, self.converter)
 
     async def raise_if_marked(self, task: StoredTask) -> None:
         """Raise EffectDoneError, which completes an attempt, if the task's effect is marked as done (S17.2)."""
@@ -88,13 +89,11 @@ class LocalBackend(Backend):
     Attributes:
         steps: None until the first one begins.
         new_steps: those that have not begun, by their coroutines.
-        handed_off: the reference and deadline that the handler has set, or None.
-        postponed_until: the time that it has set, or None.
+        requested: the outcome that the handler has asked for; it counts if the handler returns.
     """
 
     steps: Steps | None = None
-    handed_off: tuple[str, datetime | None] | None = None
-    postponed_until: datetime | None = None
+    requested: HandedOff | Postponed | None = None
     _are_steps_stopped = False
 
     def __init__(self, task: StoredTask, services: Services) -> None:
@@ -104,18 +103,18 @@ class LocalBackend(Backend):
         self._loop = asyncio.get_running_loop()
 
     @cached_property
-    def _asked_to_end(self) -> asyncio.Event:
+    def _cancel_requested(self) -> asyncio.Event:
         return asyncio.Event()
 
-    def ask_to_end(self) -> None:
+    def request_cancel(self) -> None:
         """Request cancellation."""
-        self.is_asked_to_end = True
-        self._asked_to_end.set()
+        self.is_cancel_requested = True
+        self._cancel_requested.set()
 
-    async def wait_asked_to_end(self) -> None:
-        if self.is_asked_to_end:
+    async def wait_cancel_requested(self) -> None:
+        if self.is_cancel_requested:
             return
-        await self._in_loop(self._asked_to_end.wait())
+        await self._in_loop(self._cancel_requested.wait())
 
     def report_progress(self, fraction: float, message: str | None) -> None:
         task = self.task
@@ -143,7 +142,7 @@ class LocalBackend(Backend):
         except CancelledError:
             if self._are_steps_stopped:
                 self.see_request(only_caller=True)
-                raise TaskCancelledError("the handler ended because it was asked to") from None
+                raise TaskCancelledError("the handler ended after cancellation was requested") from None
             raise
         return value
 
@@ -151,17 +150,18 @@ class LocalBackend(Backend):
         task = self.task
         if self.has_ended:
             raise HandOffError(f"the attempt of task {task.id!r} has ended; it cannot be handed off any more")
-        if self.handed_off is not None:
+        if isinstance(self.requested, HandedOff):
             raise HandOffError(f"task {task.id!r} is handed off already")
-        if self.postponed_until is not None:
+        if self.requested is not None:
             raise HandOffError(f"task {task.id!r} is postponed; an attempt postpones or hands off, not both")
         reference = default_reference(task) if reference is None else check_name(reference, "reference")
-        self.handed_off = (reference, None if deadline is None else check_instant(deadline, "deadline"))
+        deadline = None if deadline is None else check_instant(deadline, "deadline")
+        self.requested = HandedOff(reference=reference, deadline=deadline)
         return reference
 
     def postpone(self, delay: timedelta | None, until: datetime | None) -> None:
         self._check_running("be postponed")
-        if self.handed_off is not None:
+        if isinstance(self.requested, HandedOff):
             raise HandOffError(
                 f"task {self.task.id!r} is handed off; an attempt postpones or hands off, not both"
             )
@@ -170,7 +170,8 @@ class LocalBackend(Backend):
         if delay is not None and check_delay(delay, "delay") < SHORTEST_POSTPONEMENT:
             raise ValueError("delay must be at least a second; for less, wait in the handler")
         earliest = later(self.services.clock.now().astimezone(UTC), delay or SHORTEST_POSTPONEMENT)
-        self.postponed_until = earliest if until is None else max(earliest, check_instant(until, "until"))
+        until = earliest if until is None else max(earliest, check_instant(until, "until"))
+        self.requested = Postponed(until=until)
 
     @property
     def running_steps(self) -> Collection[RunningStep]:
@@ -200,7 +201,7 @@ class LocalBackend(Backend):
 
     def _make_steps(self) -> Steps:
         if self.steps is None:
-            self.steps = self.services.steps_of(self.task, self._asked_to_end)
+            self.steps = self.services.steps_of(self.task, self._cancel_requested)
             if self._are_steps_stopped:
                 self.steps.stop()
         return self.steps

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
+from durable_queue._engine.attempts.local import LocalBackend
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.registry import TaskType
+from durable_queue._engine.subscriptions import Subscription
 from durable_queue.errors import QueueStateError
+from durable_queue.events import QueueEvent
+from durable_queue.gates import ManualGate
+from durable_queue.health import RunState
+from durable_queue.outcomes import Outcome
+from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
-
-if TYPE_CHECKING:
-    from durable_queue._engine.attempts.local import LocalBackend
-    from durable_queue._engine.registry import TaskType
-    from durable_queue.queue import DurableQueue
 
 
 class RaisedElsewhere(Exception):  # noqa: N818 - a wrapper, not an error
@@ -51,17 +55,89 @@ class RemoteProcess:
             )
 
 
+class RunnerHost(Protocol):
+    """All that a runner may use of its queue."""
+
+    @property
+    def storage(self) -> QueueStorage:
+        """For reading only."""
+
+    @property
+    def faults(self) -> Faults:
+        """Reports failures of the storage, and waits them out."""
+
+    @property
+    def run_state(self) -> RunState:
+        """See `DurableQueue.run_state`."""
+
+    @property
+    def is_closed(self) -> bool:
+        """See `DurableQueue.is_closed`."""
+
+    @property
+    def runners(self) -> Collection[Runner]:
+        """All runners of the queue."""
+
+    @property
+    def in_slots(self) -> Collection[str]:
+        """The ids of the tasks whose attempt has begun and whose outcome or hand-off is not stored yet."""
+
+    def types_of(self, runner: Runner) -> dict[str, TaskType]:
+        """Return the types that a runner is registered for, by name."""
+
+    def subscribe(self, *event_types: type[QueueEvent]) -> Subscription[Any]:
+        """See `DurableQueue.subscribe`."""
+
+    def add_gate(self, name: str, gate: ManualGate) -> None:
+        """See `DurableQueue.add_gate`."""
+
+    def set_limit(self, name: str, limit: int, types: Collection[str]) -> None:
+        """Add or replace a concurrency limit that several types share."""
+
+    def open_hand_off(self, task: StoredTask) -> None:
+        """Count a hand-off towards the limits of its type, until `close_hand_off` or the stop."""
+
+    def close_hand_off(self, task: StoredTask) -> None:
+        """Stop counting a hand-off."""
+
+    def has_hand_offs(self, task_type: str) -> bool:
+        """Whether any runner has an open hand-off of a type."""
+
+    def outcome_of(
+        self, task: StoredTask, task_type: TaskType, error: BaseException, *, in_handler: bool
+    ) -> Outcome:
+        """Return the outcome of an error; one that is not `in_handler` would recur, and is not retried."""
+
+    async def end_hand_off(
+        self, task_id: str, reference: str, outcome: Outcome, raised_at: str | None
+    ) -> None:
+        """Store the outcome of a hand-off, unless that has ended or the queue has stopped."""
+
+    async def report_progress(
+        self, task_id: str, fraction: float, message: str | None, reference: str
+    ) -> None:
+        """See `DurableQueue.report_progress`."""
+
+    def report_outage(
+        self, name: str, description: str, types: Collection[str], *, has_hand_offs: bool
+    ) -> None:
+        """Record why the runner with the gate `name` cannot run its types."""
+
+    def end_outage(self, name: str) -> None:
+        """Record that it works again, or has stopped."""
+
+
 class Runner(ABC):
     """Runs the handlers of some types of one queue. Only the queue calls these methods."""
 
     watches_hand_offs = False
 
     @abstractmethod
-    def check(self, queue: DurableQueue, task_type: TaskType) -> None:
-        """Raise if a type that is about to be registered cannot run here."""
+    def accept(self, host: RunnerHost, task_type: TaskType) -> None:
+        """Take on a type that is about to be registered, or raise if it cannot run here."""
 
     @abstractmethod
-    def start(self, queue: DurableQueue) -> None:
+    def start(self) -> None:
         """Begin, in the event loop of a queue that has become the consumer, or has registered a type as that."""
 
     @abstractmethod
@@ -80,8 +156,35 @@ class Runner(ABC):
 
     @abstractmethod
     def stop(self) -> None:
-        """End at once: the queue has stopped, crashed in a test, or lost its claim. It may be called twice."""
+        """End at once: the queue has stopped, crashed in a test, or lost its lock. It may be called twice."""
 
     @abstractmethod
     async def wait_stopped(self) -> None:
-        """Wait a bounded time for what `stop` has ended; a stopping queue keeps its claim until then."""
+        """Wait a bounded time for what `stop` has ended; a stopping queue keeps its lock until then."""
+
+
+class Runners:
+    """The runners of one queue.
+
+    Attributes:
+        by_type: by type name; a type whose handler runs in this process is absent.
+        all: those too whose types were replaced, since their attempts may still run.
+    """
+
+    def __init__(self) -> None:
+        self.by_type: dict[str, Runner] = {}
+        self.all: list[Runner] = []
+
+    def assign(self, task_type: str, runner: Runner | None) -> None:
+        """Set where a type runs from now on."""
+        if runner is None:
+            self.by_type.pop(task_type, None)
+            return
+        self.by_type[task_type] = runner
+        if runner not in self.all:
+            self.all.append(runner)
+
+    def start(self) -> None:
+        """Start them all; one that is started already takes on its new types."""
+        for runner in self.all:
+            runner.start()

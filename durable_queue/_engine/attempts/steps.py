@@ -10,12 +10,12 @@ from typing import Any, NamedTuple, TypeVar
 
 import cattrs
 
+from durable_queue._engine.attempts.running_step import RunningStep, running_step
 from durable_queue._engine.attempts.step_store import StepStore
 from durable_queue._engine.threads import Returned, Threads
 from durable_queue._util import json_text
 from durable_queue._util.checks import is_coroutine_function
 from durable_queue._util.json_text import JsonText
-from durable_queue.effects import RunningStep, running_step
 from durable_queue.errors import EffectDoneError, PayloadError, TaskCancelledError
 from durable_queue.serialization import encode_result
 from durable_queue.storage import StoredStep
@@ -42,14 +42,14 @@ class Steps:
     """
 
     def __init__(
-        self, task: StoredTask, asked_to_end: asyncio.Event, store: StepStore, converter: cattrs.Converter
+        self, task: StoredTask, cancel_requested: asyncio.Event, store: StepStore, converter: cattrs.Converter
     ) -> None:
         self.running: set[RunningStep] = set()
         self.threads = 0
         self.unstorable: PayloadError | None = None
         self.is_cut_short = self._is_aborted = False
         self._task = task
-        self._asked_to_end = asked_to_end
+        self._cancel_requested = cancel_requested
         self._store = store
         self._converter = converter
         self._stopped = asyncio.Event()
@@ -60,7 +60,7 @@ class Steps:
         self._pending: dict[asyncio.Future[Any], _Pending] = {}
 
     async def run(self, name: str, call: Callable[[], Any], threads: Threads) -> Any:
-        """Return the remembered result of a step; without one call its function, a plain one in `threads`."""
+        """Return the stored result of a step; without one call its function, a plain one in `threads`."""
         if self.unstorable is not None:
             raise self.unstorable
         if is_repeated := name in self._begun:
@@ -74,7 +74,7 @@ class Steps:
             may_be_stored = name in await _shielded(self._stored) or is_repeated
             text = await self._store.read(self._task, name) if may_be_stored else None
             if text is None and (self._stopped.is_set() or self._is_aborted or not self._store.is_started()):
-                raise TaskCancelledError(f"the attempt is to end, so the step {name!r} was not begun")
+                raise TaskCancelledError(f"cancellation was requested, so the step {name!r} was not begun")
             result = json_text.decode(text or await self._call(name, call, threads))
         finally:
             ended.set_result(None)
@@ -135,7 +135,9 @@ class Steps:
     async def _save(self, step: StoredStep) -> None:
         if not await self._store.save(step, self._stopped):
             self._refused.append(step)
-            raise TaskCancelledError(f"the attempt is to end, and the storage refuses the step {step.name!r}")
+            raise TaskCancelledError(
+                f"cancellation was requested, and the storage refuses the step {step.name!r}"
+            )
 
     def save_refused(self) -> None:
         """Try the refused results once more, now that the storage has taken the attempt's outcome (S20.2)."""
@@ -157,7 +159,7 @@ class Steps:
         finally:
             self.running.remove(running)
             running_step.reset(token)
-        if caller.cancelling() > cancellations and self._asked_to_end.is_set():
+        if caller.cancelling() > cancellations and self._cancel_requested.is_set():
             # It has caught the CancelledError.
             running.has_seen_request = True
         return value

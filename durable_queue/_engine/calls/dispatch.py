@@ -8,8 +8,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import Any, TypeVar, cast, get_args
+from typing import Any, TypeVar, cast
 
+import attrs
 import cattrs
 
 from durable_queue._core.transaction import Transaction
@@ -18,6 +19,7 @@ from durable_queue._engine.calls.operations import OPERATIONS, Engine, Operation
 from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.loop.writer import Caller, Writer
 from durable_queue._util.error_json import error_from_json, error_to_json
+from durable_queue.capabilities import ExternalChanges
 from durable_queue.errors import (
     QueueClosedError,
     QueueInUseError,
@@ -150,8 +152,7 @@ class Dispatcher:
             is_repeatable=isinstance(operation, Query),
         )
         answer = await self._writer.read(asking)
-        [kind] = get_args(vars(type(operation))["__orig_bases__"][0])
-        return cast(T, None if answer is None else _converter().structure(answer, kind))
+        return cast(T, None if answer is None else _converter().structure(answer, operation.answer_type))
 
     async def _serve_if_possible(self) -> None:
         """Carry out the open requests here if their consumer has gone (S19.6)."""
@@ -165,9 +166,8 @@ class Dispatcher:
 
     def _wake_other_queue(self) -> bool:
         # A storage does not report a request that came through the same object.
-        consumer = claim() if (claim := self._storage.consumed_by) else None
-        if consumer is not None:
-            consumer.dispatcher.notice_requests()
+        if (consumer := self._storage.consumer_listener) is not None:
+            consumer.announce(ExternalChanges(has_requests=True))
         return consumer is not None
 
     # The consumer's side
@@ -187,7 +187,7 @@ class Dispatcher:
                 await asyncio.wait(self._jobs.values(), timeout=QUERY_SECONDS / 2)
 
     def stop(self) -> None:
-        """Leave the unanswered requests to the next holder of the claim."""
+        """Leave the unanswered requests to the next holder of the lock."""
         jobs, self._jobs = self._jobs, {}
         for job in jobs.values():
             job.cancel()
@@ -205,24 +205,20 @@ class Dispatcher:
             job.add_done_callback(lambda _: jobs.get(key) is job and jobs.pop(key))
 
     async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
-        while True:
-            try:
-                return await work()
-            except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-                if not self._worker.is_started:
-                    # The claim was borrowed or is lost; the callers that wait try for it again.
-                    self._failure = error
-                    return None
-                self._faults.report("request", error, is_write=True)
-                self._has_untaken = True
-                await self._faults.wait()
+        try:
+            await self._faults.retry("request", work, while_=lambda: self._worker.is_started, is_write=True)
+        except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+            # The lock was temporary or is lost; the callers that wait try for it again.
+            self._failure = error
 
     async def _take(self) -> None:
-        while self._has_untaken:
+        while True:
             self._has_untaken = False
             for request in await self._writer.change(lambda _: self._mailbox.take()):
                 if self._worker.is_started or not issubclass(OPERATIONS.get(request.verb, Operation), Query):
                     self._spawn(request.id, partial(self._carry_out, request.id))
+            if not self._has_untaken:
+                return
 
     async def _carry_out(self, request_id: str) -> None:
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
@@ -253,8 +249,8 @@ class _OutdatedError(Exception):
 class _Requester(Caller):
     """A caller in another process, whose answer is part of the transaction.
 
-    The transaction first checks, under the claim, that the request is unchanged. So it takes effect once, whoever has
-    held the claim in between, and also if a write has raised although it was stored (S19.5).
+    The transaction first checks, under the lock, that the request is unchanged. So it takes effect once, whoever has
+    held the lock in between, and also if a write has raised although it was stored (S19.5).
     """
 
     has_recorded = False
@@ -291,7 +287,7 @@ class _Requester(Caller):
 def _operation_of(request: Request) -> Operation[Any]:
     with suppress(Exception):
         kind, arguments = OPERATIONS[request.verb], json.loads(request.body)
-        if arguments.keys() <= kind.__annotations__.keys():
+        if arguments.keys() <= attrs.fields_dict(cast(Any, kind)).keys():
             return _converter().structure(arguments, kind)
     raise QueueStateError(
         f"the consumer cannot read this request to {request.verb}, so nothing was changed; "

@@ -137,9 +137,9 @@ def _early_reference(attempt: Attempt, reference: str | None) -> str:
         raise HandOffError(
             f"task {task_id!r} is running and not handed off; its handler calls context.report_progress"
         )
-    if reference not in (None, attempt.hand_off[0]):
+    if reference not in (None, attempt.hand_off.reference):
         raise HandOffError(f"task {task_id!r} is handed off under another reference")
-    return attempt.hand_off[0]
+    return attempt.hand_off.reference
 
 
 def _subject(task: StoredTask) -> Subject:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Generic, TypeVar, dataclass_transform
+from typing import Any, ClassVar, Generic, TypeVar
 
 import attrs
 
@@ -36,9 +36,6 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 T = TypeVar("T")
 
-OPERATIONS: dict[str, type[Operation[Any]]] = {}
-"""The operations that a request may name."""
-
 
 @attrs.frozen
 class Engine:
@@ -51,17 +48,16 @@ class Engine:
     waits: Waits
 
 
-@dataclass_transform()
 class Operation(Generic[T]):
-    """A checked call with the answer `T`; the annotations of a subclass are its fields."""
+    """A checked call; a subclass is an attrs class whose fields are the arguments.
+
+    Attributes:
+        name: what a request calls it.
+        answer_type: `T`, by which the answer to a request is decoded.
+    """
 
     name: ClassVar[str]
-
-    def __init_subclass__(cls, name: str | None = None) -> None:
-        super().__init_subclass__()
-        if name is not None:
-            cls.name = name
-            OPERATIONS[name] = attrs.define(cls, slots=False, repr=False, eq=False)
+    answer_type: ClassVar[Any]
 
     async def run(self, engine: Engine, caller: Caller) -> T | Operation[T]:
         """Make at most one transaction, and return the answer or what remains to be done."""
@@ -82,7 +78,10 @@ class Query(Operation[T]):
     """An operation that reads what a started queue has in memory."""
 
 
-class Cancel(Operation[bool], name="cancel"):
+@attrs.define(repr=False, eq=False)
+class Cancel(Operation[bool]):
+    name, answer_type = "cancel", bool
+
     task_id: str
     force: bool
 
@@ -93,7 +92,10 @@ class Cancel(Operation[bool], name="cancel"):
         worker.notify_cancelled([self.task_id], force=self.force)
 
 
-class CancelGroup(Operation[int], name="cancel_group"):
+@attrs.define(repr=False, eq=False)
+class CancelGroup(Operation[int]):
+    name, answer_type = "cancel_group", int
+
     group: str
 
     async def decide(self, tx: Transaction) -> int:
@@ -103,7 +105,10 @@ class CancelGroup(Operation[int], name="cancel_group"):
         worker.notify_cancelled(worker.attempts)
 
 
-class Retry(Operation[str], name="retry"):
+@attrs.define(repr=False, eq=False)
+class Retry(Operation[str]):
+    name, answer_type = "retry", str
+
     task_id: str
     policy: RetryPolicy | None
     dependents: bool
@@ -119,7 +124,10 @@ class Retry(Operation[str], name="retry"):
         return self.task_id
 
 
-class RetryGroup(Operation[int], name="retry_group"):
+@attrs.define(repr=False, eq=False)
+class RetryGroup(Operation[int]):
+    name, answer_type = "retry_group", int
+
     group: str
     since: datetime | None
     policy: RetryPolicy | None
@@ -137,7 +145,10 @@ class RetryGroup(Operation[int], name="retry_group"):
         return RetryGroup(self.group, self.since, self.policy, tuple(ending)) if ending else count
 
 
-class Replay(Operation[ReplayResult], name="replay"):
+@attrs.define(repr=False, eq=False)
+class Replay(Operation[ReplayResult]):
+    name, answer_type = "replay", ReplayResult
+
     reason: DeadReason
     dependents: bool
     so_far: ReplayResult
@@ -150,7 +161,10 @@ class Replay(Operation[ReplayResult], name="replay"):
         return result if last is None else Replay(self.reason, self.dependents, result, _cursor(last))
 
 
-class Hold(Operation[int], name="hold"):
+@attrs.define(repr=False, eq=False)
+class Hold(Operation[int]):
+    name, answer_type = "hold", int
+
     task_id: str | None
     group: str | None
 
@@ -158,7 +172,10 @@ class Hold(Operation[int], name="hold"):
         return await operations.hold(tx, self.task_id, self.group)
 
 
-class Release(Operation[int], name="release"):
+@attrs.define(repr=False, eq=False)
+class Release(Operation[int]):
+    name, answer_type = "release", int
+
     task_id: str | None
     group: str | None
 
@@ -166,14 +183,20 @@ class Release(Operation[int], name="release"):
         return await operations.release(tx, self.task_id, self.group)
 
 
-class DeleteTask(Operation[None], name="delete"):
+@attrs.define(repr=False, eq=False)
+class DeleteTask(Operation[None]):
+    name, answer_type = "delete", None
+
     task_id: str
 
     async def decide(self, tx: Transaction) -> None:
         await operations.delete(tx, self.task_id)
 
 
-class Purge(Operation[int], name="purge"):
+@attrs.define(repr=False, eq=False)
+class Purge(Operation[int]):
+    name, answer_type = "purge", int
+
     statuses: list[TaskStatus]
     not_after: datetime | None
     so_far: int = 0
@@ -194,7 +217,10 @@ class Purge(Operation[int], name="purge"):
         return Purge(others, bound, count) if others else count
 
 
-class SetSchedule(Operation[StoredTask], name="schedule"):
+@attrs.define(repr=False, eq=False)
+class SetSchedule(Operation[StoredTask]):
+    name, answer_type = "schedule", StoredTask
+
     rule: ScheduleRule
     task: StoredTask
     expires_in: timedelta | None
@@ -206,7 +232,10 @@ class SetSchedule(Operation[StoredTask], name="schedule"):
         worker.housekeeping.factories.pop(self.rule.name, None)
 
 
-class Unschedule(Operation[bool], name="unschedule"):
+@attrs.define(repr=False, eq=False)
+class Unschedule(Operation[bool]):
+    name, answer_type = "unschedule", bool
+
     schedule: str
 
     async def decide(self, tx: Transaction) -> bool:
@@ -216,7 +245,10 @@ class Unschedule(Operation[bool], name="unschedule"):
         worker.housekeeping.factories.pop(self.schedule, None)
 
 
-class CompleteHandOff(Operation[bool], name="complete_hand_off"):
+@attrs.define(repr=False, eq=False)
+class CompleteHandOff(Operation[bool]):
+    name, answer_type = "complete_hand_off", bool
+
     task_id: str
     reference: str
     result: JsonText | None
@@ -226,7 +258,10 @@ class CompleteHandOff(Operation[bool], name="complete_hand_off"):
         return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller)
 
 
-class FailHandOff(Operation[bool], name="fail_hand_off"):
+@attrs.define(repr=False, eq=False)
+class FailHandOff(Operation[bool]):
+    name, answer_type = "fail_hand_off", bool
+
     task_id: str
     reference: str
     error: BaseException
@@ -235,7 +270,7 @@ class FailHandOff(Operation[bool], name="fail_hand_off"):
     delay: timedelta | None = None
 
     async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
-        # Only here is the error whole, with its cause and the attributes that are no JSON.
+        # Only here is the error whole, with its cause and the attributes that are not JSON.
         task = await storage.get(self.task_id)
         if task is not None and (task_type := engine.worker.registry.types.get(task.type)):
             self.may_retry = None if task_type.retry_if is None else task_type.may_retry(self.error)
@@ -256,35 +291,76 @@ class FailHandOff(Operation[bool], name="fail_hand_off"):
         return await engine.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
 
 
-class Compact(Operation[int], name="compact"):
+@attrs.define(repr=False, eq=False)
+class Compact(Operation[int]):
+    name, answer_type = "compact", int
+
     async def decide(self, tx: Transaction) -> int:
         assert tx.storage.consumer_mailbox is not None
         return await tx.storage.consumer_mailbox.compact()
 
 
-class Explain(Query[Explanation], name="explain"):
+@attrs.define(repr=False, eq=False)
+class Explain(Query[Explanation]):
+    name, answer_type = "explain", Explanation
+
     task_id: str
 
     async def run(self, engine: Engine, caller: Caller) -> Explanation:
         return await engine.queries.explain(explaining.explain, self.task_id)
 
 
-class ExplainGroup(Query[GroupExplanation], name="explain_group"):
+@attrs.define(repr=False, eq=False)
+class ExplainGroup(Query[GroupExplanation]):
+    name, answer_type = "explain_group", GroupExplanation
+
     group: str
 
     async def run(self, engine: Engine, caller: Caller) -> GroupExplanation:
         return await engine.queries.explain(explaining.explain_group, self.group)
 
 
-class Health(Query[QueueHealth], name="health"):
+@attrs.define(repr=False, eq=False)
+class Health(Query[QueueHealth]):
+    name, answer_type = "health", QueueHealth
+
     async def run(self, engine: Engine, caller: Caller) -> QueueHealth:
         # The caller counts the tasks itself, which would hold up the consumer's writes.
         return engine.queries.health()
 
 
-class Progress(Query[dict[str, ProgressReport]], name="progress"):
+@attrs.define(repr=False, eq=False)
+class Progress(Query[dict[str, ProgressReport]]):
+    name, answer_type = "progress", dict[str, ProgressReport]
+
     async def run(self, engine: Engine, caller: Caller) -> dict[str, ProgressReport]:
         return engine.worker.progress.latest()
+
+
+OPERATIONS: dict[str, type[Operation[Any]]] = {
+    operation.name: operation
+    for operation in (
+        Cancel,
+        CancelGroup,
+        Retry,
+        RetryGroup,
+        Replay,
+        Hold,
+        Release,
+        DeleteTask,
+        Purge,
+        SetSchedule,
+        Unschedule,
+        CompleteHandOff,
+        FailHandOff,
+        Compact,
+        Explain,
+        ExplainGroup,
+        Health,
+        Progress,
+    )
+}
+"""The operations that a request may name."""
 
 
 def _cursor(task: StoredTask) -> StoredTask:

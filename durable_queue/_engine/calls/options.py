@@ -87,12 +87,12 @@ def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: boo
     depends_on = tuple(dict.fromkeys(check_name(item, "a dependency") for item in options["depends_on"]))
     for name in depends_on:
         if name.startswith(AUTOMATIC) and not is_in_graph:
-            raise TaskNotFoundError(name, f"{name!r} is no task id: ids never start with {AUTOMATIC!r}")
+            raise TaskNotFoundError(name, f"{name!r} is not a task id: ids never start with {AUTOMATIC!r}")
     return {**options, "depends_on": depends_on}
 
 
 def label(name: str | None) -> str | None:
-    """Return the `name` of a task as it is stored. Any text will do: it is often the name of a file."""
+    """Return the `name` of a task as it is stored. Any string will do: it is often the name of a file."""
     check_kind(name, str, "name", "a string")
     return storable(name[:LABEL_LIMIT], LABEL_LIMIT)[:LABEL_LIMIT] if name else None
 

@@ -151,7 +151,7 @@ class Queries:
             obstacles=obstacles,
             has_keyed_rate=worker.limiter.has_keyed_rate,
             outage=worker.outages.reason_for,
-            refused_writes=worker.refused_writes,
+            refused_writes=worker.failed.failures_by_task,
         )
 
     def health(self) -> QueueHealth:
@@ -164,7 +164,7 @@ class Queries:
             slots_allowed=worker.slots,
             throughput=worker.meter.throughput(),
             durations=worker.meter.durations(),
-            storage_failures=max([self._faults.consecutive, *worker.refused_writes.values()]),
+            storage_failures=max([self._faults.consecutive, *worker.failed.failures_by_task.values()]),
             recovery=self._status.recovery,
             outage=worker.outages.oldest(),
         )

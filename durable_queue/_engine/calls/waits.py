@@ -17,7 +17,7 @@ from durable_queue.clock import QueueClock, within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
 from durable_queue.explanations import ReasonKind
 from durable_queue.health import DrainResult, RunState
-from durable_queue.mailbox import PATIENCE, Stopwatch
+from durable_queue.mailbox import REQUEST_TIMEOUT, Stopwatch
 from durable_queue.storage import QueueStorage, pages
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
@@ -55,7 +55,11 @@ class Waits:
         def is_over() -> bool:
             if status.state is not RunState.RUNNING:
                 return True
-            if worker.attempts or not (writer.is_idle and worker.is_idle) or more_seen_at == writer.steps:
+            if (
+                worker.attempts
+                or not (writer.is_idle and worker.is_idle)
+                or more_seen_at == writer.transactions
+            ):
                 return False
             # A postponed task is never waited for, and only the records tell it from others.
             due = None if worker.timers.has_postponed else worker.timers.next_due
@@ -69,7 +73,9 @@ class Waits:
         async def has_more() -> bool:
             nonlocal more_seen_at
             left = self._left_of(horizon, began) if worker.timers.has_postponed else None
-            more_seen_at = writer.steps if await self._has_scheduled(retries=retries, horizon=left) else None
+            more_seen_at = (
+                writer.transactions if await self._has_scheduled(retries=retries, horizon=left) else None
+            )
             return more_seen_at is not None or not worker.is_idle
 
         while True:
@@ -210,10 +216,10 @@ class Waits:
                     or ((consumer := await mailbox.consumer()) and not consumer.is_borrowed)
                 ):
                     unconsumed = Stopwatch(self._clock)
-                elif unconsumed.seconds >= PATIENCE:
+                elif unconsumed.seconds >= REQUEST_TIMEOUT:
                     raise QueueStateError(
-                        f"no process has run the tasks of this queue for {PATIENCE:.0f} s, so the wait might never "
-                        "end; start it first, here or in another program"
+                        f"no process has run the tasks of this queue for {REQUEST_TIMEOUT:.0f} s, so the wait might "
+                        "never end; start it first, here or in another program"
                     )
             except Exception as error:  # noqa: BLE001 - handed to the callers
                 is_last = False

@@ -8,10 +8,9 @@ from datetime import timedelta
 from itertools import islice
 from typing import TypeAlias
 
-from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue.events import QueueEvent, TaskCompleted, TaskFailed, TaskRetryScheduled
 from durable_queue.health import AttemptDurations
-from durable_queue.outcomes import Completed, Failed
+from durable_queue.outcomes import Completed, Failed, Outcome
 from durable_queue.tasks import StoredTask, TaskStatus
 
 Sample: TypeAlias = tuple[str, timedelta, bool, bool]
@@ -35,7 +34,7 @@ _ATTEMPT_ENDS = (
 class Meter:
     """Records the durations and outcomes of recent attempts.
 
-    Attempts that were requeued, deferred or postponed are left out.
+    Attempts that were requeued, postponed or met a closed gate are left out.
 
     Args:
         monotonic: the time to measure by.
@@ -53,18 +52,17 @@ class Meter:
         self._seconds: deque[list[int]] = deque(maxlen=THROUGHPUT_WINDOW)
         self._second = [-1, 0]
 
-    def record(self, attempts: Iterable[Attempt]) -> None:
-        """Record attempts whose outcomes have just been stored."""
+    def record(self, attempts: Iterable[tuple[StoredTask, Outcome | None]]) -> None:
+        """Record the running records and outcomes of attempts that have just been stored."""
         ended = 0
-        for attempt in attempts:
-            outcome = attempt.outcome
+        for task, outcome in attempts:
             if isinstance(outcome, Completed):
                 failed = False
             elif isinstance(outcome, Failed):
-                failed = not (outcome.cancels or attempt.task.cancel_requested)
+                failed = not (outcome.cancels or task.cancel_requested)
             else:
                 continue
-            self.samples.append((attempt.task.type, outcome.duration or _ZERO, failed, True))
+            self.samples.append((task.type, outcome.duration or _ZERO, failed, True))
             ended += 1
         if ended:
             self.count += ended

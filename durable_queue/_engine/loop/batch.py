@@ -17,11 +17,11 @@ class Batch:
     Attributes:
         attempts: the ended attempts whose outcomes it writes.
         claimed: the running records of the tasks that it claims.
-        is_part: whether it is one outcome or one claim of a batch whose write has failed.
+        is_single: whether it is one outcome or one claim of a batch whose write has failed.
         failures: how often its write has failed in a row.
     """
 
     attempts: list[Attempt]
     claimed: Sequence[StoredTask] = ()
-    is_part: bool = False
+    is_single: bool = False
     failures: int = 0

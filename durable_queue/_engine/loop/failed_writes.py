@@ -1,85 +1,182 @@
-"""The worker's writes that the storage has refused, and when each is tried again (S10.5)."""
+"""The one rule for a failed write of the worker (S10.5).
+
+Ask what is stored, since only the answer may have been lost. Then write the outcomes and claims one by one. What is
+refused alone waits for the delay and keeps its slot.
+"""
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
-from datetime import timedelta
-from typing import Generic, Protocol, TypeVar
 
+from durable_queue._core.transaction import Transaction
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.loop.batch import Batch
+from durable_queue._engine.loop.named_calls import NamedCalls
+from durable_queue._engine.notifier import Notifier
 from durable_queue.clock import QueueClock, TimerHandle
 
-PATIENCE = 3
+MAX_WRITE_FAILURES = 3
 """How often a write of the worker may fail before other tasks start ahead of it."""
 
 
-class Part(Protocol):
-    """One outcome or claim of the worker, with the number of its failed writes."""
+class FailedWrites:
+    """The batches that the storage has refused, and when each is tried again.
 
-    failures: int
+    A fault is first taken for a transient one: the single write stays first in line and nothing new is claimed, so the
+    order of tasks is kept. After `MAX_WRITE_FAILURES` the record itself may be the cause, and other work goes on.
 
-
-_Part = TypeVar("_Part", bound=Part)
-
-
-class Retries(Generic[_Part]):
-    """The worker's refused parts, and when each is tried again.
-
-    A fault is first taken for a passing one: the part stays first in line and nothing new is claimed, so the order of
-    tasks is kept. After `PATIENCE` failures the record itself may be the cause, and other work goes on beside it.
+    Args:
+        storage: where the writes go.
+        clock: what the delay is measured by.
+        faults: where failures are reported.
+        notifier: wakes a write that waits for the delay.
+        on_unwritten: gives the worker back what a batch has taken from it.
+        on_due: called when the delay is over.
 
     Attributes:
-        parts: what waits, in the order of the next tries; each keeps its slot.
+        singles: the single writes of a batch that was split; they are due at once.
+        waiting: the single writes that were refused, in the order of their next tries.
         is_backing_off: whether all work of the worker waits for the delay.
     """
 
-    def __init__(self, clock: QueueClock, delay: timedelta, on_due: Callable[[], object]) -> None:
-        self.parts: list[_Part] = []
+    def __init__(
+        self,
+        storage: NamedCalls,
+        clock: QueueClock,
+        faults: Faults,
+        notifier: Notifier,
+        *,
+        on_unwritten: Callable[[Batch], object],
+        on_due: Callable[[], object],
+    ) -> None:
+        self.singles: deque[Batch] = deque()
+        self.waiting: list[Batch] = []
         self.is_backing_off = False
+        self._storage = storage
         self._clock = clock
-        self._delay = delay
+        self._faults = faults
+        self._notifier = notifier
+        self._on_unwritten = on_unwritten
         self._on_due = on_due
         self._timer: TimerHandle | None = None
-        self._taken: _Part | None = None
+        self._taken: Batch | None = None
         self._was_refused = False
+        # Unlike `waiting`, it keeps a write while that is being tried again.
+        self._unwritten: set[Batch] = set()
 
     @property
-    def is_due(self) -> bool:
-        """Whether the delay since the last failure is over."""
-        return self._timer is None
+    def claims(self) -> list[str]:
+        """The ids of the tasks whose claim waits for the delay."""
+        return [task.id for single in self.waiting for task in single.claimed]
 
-    def blocks_claims(self, part: _Part | None) -> bool:
-        """Whether a new claim, or that of a part, would overtake one whose fault may be a passing one."""
-        return (part is None or part is not self._taken) and self.parts[0].failures < PATIENCE
+    @property
+    def failures_by_task(self) -> dict[str, int]:
+        """By task id, how often the storage has refused a claim or outcome that is still unwritten."""
+        return {
+            task.id: single.failures
+            for single in self._unwritten
+            for task in (*single.claimed, *(attempt.task for attempt in single.attempts))
+        }
 
-    def start_delay(self) -> None:
-        """Begin the delay, unless it runs already."""
-        if self._timer is None:
-            self._timer = self._clock.call_later(self._delay, self._end_delay)
+    def blocks_claims(self, single: Batch | None) -> bool:
+        """Whether a new claim, or a repeated one, would overtake a write whose fault may be transient."""
+        return (single is None or single is not self._taken) and self.waiting[0].failures < MAX_WRITE_FAILURES
 
-    def back_off(self) -> None:
-        """Make all work wait for the rest of the delay."""
-        self.is_backing_off = not self.is_due
-
-    def add(self, part: _Part) -> None:
-        """Keep a refused part."""
-        is_first = part is self._taken and part.failures < PATIENCE
-        self.parts.insert(0 if is_first else len(self.parts), part)
-        self.parts.sort(key=lambda waiting: waiting.failures >= PATIENCE)
-        self._was_refused = True
-
-    def take(self, *, has_other_work: bool) -> _Part | None:
-        """Return the part to try now, or None."""
+    def take(self, *, has_other_work: bool) -> Batch | None:
+        """Return the waiting write to try now, or None."""
         # After each refusal other work gets a turn, which a short delay would never leave it.
         must_yield, self._was_refused = self._was_refused and has_other_work, False
-        self._taken = self.parts.pop(0) if self.is_due and not must_yield else None
+        self._taken = self.waiting.pop(0) if self._is_due() and not must_yield else None
         return self._taken
 
+    def report(self, batch: Batch, error: Exception, *, is_write: bool) -> None:
+        """Report a failed read or write, and begin the delay (S10.1)."""
+        batch.failures += 1
+        if self._timer is None:
+            self._timer = self._clock.call_later(self._faults.delay, self._end_delay)
+        operation = "apply" if is_write else self._storage.failed_call
+        self._faults.report(operation, error, batch.failures, is_write=is_write)
+
+    async def find_stored(
+        self, tx: Transaction, batch: Batch, error: Exception, on_error: Callable[[Exception], object]
+    ) -> set[str]:
+        """Return the ids that a failed write has stored, however long that takes; nothing overtakes it (S10.3)."""
+        self.report(batch, error, is_write=True)
+        while True:
+            is_write = False
+            try:
+                stored = await tx.stored_ids()
+                if (
+                    tx.is_atomic
+                    or len(stored) in (0, len(tx.records))
+                    or batch.failures >= MAX_WRITE_FAILURES
+                ):
+                    return stored
+                # Half of it is stored: write the rest, so that no dependent starts before its dependency's result.
+                await self._notifier.until(self._is_due)
+                is_write = True
+                await self._storage.apply(tx.changes())
+                return set(tx.records)
+            except Exception as again:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+                on_error(again)
+                self.report(batch, again, is_write=is_write)
+                await self._notifier.until(self._is_due)
+
+    def split(self, batch: Batch, *, can_succeed_alone: bool, is_locked: bool) -> None:
+        """Divide a refused batch into single outcomes and claims; one that was alone already waits for the delay.
+
+        Args:
+            batch: what the storage has not stored.
+            can_succeed_alone: whether it has shared its write with public calls.
+            is_locked: whether each single write would wait for another program's lock in turn.
+        """
+        singles = [Batch([attempt], (), True, batch.failures) for attempt in batch.attempts]
+        singles += [Batch([], [task], True, batch.failures) for task in batch.claimed]
+        if is_locked or batch.is_single or not singles:
+            self.retry_later(batch)
+        elif can_succeed_alone or len(singles) > 1:
+            self.singles += singles
+        else:
+            self.retry_later(singles[0])
+
+    def retry_later(self, batch: Batch) -> None:
+        """Try a batch again after the delay; other work goes on meanwhile only beside a single write."""
+        self.restore(batch)
+        if not batch.is_single:
+            self.is_backing_off = not self._is_due()
+
+    def restore(self, batch: Batch) -> None:
+        """Keep the work of an unwritten batch for a later transaction."""
+        self._on_unwritten(batch)
+        if batch.is_single:
+            is_first = batch is self._taken and batch.failures < MAX_WRITE_FAILURES
+            self.waiting.insert(0 if is_first else len(self.waiting), batch)
+            self.waiting.sort(key=lambda single: single.failures >= MAX_WRITE_FAILURES)
+            self._was_refused = True
+            self._unwritten.add(batch)
+
+    def back_off(self, error: Exception) -> None:
+        """Report a failed read outside any batch, and make all work wait for the delay."""
+        self.report(Batch([]), error, is_write=False)
+        self.is_backing_off = True
+
+    def written(self, single: Batch) -> None:
+        """Forget a single write that is stored."""
+        self._unwritten.discard(single)
+
     def clear(self) -> None:
-        """Drop the parts and the delay."""
+        """Drop the writes and the delay."""
         if self._timer is not None:
             self._timer.cancel()
-        self.parts, self._timer, self._taken, self.is_backing_off = [], None, None, False
+        self.waiting, self._timer, self._taken, self.is_backing_off = [], None, None, False
+        self.singles.clear()
+        self._unwritten.clear()
+
+    def _is_due(self) -> bool:
+        return self._timer is None
 
     def _end_delay(self) -> None:
         self._timer, self.is_backing_off = None, False
         self._on_due()
+        self._notifier.check_conditions()

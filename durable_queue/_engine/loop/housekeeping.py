@@ -23,7 +23,7 @@ from durable_queue.errors import HandOffExpiredError, TaskParkedError
 from durable_queue.tasks import StoredTask, TaskStatus
 
 CLOCK_SETBACK = 3600.0
-"""Seconds by which the clock must go back before tasks are planned anew; less only makes waits a little longer."""
+"""Seconds by which the clock must go back before tasks are planned again; less only makes waits a little longer."""
 
 
 class Housekeeping:
@@ -60,7 +60,7 @@ class Housekeeping:
         self._begin_replanning()
 
     def check_clock(self, clock: QueueClock) -> None:
-        """Plan retries and schedules anew if the wall clock has been set back a long way (S12.5)."""
+        """Plan retries and schedules again if the wall clock has been set back a long way (S12.5)."""
         offset = clock.now().timestamp() - clock.monotonic()
         if offset < self._clock_offset - CLOCK_SETBACK:
             self._begin_replanning()
@@ -77,8 +77,13 @@ class Housekeeping:
         late: list[tuple[datetime, str]] = []
         self.taken = ids, late, self._is_replanning
         if timers.is_poll_due:
-            inserted = await tx.storage.changes_elsewhere()
+            # Cleared first: a wake-up during the read may be about a later commit.
             timers.is_poll_due = False
+            try:
+                inserted = await tx.storage.changes_elsewhere()
+            except BaseException:
+                timers.poll_now()
+                raise
             timers.arm_poll()
             if inserted is not None:
                 self._invalidate(inserted)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import NamedTuple
 
-from durable_queue._engine.registry import TaskType
+from durable_queue._engine.attempts.references import is_on_cluster
+from durable_queue._engine.attempts.runner import Runner
 from durable_queue.clock import QueueClock
 from durable_queue.explanations import ExplanationReason, ReasonKind
 from durable_queue.health import Outage
@@ -17,7 +17,6 @@ from durable_queue.tasks import StoredTask
 
 logger = logging.getLogger("durable_queue")
 
-_ON_CLUSTER = re.compile(r"dask:\w{16}:")
 _UNWATCHED = "the program has no DaskRunner to collect the result from the cluster"
 
 
@@ -64,15 +63,14 @@ class Outages:
         if self._runners.pop(runner, None):
             self._changed()
 
-    def check_watched(self, task: StoredTask, task_type: TaskType | None) -> None:
+    def check_watched(self, task: StoredTask, runner: Runner | None, *, is_registered: bool) -> None:
         """Record a task that a start finds on a cluster with no runner to collect it; log the first of a type."""
-        runner = task_type.runner if task_type else None
-        if (runner and runner.watches_hand_offs) or not _ON_CLUSTER.match(task.hand_off_reference or ""):
+        if (runner and runner.watches_hand_offs) or not is_on_cluster(task):
             return
         self._unwatched[task.id] = Outage(description=_UNWATCHED, since=self._clock.now())
         self._changed()
         # A type that is unknown may be about to be registered.
-        if task_type is not None and task.type not in self._logged_types:
+        if is_registered and task.type not in self._logged_types:
             self._logged_types.add(task.type)
             logger.warning(
                 "task %r of type %r was sent to a Dask cluster, and stays running until the type has a DaskRunner "

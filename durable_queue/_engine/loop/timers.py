@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import can_expire
+from durable_queue.capabilities import Capability
 from durable_queue.clock import EPOCH, QueueClock, TimerHandle
 from durable_queue.errors import CorruptRecordError
 from durable_queue.storage import QueueStorage, pages
@@ -37,7 +38,7 @@ class Timers:
     Attributes:
         may_be_ready: whether there may be a task to claim.
         needs_housekeeping: whether `Housekeeping.run` may have something to do.
-        has_changed: whether the timer has to be armed anew.
+        has_changed: whether the timer has to be armed again.
         is_poll_due: whether to ask for commits of other processes.
         has_postponed: whether `next_due` may be the time of a postponed task.
         generation: counts the events after which a read that was under way is out of date.
@@ -59,7 +60,7 @@ class Timers:
         self._storage = storage
         self._clock = clock
         self._wake = wake
-        self._polls = type(storage).changes_elsewhere is not QueueStorage.changes_elsewhere
+        self._polls = Capability.SHARED in storage.capabilities
         self._quick_polls = 0
         self._is_due_known = self._is_expiry_known = False
         self._nothing_ready_at: datetime | None = None
@@ -154,7 +155,7 @@ class Timers:
         if first is None or checked_at is None or not _was_checked(first, checked_at, self._clock.now()):
             return first
         # It is the time of a task that may not start or cannot be read, and it hides the later times.
-        if self._storage.reads_ahead:
+        if Capability.READ_AHEAD in self._storage.capabilities:
             return (await self._storage.read_ahead(checked_at, 1)).until
         return await _due_behind(first, checked_at, self._storage)
 
@@ -197,6 +198,10 @@ class Timers:
             self._quick_polls = max(0, self._quick_polls - 1)
             delay = QUICK_POLL_EVERY if self._quick_polls else POLL_EVERY
             self.poll_timer = self._clock.call_later(delay, self._fire_poll)
+
+    def poll_now(self) -> None:
+        """Have the next transaction ask for commits of other processes, if the storage can tell of them."""
+        self.is_poll_due = self._polls
 
     def hurry(self) -> None:
         """Poll more often for a while."""
@@ -241,7 +246,7 @@ class Timers:
     def _fire_poll(self) -> None:
         self.poll_timer = None
         if isinstance(self._armed_for, datetime):
-            # Armed anew, the timer reads the wall clock now and needs no wake-up of its own for that.
+            # Armed again, the timer reads the wall clock now and needs no wake-up of its own for that.
             self._set_timer(self._armed_for)
         self.is_poll_due = self.needs_housekeeping = True
         self._wake()

@@ -6,7 +6,6 @@ The writer drives it: `take_batch`, `decide`, and after the write `observe` and 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
@@ -19,13 +18,15 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.progress import ProgressBoard
-from durable_queue._engine.faults import Faults, operation_of
+from durable_queue._engine.attempts.runner import Runners
+from durable_queue._engine.faults import Faults
 from durable_queue._engine.limits.limiter import ClaimLimits, Limiter
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.limits.tuner import SlotTuner
 from durable_queue._engine.loop.batch import Batch
-from durable_queue._engine.loop.failed_writes import Retries
+from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.housekeeping import Housekeeping
+from durable_queue._engine.loop.named_calls import NamedCalls
 from durable_queue._engine.loop.outages import Outages
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
@@ -35,6 +36,7 @@ from durable_queue._ordering import is_eligible, is_expired
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency
+from durable_queue.capabilities import Capability
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.events import TaskFailed
 from durable_queue.outcomes import Requeued
@@ -61,16 +63,12 @@ class Worker:
         is_grace_over: whether a claim that is written now is requeued at once.
         requeued: ids of the attempts that a stop has interrupted so far.
         raised_elsewhere: by task id, the place of an error whose outcome a runner is storing.
-        parts: what is to be written one by one, at once.
-        retries: the parts that were refused alone.
+        failed: the writes that the storage has refused.
         threads: where plain functions run.
         refresh_at: when `refresh` is due at the latest, on the monotonic clock.
-        wake: starts the writer; set by the queue.
-        start_runners: starts those of the registry; set by the queue.
+        storage: what transactions read through.
+        runners: where the handlers of some types run.
     """
-
-    wake: Callable[[], None]
-    start_runners: Callable[[], None]
 
     def __init__(
         self,
@@ -83,20 +81,25 @@ class Worker:
         slots: int | AdaptiveConcurrency,
         keep_failures: int,
         random_fraction: Callable[[], float],
+        wake: Callable[[], None],
     ) -> None:
+        self.storage = reads = NamedCalls(storage)
+        self.runners = Runners()
         self.attempts: dict[str, Attempt] = {}
         self.is_started = self.is_claiming = self.is_grace_over = False
         self.requeued: list[str] = []
         self.raised_elsewhere: dict[str, str | None] = {}
-        self.parts: deque[Batch] = deque()
-        self.retries: Retries[Batch] = Retries(clock, faults.delay, self._end_delay)
         self.refresh_at = 0.0
         self.loop: asyncio.AbstractEventLoop | None = None
         self.registry = registry
         self.keep_failures = keep_failures
         self.slots, most_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
-        self.cache = ReadyCache(storage, most_slots, self.attempts)
-        self.timers = Timers(storage, clock, self._wake_if_started)
+        self.cache = ReadyCache(reads, most_slots, self.attempts)
+        self.timers = Timers(reads, clock, self._wake_if_started)
+        # No timer is armed for the tasks that come due during the delay.
+        self.failed = FailedWrites(
+            reads, clock, faults, notifier, on_unwritten=self._restore, on_due=self.timers.expect_ready
+        )
         self.housekeeping = Housekeeping(self.timers, registry, keep_failures, self.invalidate)
         self.limiter = Limiter(clock, registry, self.claim_again)
         self.outages = Outages(storage, clock, self._wake_if_started)
@@ -107,14 +110,13 @@ class Worker:
             storage, clock, faults, self.limiter, self.progress, registry.converter, lambda: self.is_started
         )
         self.threads = self._services.threads
-        self._storage = storage
+        self._wake = wake
+        self._is_atomic = Capability.ATOMIC in reads.capabilities
         self._clock = clock
         self._faults = faults
         self._notifier = notifier
         self._random_fraction = random_fraction
         self._ended: list[Attempt] = []
-        # Unlike `retries.parts`, it keeps a part while that is being tried again.
-        self._refused: set[Batch] = set()
         self._suspension: TimerHandle | None = None
         self._process = Process.current
 
@@ -122,12 +124,12 @@ class Worker:
         """Begin to take part in transactions."""
         self.is_started, self.is_claiming, self.is_grace_over = True, claiming, False
         self.requeued.clear()
-        # The call that has found the claim lost has failed after the stop.
-        self.retries.clear()
+        # The call that has found the lock lost has failed after the stop.
+        self.failed.clear()
         self.loop, self._process = asyncio.get_running_loop(), Process.current
         self.housekeeping.start()
         self.limiter.start()
-        self.start_runners()
+        self.runners.start()
         self.invalidate()
 
     def stop(self) -> None:
@@ -136,11 +138,11 @@ class Worker:
         self.timers.stop()
         self.limiter.stop()
         self.outages.clear()
-        for runner in self.registry.runners:
+        for runner in self.runners.all:
             runner.stop()
         if self.tuner is not None:
             self.tuner.stop()
-        for collection in (self.cache, self.progress, self._ended, self.parts, self.retries, self._refused):
+        for collection in (self.cache, self.progress, self._ended, self.failed):
             collection.clear()
         if self._suspension is not None:
             self._suspension.cancel()
@@ -150,7 +152,7 @@ class Worker:
     def is_idle(self) -> bool:
         """Whether no attempt is under way or unwritten, and no task is known to be ready."""
         return not (
-            self.attempts or self.retries.parts or self.timers.may_be_ready or self.retries.is_backing_off
+            self.attempts or self.failed.waiting or self.timers.may_be_ready or self.failed.is_backing_off
         )
 
     @property
@@ -159,47 +161,33 @@ class Worker:
         return [attempt for attempt in self.attempts.values() if attempt.is_running]
 
     @property
-    def refused_claims(self) -> list[str]:
-        """The ids of the tasks whose claim waits for the delay."""
-        return [task.id for part in self.retries.parts for task in part.claimed]
-
-    @property
-    def refused_writes(self) -> dict[str, int]:
-        """By task id, how often the storage has refused a claim or outcome that is still unwritten."""
-        return {
-            task.id: part.failures
-            for part in self._refused
-            for task in (*part.claimed, *(attempt.task for attempt in part.attempts))
-        }
-
-    @property
     def slots_used(self) -> int:
         """How many slots are taken."""
-        return len(self.attempts) + len(self.refused_claims)
+        return len(self.attempts) + len(self.failed.claims)
 
-    def _claimable(self, being_freed: int = 0, part: Batch | None = None) -> int:
+    def _claimable(self, being_freed: int = 0, single: Batch | None = None) -> int:
         if not self.is_claiming or self._suspension is not None:
             return 0
-        if not self.retries.parts:
+        if not self.failed.waiting:
             return self.slots - len(self.attempts) + being_freed
-        return 0 if self.retries.blocks_claims(part) else self.slots - self.slots_used + being_freed
+        return 0 if self.failed.blocks_claims(single) else self.slots - self.slots_used + being_freed
 
     # One transaction
 
     def take_batch(self) -> Batch | None:
         """Return the work that is due, or None."""
-        if not self.is_started or self.retries.is_backing_off or self._process.in_forked_child:
+        if not self.is_started or self.failed.is_backing_off or self._process.in_forked_child:
             return None
-        if self.parts:
-            return self.parts.popleft()
+        if self.failed.singles:
+            return self.failed.singles.popleft()
         timers = self.timers
         has_work = (
             bool(self._ended) or timers.needs_housekeeping or (timers.may_be_ready and self._claimable() > 0)
         )
-        if self.retries.parts and (part := self.retries.take(has_other_work=has_work)):
-            return part
+        if self.failed.waiting and (single := self.failed.take(has_other_work=has_work)):
+            return single
         if has_work:
-            attempts = self._ended[: OUTCOMES_PER_WRITE if self._storage.atomic else 1]
+            attempts = self._ended[: OUTCOMES_PER_WRITE if self._is_atomic else 1]
             del self._ended[: len(attempts)]
             return Batch(attempts)
         if not self.attempts:
@@ -209,7 +197,7 @@ class Worker:
 
     async def decide(self, batch: Batch, tx: Transaction) -> None:
         """Put outcomes, housekeeping, the cascades of both, and the next claims into the transaction."""
-        timers, is_atomic = self.timers, self._storage.atomic
+        timers, is_atomic = self.timers, self._is_atomic
         generation = timers.generation
         if batch.attempts and self.limiter.holds_back:
             # Tasks of their types may wait for these slots.
@@ -223,14 +211,14 @@ class Worker:
         # A storage that is not atomic gets one thing at a time: an outcome, the housekeeping, or a claim.
         if (
             (timers.needs_housekeeping or timers.next_expiry)
-            and not batch.is_part
+            and not batch.is_single
             and (is_atomic or not tx.records)
         ):
             finished |= {task.id: task for task in await self.housekeeping.run(tx)}
         if not self.cache.childless.issuperset(finished):
             parents = [task for task in finished.values() if task.id not in self.cache.childless]
             await settle(tx, parents, alone=True)
-        if batch.is_part:
+        if batch.is_single:
             batch.claimed = await self._repeat_claim(tx, batch) if batch.claimed else []
         elif (
             timers.may_be_ready
@@ -244,7 +232,7 @@ class Worker:
                 self.cache,
                 reason_to_park=self.registry.reason_to_park,
                 limits=limits,
-                without=self.refused_claims if self.retries.parts else (),
+                without=self.failed.claims if self.failed.waiting else (),
             )
             if limits is not None:
                 self.limiter.remember(limits)
@@ -279,22 +267,26 @@ class Worker:
     def finish(self, batch: Batch, tx: Transaction) -> None:
         """Free the slots of the stored outcomes, and call the handlers of the stored claims."""
         if self._faults.is_failing:
-            self._faults.clear(wrote=bool(tx.records), quiet=bool(self.retries.parts or self.parts))
+            self._faults.clear(wrote=bool(tx.records), quiet=bool(self.failed.waiting or self.failed.singles))
         self.housekeeping.taken = None
-        if batch.is_part:
-            self._refused.discard(batch)
+        if batch.is_single:
+            self.failed.written(batch)
         for attempt in batch.attempts:
             self.attempts.pop(attempt.task.id, None)
             if isinstance(attempt.outcome, Requeued) and attempt.outcome.has_started:
                 self.requeued.append(attempt.task.id)
             attempt.on_written()
         if batch.attempts:
-            self.meter.record(batch.attempts)
+            self.meter.record([(attempt.task, attempt.outcome) for attempt in batch.attempts])
         for claimed in batch.claimed:
             # A call in the same transaction may have asked it to stop.
             task = tx.records.get(claimed.id) or claimed
             attempt = self.attempts[task.id] = Attempt(
-                task, self.registry.types.get(task.type), self._services, self._attempt_ended
+                task,
+                self.registry.types.get(task.type),
+                self.runners.by_type.get(task.type),
+                self._services,
+                self._attempt_ended,
             )
             if self.tuner is not None:
                 self.tuner.started(len(self.attempts))
@@ -312,83 +304,41 @@ class Worker:
             self.suspend_claims()
         elif not self._process.in_forked_child:
             self._ended.append(attempt)
-            self.wake()
+            self._wake()
             return
         self._notifier.check_conditions()
 
     async def refresh(self) -> None:
         """Report unreadable records, check what has become due, and arm the timers."""
         self.refresh_at = self._clock.monotonic() + REFRESH_EVERY
-        if not self.is_started or self.retries.is_backing_off or self._process.in_forked_child:
+        if not self.is_started or self.failed.is_backing_off or self._process.in_forked_child:
             return
         self.housekeeping.check_clock(self._clock)
         try:
-            await self._faults.report_unreadable(self._storage)
+            await self._faults.report_unreadable(self.storage)
             await self.timers.read_bounds()
             while self.outages.has_changed and self.is_started:
                 await self.outages.publish()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-            self.report_failure(Batch([]), error, is_write=False)
-            self.retries.back_off()
+            self.failed.back_off(error)
         else:
             if self.is_started:
                 self.timers.arm(can_claim=self._claimable() > 0)
 
     # A transaction that has failed
 
-    def report_failure(self, batch: Batch, error: Exception, *, is_write: bool) -> None:
-        """Report a failed read or write, and begin the delay (S10.1)."""
-        batch.failures += 1
-        self.retries.start_delay()
-        self._faults.report(
-            "apply" if is_write else operation_of(error), error, batch.failures, is_write=is_write
-        )
-
-    def _end_delay(self) -> None:
-        # No timer was armed for tasks that have come due meanwhile.
-        self.timers.expect_ready()
-        self._notifier.check_conditions()
-
-    def restore(self, batch: Batch) -> None:
-        """Keep the work of an unwritten batch for a later transaction."""
+    def _restore(self, batch: Batch) -> None:
         self.housekeeping.restore()
         self.cache.clear()
         for attempt in batch.attempts:
             attempt.is_being_written = False
-        if batch.is_part:
-            self.retries.add(batch)
-            self._refused.add(batch)
-        else:
+        if not batch.is_single:
             self._ended[:0] = [attempt for attempt in batch.attempts if attempt.task.id in self.attempts]
 
-    def postpone(self, batch: Batch) -> None:
-        """Try a batch again after the delay; other work goes on meanwhile only if it is a part."""
-        self.restore(batch)
-        if not batch.is_part:
-            self.retries.back_off()
-
-    def split(self, batch: Batch, *, can_succeed_alone: bool, is_locked: bool) -> None:
-        """Divide a refused batch into single outcomes and claims; one that was alone already waits for the delay.
-
-        Args:
-            batch: what the storage has not stored.
-            can_succeed_alone: whether it has shared its write with public calls.
-            is_locked: whether each part would wait for another program's lock in turn.
-        """
-        parts = [Batch([attempt], (), True, batch.failures) for attempt in batch.attempts]
-        parts += [Batch([], [task], True, batch.failures) for task in batch.claimed]
-        self.housekeeping.restore()
-        if is_locked or batch.is_part or not parts:
-            self.postpone(batch)
-        elif can_succeed_alone or len(parts) > 1:
-            self.parts += parts
-        else:
-            self.postpone(parts[0])
-
-    async def _repeat_claim(self, tx: Transaction, part: Batch) -> list[StoredTask]:
+    async def _repeat_claim(self, tx: Transaction, single: Batch) -> list[StoredTask]:
         """Claim a task whose claim was refused, if it still may start: other transactions have been written since."""
         self.timers.may_be_ready = True
-        [claimed] = part.claimed
+        [claimed] = single.claimed
         task = (await tx.get_many([claimed.id])).get(claimed.id)
         if task is None or task.id in self.attempts or is_expired(task, tx.now):
             return []
@@ -399,11 +349,11 @@ class Worker:
         ):
             # A storage that is not atomic has stored this much of the write.
             return [task]
-        if is_eligible(task, tx.now) and self._claimable(0, part) > 0 and self.limits().admits(task):
+        if is_eligible(task, tx.now) and self._claimable(0, single) > 0 and self.limits().admits(task):
             return [claim(tx, task)]
         return []
 
-    # News from outside
+    # Changes from outside
 
     def claim_again(self) -> None:
         """Check for tasks that could not start before; safe to call from any thread."""
@@ -424,11 +374,11 @@ class Worker:
 
     def _end_suspension(self) -> None:
         self._suspension = None
-        self.wake()
+        self._wake()
 
     def _wake_if_started(self) -> None:
         if self.is_started:
-            self.wake()
+            self._wake()
 
     def _set_slots(self, count: int) -> None:
         self.slots = count

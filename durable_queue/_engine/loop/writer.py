@@ -15,18 +15,19 @@ from typing import Any, TypeVar
 
 import attrs
 
+from durable_queue._compat import adapters
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.transaction import Transaction, checkpoint
-from durable_queue._engine.faults import Faults, is_locked, operation_of
+from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.loop.batch import Batch
-from durable_queue._engine.loop.failed_writes import PATIENCE
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.notifier import Notifier
+from durable_queue.capabilities import MAX_ARRIVALS, Capability, ExternalChanges
 from durable_queue.changes import WriteConflictError
 from durable_queue.clock import QueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageClosedError
-from durable_queue.mailbox import answers, is_borrowing
 from durable_queue.storage import QueueStorage
+from durable_queue.tasks import TaskStatus
 
 T = TypeVar("T")
 
@@ -54,26 +55,33 @@ class Writer:
     """Runs the transactions of one queue.
 
     Attributes:
-        has_consumer: whether the queue holds the storage's consumer claim.
+        has_consumer: whether the queue holds the storage's consumer lock.
         is_closing: whether `close` has been called.
         context: the context variables that transactions, and so handlers, start with.
         batch: the worker's part of the transaction under way, or None.
-        transactions: how many transactions have begun.
-        on_requests: called when the storage has unanswered requests; set by the queue.
+        transactions: how many have begun.
+        external: what the storage has announced, until it is published.
     """
 
-    on_requests: Callable[[], None]
-
     def __init__(
-        self, storage: QueueStorage, clock: QueueClock, worker: Worker, faults: Faults, notifier: Notifier
+        self,
+        storage: QueueStorage,
+        clock: QueueClock,
+        worker: Worker,
+        faults: Faults,
+        notifier: Notifier,
+        *,
+        on_requests: Callable[[], None],
     ) -> None:
         self.has_consumer = False
         self.is_closing = False
         self.context = contextvars.copy_context()
         self.batch: Batch | None = None
-        self.steps = 0
+        self.transactions = 0
         self._storage = storage
-        self._news = deque() if storage.consumer_mailbox is None else storage.consumer_mailbox.news
+        self.external = adapters.inbox_for(storage)
+        self._is_atomic = Capability.ATOMIC in worker.storage.capabilities
+        self._on_requests = on_requests
         self._clock = clock
         self._worker = worker
         self._faults = faults
@@ -91,7 +99,7 @@ class Writer:
 
     @property
     def is_changing(self) -> bool:
-        """Whether the transaction under way has a call that relies on the consumer claim."""
+        """Whether the transaction under way has a call that relies on the consumer lock."""
         return any(call.needs_consumer for call in self._taken)
 
     def submit(
@@ -105,7 +113,7 @@ class Writer:
 
         Args:
             decide: the rule; it is called again when a joint write has failed, or after a conflict.
-            needs_consumer: whether an idle queue has to take the consumer claim for the transaction (S7.13).
+            needs_consumer: whether an idle queue has to take the consumer lock for the transaction (S7.13).
             on_written: called with the answer after the write, also when the caller no longer waits.
         """
         future = asyncio.get_running_loop().create_future()
@@ -122,7 +130,7 @@ class Writer:
             return await future
         finally:
             if self._is_borrowing and not future.cancelled():
-                # The caller may now tell another process to start, which needs the claim.
+                # The caller may now tell another process to start, which needs the lock.
                 await self.exclusive(checkpoint)
 
     def exclusive(self, action: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
@@ -172,7 +180,7 @@ class Writer:
                     is_refreshed = False
                 self.batch = worker.take_batch()
                 if self.batch is not None or self._calls:
-                    await self._tx()
+                    await self._transact()
                     has_yielded = is_refreshed = False
                     if worker.is_started and self._clock.monotonic() >= worker.refresh_at:
                         await worker.refresh()
@@ -191,7 +199,7 @@ class Writer:
             if self._task is asyncio.current_task():
                 # Cancelled, and not by `abandon`: the program may be exiting.
                 if self.batch is not None:
-                    worker.restore(self.batch)
+                    worker.failed.restore(self.batch)
                     self.batch = None
                 worker.suspend_claims()
             raise
@@ -215,9 +223,9 @@ class Writer:
         finally:
             future.cancel()
 
-    async def _tx(self) -> None:
+    async def _transact(self) -> None:
         """Write the worker's batch and the waiting calls: together, if the storage is atomic."""
-        self.steps += 1
+        self.transactions += 1
         calls = self._taken = []
         needs_consumer = False
         while self._calls and len(calls) < CALLS_PER_WRITE:
@@ -226,7 +234,7 @@ class Writer:
         try:
             if needs_consumer and not self.has_consumer:
                 await self._borrow_consumer(calls)
-            if self._storage.atomic and (self.batch is None or not self.batch.is_part):
+            if self._is_atomic and (self.batch is None or not self.batch.is_single):
                 await self._write(self.batch, calls)
             else:
                 await self._write(self.batch, [])
@@ -241,18 +249,18 @@ class Writer:
             calls.clear()
             if self._is_borrowing:
                 await self._return_consumer()
-        if self._news:
-            self._publish_news()
+        if self.external:
+            self.publish_external()
         if self._notifier.conditions:
             self._notifier.check_conditions()
 
     async def _write(self, batch: Batch | None, calls: list[_Call]) -> None:
         """Write a transaction, and decide it again while other queues change what it has read (S7.14)."""
-        rivals: set[str] = set()
+        conflicting: set[str] = set()
         repeats = 0
-        while (conflict := await self._try_write(batch, calls, rivals)) is not None:
-            repeats += rivals.issuperset(conflict.task_ids)
-            rivals.update(conflict.task_ids)
+        while (conflict := await self._try_write(batch, calls, conflicting)) is not None:
+            repeats += conflicting.issuperset(conflict.task_ids)
+            conflicting.update(conflict.task_ids)
             if repeats > MAX_REPEATED_CONFLICTS:
                 for call in calls:
                     self._fail(call.future, conflict)
@@ -262,18 +270,18 @@ class Writer:
             await self._try_write(self._worker.take_batch(), [], ())
 
     async def _try_write(
-        self, batch: Batch | None, calls: list[_Call], rivals: Collection[str]
+        self, batch: Batch | None, calls: list[_Call], conflicting: Collection[str]
     ) -> WriteConflictError | None:
         """Decide, store, publish; or return a conflict, after which nothing is stored and the batch is given back."""
         worker = self._worker
-        tx = Transaction(self._storage, self._clock.now())
+        tx = Transaction(worker.storage, self._clock.now())
         if batch is not None:
             self.batch = batch
             try:
                 await worker.decide(batch, tx)
             except Exception as error:  # noqa: BLE001 - the worker outlives any error of an adapter
-                worker.report_failure(batch, error, is_write=False)
-                worker.postpone(batch)
+                worker.failed.report(batch, error, is_write=False)
+                worker.failed.retry_later(batch)
                 tx = tx.only([])
             else:
                 if not tx.records:
@@ -287,9 +295,9 @@ class Writer:
                 continue
             mark, answered = len(tx.journal), {**tx.requests}
             try:
-                if rivals:
-                    await tx.include_rivals(rivals)
-                    rivals = ()
+                if conflicting:
+                    await tx.include_conflicting(conflicting)
+                    conflicting = ()
                 call.answer = await call.decide(tx)
                 if tx.used_runs:
                     await plan_next_runs(tx, worker.housekeeping.factories)
@@ -308,7 +316,7 @@ class Writer:
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 if isinstance(error, WriteConflictError) and decided:
                     if batch is not None:
-                        worker.restore(batch)
+                        worker.failed.restore(batch)
                         self.batch = None
                     return error
                 if not await self._recover(tx, batch, decided, error):
@@ -325,20 +333,14 @@ class Writer:
         return None
 
     async def _apply_with_more(self, tx: Transaction) -> None:
-        token = answers.set(list(tx.requests.values()))
-        try:
-            if tx.forgotten:
-                await self._storage.forget_steps(tx.forgotten, tx.changes())
-            else:
-                await self._storage.apply(tx.changes())
-        finally:
-            answers.reset(token)
-        if self._faults.is_failing and not self._worker.retries.parts:
+        """Write a transaction that also answers requests or deletes steps."""
+        await adapters.apply(self._storage, tx.changes())
+        if self._faults.is_failing and not self._worker.failed.waiting:
             self._faults.clear(wrote=True, quiet=False)
 
     async def _write_one_by_one(self, calls: list[_Call]) -> None:
-        while self._worker.parts:
-            await self._write(self._worker.parts.popleft(), [])
+        while self._worker.failed.singles:
+            await self._write(self._worker.failed.singles.popleft(), [])
         for call in calls:
             await self._write(None, [call])
 
@@ -347,14 +349,13 @@ class Writer:
     ) -> bool:
         """Handle a failed write; return True if the transaction is stored after all, because only the answer was lost.
 
-        The rule (S10.5): ask what is stored; then write one by one; what is refused alone waits for the delay, or
-        raises to its caller. A call that was alone gets the error in either case.
+        Calls follow the rule of `FailedWrites`, but one that fails alone gets the error instead of waiting.
         """
         worker = self._worker
         worker.cache.clear()
         self._fail_if_locked(error)
         if batch is not None:
-            stored = await self._ask_until_answered(tx, batch, error)
+            stored = await worker.failed.find_stored(tx, batch, error, self._fail_if_locked)
         else:
             try:
                 stored = await tx.stored_ids()
@@ -366,51 +367,39 @@ class Writer:
                 self._fail(call.future, error)
         if stored and len(stored) == len(tx.records):
             return True
-        if stored and not self._storage.atomic:
+        if stored and not self._is_atomic:
             self._publish(tx.only(entry for entry in tx.journal if entry[0] in stored))
         if batch is not None:
-            worker.split(batch, can_succeed_alone=bool(calls), is_locked=is_locked(error))
+            worker.housekeeping.restore()
+            worker.failed.split(batch, can_succeed_alone=bool(calls), is_locked=is_locked(error))
             self.batch = None
-        if len(calls) > 1 or (batch is not None and not batch.is_part):
+        if len(calls) > 1 or (batch is not None and not batch.is_single):
             await self._write_one_by_one(calls)
         return False
 
-    async def _ask_until_answered(self, tx: Transaction, batch: Batch, error: Exception) -> set[str]:
-        """Return the stored ids of a failed write of the worker, which nothing overtakes meanwhile (S10.3)."""
-        worker = self._worker
-        worker.report_failure(batch, error, is_write=True)
-        while True:
-            try:
-                stored = await tx.stored_ids()
-                if self._storage.atomic or len(stored) in (0, len(tx.records)) or batch.failures >= PATIENCE:
-                    return stored
-                # Half of it is stored: write the rest, so that no dependent starts before its dependency's result.
-                await self._notifier.until(lambda: worker.retries.is_due)
-                await self._storage.apply(tx.changes())
-                return set(tx.records)
-            except Exception as again:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-                self._fail_if_locked(again)
-                worker.report_failure(batch, again, is_write=operation_of(again) == "apply")
-                await self._notifier.until(lambda: worker.retries.is_due)
-
     def _publish(self, tx: Transaction) -> None:
         """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""
-        if self._news:
+        if self.external:
             # First, so that a task from elsewhere is announced before it is started.
-            self._publish_news()
+            self.publish_external()
         self._worker.observe(tx)
         self._notifier.publish(tx)
         # A storage notices other connections, but not another queue that writes through the same object.
-        if not self.has_consumer and (claim := self._storage.consumed_by) and (consumer := claim()):
-            consumer.written_elsewhere(tx)
+        if not self.has_consumer and (consumer := self._storage.consumer_listener):
+            new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
+            consumer.announce(ExternalChanges(new[:MAX_ARRIVALS], len(new[MAX_ARRIVALS:])))
+            consumer.wake(
+                [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
+            )
 
-    def _publish_news(self) -> None:
-        while self._news and self._worker.is_started:
-            news = self._news.popleft()
-            self._notifier.announce(news)
-            if news.has_requests:
+    def publish_external(self) -> None:
+        """Publish what others have stored, and have their requests taken."""
+        while self.external and self._worker.is_started:
+            changes = self.external.popleft()
+            self._notifier.announce(changes)
+            if changes.has_requests:
                 self._worker.timers.hurry()
-                self.on_requests()
+                self._on_requests()
 
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
         if self.is_closing and isinstance(error, StorageClosedError):
@@ -425,22 +414,19 @@ class Writer:
                 self._fail(call.future, error)
 
     async def _borrow_consumer(self, calls: list[_Call]) -> None:
-        token = is_borrowing.set(True)
         try:
-            await self._storage.acquire_consumer()
+            await adapters.borrow_consumer(self._storage)
             self.has_consumer = self._is_borrowing = True
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:
                 if call.needs_consumer:
                     self._fail(call.future, error)
-        finally:
-            is_borrowing.reset(token)
 
     async def _return_consumer(self) -> None:
         self.has_consumer = False
         try:
             await self._storage.release_consumer()
-        except Exception as error:  # noqa: BLE001 - the claim ends with the process, and the calls have their answers
+        except Exception as error:  # noqa: BLE001 - the lock ends with the process, and the calls have their answers
             self._faults.report("release_consumer", error)
         finally:
             self._is_borrowing = False

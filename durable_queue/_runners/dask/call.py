@@ -5,24 +5,22 @@ from __future__ import annotations
 import asyncio
 import io
 import itertools
-import os
+import pickle
 import pkgutil
-import re
-import socket
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import timedelta
 from hashlib import blake2b
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import cloudpickle
 from distributed import Reschedule, get_worker
 
+from durable_queue._compat.adapters import identity_of
+from durable_queue._compat.records import MOVED_MODULES
 from durable_queue._runners.importing import importable
 from durable_queue._runners.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
-from durable_queue._util.checks import NAME_LIMIT
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import TaskTimeoutError
 from durable_queue.storage import QueueStorage
@@ -33,40 +31,6 @@ Progress = tuple[float, str | None]
 REPORT_EVERY = 0.2
 """Seconds between two reports of a running call, and between its checks for cancellation."""
 
-_REFERENCE = re.compile(r"dask:(\w{16}):(\w{16}):(\w{16}):(\d+):(.+)", re.DOTALL)
-
-
-class Reference(NamedTuple):
-    """The name of a hand-off and of its published future; a stored format.
-
-    Attributes:
-        owner: identifies the store; see `owner_of`.
-        scheduler: identifies the scheduler's process.
-        series: random for each start of a queue, so that no attempt gets the result of another.
-        number: counts the hand-offs of the series.
-        task_id: the task's id; a very long one is cut.
-    """
-
-    owner: str
-    scheduler: str
-    series: str
-    number: int
-    task_id: str
-
-    def __str__(self) -> str:
-        return ":".join(("dask", *map(str, self)))[:NAME_LIMIT]
-
-    @property
-    def topic(self) -> str:
-        """The topic of the Dask events that the call reports under."""
-        return f"durable_queue-{self.owner}"
-
-    @classmethod
-    def parse(cls, name: object) -> Reference | None:
-        """Return the parts of a name; None for other hand-offs and datasets."""
-        found = _REFERENCE.fullmatch(name) if isinstance(name, str) else None
-        return cls(found[1], found[2], found[3], int(found[4]), found[5]) if found else None
-
 
 def digest(*parts: object) -> str:
     """Return 16 hex digits for some values."""
@@ -74,11 +38,9 @@ def digest(*parts: object) -> str:
 
 
 def owner_of(storage: QueueStorage) -> str:
-    """Return a name that no other store in use has; it outlasts the process if the storage has a `path`."""
-    with suppress(AttributeError, OSError, TypeError):
-        path = Path(storage.path).resolve()  # type: ignore[attr-defined]
-        return digest(socket.gethostname(), uuid.getnode(), str(path), path.stat().st_ino)
-    return digest(os.getpid(), vars(storage).setdefault("_dask_owner", uuid.uuid4()))
+    """Return a name that no other store in use has; it outlasts the process if the storage has an `identity`."""
+    # Machines that were cloned from one image may give two stores the same identity.
+    return digest(uuid.getnode(), identity_of(storage) or uuid.uuid4())
 
 
 def timeout_error(limit: timedelta | None) -> TaskTimeoutError:
@@ -116,6 +78,13 @@ def _script_class(name: str, copy: bytes) -> Any:
         return cloudpickle.loads(copy)
 
 
+class _OutcomeUnpickler(pickle.Unpickler):
+    """Also reads the outcomes that a cluster holds from an earlier release."""
+
+    def find_class(self, module: str, name: str) -> Any:
+        return super().find_class(MOVED_MODULES.get(module, module), name)
+
+
 def _pack_outcome(value: object) -> bytes:
     _OutcomePickler(data := io.BytesIO()).dump(value)
     return data.getvalue()
@@ -126,7 +95,7 @@ def unpack_outcome(outcome: tuple[bytes, Progress | None] | bytes) -> tuple[Any,
     # A cluster may hold the outcome of an earlier release, which had no progress.
     data, progress = outcome if isinstance(outcome, (tuple, list)) else (outcome, None)
     with suppress(Exception):
-        return cloudpickle.loads(data), progress
+        return _OutcomeUnpickler(io.BytesIO(data)).load(), progress
     return UnpicklableResult(), progress
 
 
@@ -177,7 +146,7 @@ class _Backend(RemoteBackend):
                     return
                 state = worker.state.tasks.get(key)
                 is_dropped, news = state is None or state.state == "cancelled", (is_late(), self.latest)
-                self.is_asked_to_end = is_dropped or news[0]
+                self.is_cancel_requested = is_dropped or news[0]
                 # Repeated now and then, for a queue that has started since.
                 if any(news) and not is_dropped and (news != sent or turn % 10 == 0):
                     worker.log_event(self._topic, (self.task.hand_off_reference, *news))

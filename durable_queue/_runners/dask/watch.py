@@ -5,8 +5,6 @@ without an open hand-off is always a leftover. For each series the scheduler's m
 was published, which tells a call that a crash has kept from being sent from one that the cluster has lost.
 """
 
-# ruff: noqa: SLF001 - a runner is a part of its queue
-
 from __future__ import annotations
 
 import asyncio
@@ -17,19 +15,18 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import attrs
 from distributed import Client, Future
 from distributed.versions import get_versions
 
 from durable_queue import events
-from durable_queue._engine.attempts.errors import failed_outcome, handler_outcome, own_kind
-from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
+from durable_queue._engine.attempts.references import ClusterReference
+from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner, RunnerHost
 from durable_queue._engine.registry import TaskType
 from durable_queue._runners.dask.call import (
     ClusterCall,
-    Reference,
     digest,
     owner_of,
     pack,
@@ -46,9 +43,6 @@ from durable_queue.serialization import encode_result
 from durable_queue.storage import pages
 from durable_queue.tasks import StoredTask, TaskStatus
 
-if TYPE_CHECKING:
-    from durable_queue.queue import DurableQueue
-
 T = TypeVar("T")
 
 logger = logging.getLogger("durable_queue")
@@ -60,7 +54,7 @@ POLL_EVERY, CONNECT_WITHIN, STOP_WITHIN, SILENT_AFTER, ANSWER_WITHIN = 1, 5, 5, 
 """Seconds of real time: a fake clock does not stop a cluster."""
 
 
-@attrs.frozen
+@attrs.define
 class Link:
     """What a runner keeps between the starts of its queue.
 
@@ -68,14 +62,16 @@ class Link:
         name: that of its gate and of its concurrency limit.
         options: the arguments of its client.
         gate: open while the scheduler answers.
+        owner: the name of the store on the cluster, from the first start on.
     """
 
-    queue: DurableQueue
+    host: RunnerHost
     name: str
     options: dict[str, Any]
     lost_after: timedelta
     runner: Runner
     gate: ManualGate = attrs.Factory(lambda: ManualGate(is_open=False))
+    owner: str = ""
 
 
 @attrs.define(eq=False, repr=False)
@@ -88,7 +84,7 @@ class Call:
         future: its Dask future on the current connection, or None.
     """
 
-    reference: Reference
+    reference: ClusterReference
     type: TaskType
     record: StoredTask
     is_new: bool = False
@@ -109,9 +105,8 @@ class Watch:
         self._failing_since: float | None = None
         self._asked_at = 0.0
         self._has_workers = True
-        self._link, self._queue, self._worker = link, link.queue, link.queue._worker
-        self._storage, self._faults = link.queue._storage, link.queue._worker._faults
-        self._calls: dict[str, Call] = {}
+        self._link, self._host, self._storage = link, link.host, link.host.storage
+        self.calls: dict[str, Call] = {}
         self._changed: set[str] = set()
         self._leftovers: set[str] = set()
         self._types: dict[str, TaskType] = {}
@@ -128,18 +123,19 @@ class Watch:
 
     def reload(self, watches: Sequence[Watch]) -> None:
         """Take on the stored hand-offs of the runner's types, except those that one of the watches has."""
-        types = self._worker.registry.types
-        own = {name: one for name, one in types.items() if one.runner is self._link.runner}
+        own = self._host.types_of(self._link.runner)
         if own.keys() != self._types.keys():
             self._to_load, self._limit = watches, None
-            self._worker.limiter.set_limit(self._link.name, AHEAD, own)
             self._link.gate.close()
+            self._host.set_limit(self._link.name, AHEAD, own)
             self._wake.set()
         self._types = own
 
     def expect(self, task_type: TaskType, record: StoredTask) -> str:
         """Return the reference for an attempt, whose call is sent once the hand-off is stored."""
-        reference = Reference(self._owner, self._scheduler, self._series, next(self._numbers), record.id)
+        reference = ClusterReference(
+            self._owner, self._scheduler, self._series, next(self._numbers), record.id
+        )
         self._add(Call(reference, task_type, record, is_new=True))
         return str(reference)
 
@@ -148,8 +144,8 @@ class Watch:
         if self.is_stopped:
             return
         self.is_stopped = True
-        self._worker.limiter.set_limit(self._link.name, AHEAD, ())
-        self._worker.outages.end(self._link.name)
+        self._host.set_limit(self._link.name, AHEAD, ())
+        self._host.end_outage(self._link.name)
         self._link.gate.close()
         self._wake.set()
         for task in self._tasks:
@@ -175,26 +171,20 @@ class Watch:
 
     async def _listen(self) -> None:
         ends = (events.TaskCompleted, events.TaskFailed, events.TaskCancelled, events.TaskRetryScheduled)
-        with self._queue.subscribe(events.TaskHandedOff, *ends) as stream:
+        with self._host.subscribe(events.TaskHandedOff, *ends) as stream:
             async for event in stream:
                 if isinstance(event, events.EventsMissed):
-                    self._changed.update(call.record.id for call in self._calls.values())
-                elif self._worker.limiter.handed_off[event.task_type]:
+                    self._changed.update(call.record.id for call in self.calls.values())
+                elif self._host.has_hand_offs(event.task_type):
                     self._changed.add(event.task_id)
                 if self._changed:
                     self._wake.set()
 
-    async def _insist(self, operation: str, call: Callable[[], Awaitable[T]]) -> T:
-        """Return the answer of a call to the storage, waiting out its faults."""
-        while True:
-            try:
-                return await call()
-            except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-                self._faults.report(operation, error)
-            await self._faults.wait()
+    async def _retry(self, operation: str, call: Callable[[], Awaitable[T]]) -> T:
+        return await self._host.faults.retry(operation, call, while_=lambda: True)
 
     async def _read(self, ids: Collection[str]) -> dict[str, StoredTask]:
-        return await self._insist("get_many", partial(self._storage.get_many, ids)) if ids else {}
+        return await self._retry("get_many", partial(self._storage.get_many, ids)) if ids else {}
 
     async def _read_running(self) -> list[StoredTask]:
         return [task async for page in pages(self._storage, TaskStatus.RUNNING) for task in page]
@@ -203,20 +193,20 @@ class Watch:
         """Bring the calls up to date with the stored records."""
         if watches := self._to_load:
             self._to_load = ()
-            for task in await self._insist("get_by_status", self._read_running):
-                reference = Reference.parse(task.hand_off_reference)
-                is_known = any(task.hand_off_reference in watch._calls for watch in watches)
+            for task in await self._retry("get_by_status", self._read_running):
+                reference = ClusterReference.parse(task.hand_off_reference)
+                is_known = any(task.hand_off_reference in watch.calls for watch in watches)
                 if reference and task.type in self._types and not is_known:
                     self._add(Call(reference, self._types[task.type], task))
                     self._changed.add(task.id)
         changed, self._changed = self._changed, set()
         calls = {
             name: call
-            for name, call in self._calls.items()
+            for name, call in self.calls.items()
             if (self.is_stopped or call.is_new or call.record.id in changed)
-            and call.record.id not in self._worker.attempts
+            and call.record.id not in self._host.in_slots
         }
-        self._changed |= changed & self._worker.attempts.keys()
+        self._changed |= changed.intersection(self._host.in_slots)
         records = await self._read({call.record.id for call in calls.values()})
         for name, call in calls.items():
             record = records.get(call.record.id)
@@ -224,25 +214,23 @@ class Watch:
                 call.record = record
             else:
                 self._drop(call)
-        if not (self._types or self._calls):
+        if not (self._types or self.calls):
             # The runner has been replaced.
             self.stop(is_orderly=True)
 
     def _add(self, call: Call) -> None:
-        self._calls[str(call.reference)] = call
+        self.calls[str(call.reference)] = call
         if not self.is_stopped:
-            self._worker.limiter.handed_off[call.type.name] += 1
-            self._worker.outages.discard_unwatched(call.record.id)
+            self._host.open_hand_off(call.record)
 
     def _drop(self, call: Call) -> None:
-        if self._calls.pop(str(call.reference), None):
+        if self.calls.pop(str(call.reference), None):
             self._leftovers.add(str(call.reference))
             future, call.future = call.future, None
             if future is not None:
                 future.release()
             if not self.is_stopped:
-                self._worker.limiter.handed_off[call.type.name] -= 1
-                self._worker.claim_again()
+                self._host.close_hand_off(call.record)
                 self._wake.set()
 
     def _end(
@@ -253,10 +241,10 @@ class Watch:
         async def store() -> None:
             record = call.record
             read = partial(self._storage.get_markers, [record])
-            markers = await self._insist("get_markers", read) if is_cut_off else {}
+            markers = await self._retry("get_markers", read) if is_cut_off else {}
             final = Completed(result_text=markers[record.id], skipped=True) if markers else outcome
-            await self._insist(
-                "apply", partial(self._queue._hand_offs.end, record.id, str(call.reference), final, raised_at)
+            await self._retry(
+                "apply", partial(self._host.end_hand_off, record.id, str(call.reference), final, raised_at)
             )
             self._drop(call)
 
@@ -264,35 +252,28 @@ class Watch:
             call.is_ending = True
             self._spawn(store())
 
-    def _fail(self, call: Call, error: BaseException, *, may_retry: bool = True) -> None:
+    def _fail(self, call: Call, error: BaseException, *, in_handler: bool = True) -> None:
         if call.is_ending:
             return
-        at = self._queue._clock.now()
-        if not may_retry:
-            self._end(
-                call,
-                failed_outcome(call.record, call.type, error, at=at, kind=own_kind(error), may_retry=False),
-            )
-            return
-        outcome = handler_outcome(call.record, call.type, error, self._worker.limiter, at=at, duration=None)
+        outcome = self._host.outcome_of(call.record, call.type, error, in_handler=in_handler)
         if isinstance(error, RaisedElsewhere):
             self._end(
                 call, outcome, raised_at=error.place, is_cut_off=isinstance(error.error, TaskTimeoutError)
             )
         else:
-            self._end(call, outcome, is_cut_off=True)
+            self._end(call, outcome, is_cut_off=in_handler)
 
     def _unwatched(self) -> list[Call]:
         return [
             call
-            for call in self._calls.values()
+            for call in self.calls.values()
             if call.future is None and call.record.hand_off_reference and not call.is_ending
         ]
 
     # The scheduler
 
     async def _run(self) -> None:
-        self._owner = await asyncio.to_thread(owner_of, self._storage)
+        self._owner = self._link.owner = self._link.owner or await asyncio.to_thread(owner_of, self._storage)
         # A client's first start would import NumPy and pandas in the event loop.
         await asyncio.to_thread(get_versions)
         now, address = asyncio.get_running_loop().time, self._link.options["address"]
@@ -339,7 +320,7 @@ class Watch:
                     return
                 self._failing_since = None
                 if self._has_workers:
-                    self._worker.outages.end(self._link.name)
+                    self._host.end_outage(self._link.name)
                 else:
                     # The gate stays open: an adaptive cluster starts workers only for calls that it has.
                     self._report_outage("has no workers")
@@ -351,7 +332,7 @@ class Watch:
         finally:
             if not self.is_stopped:
                 self._link.gate.close()
-            for call in self._calls.values():
+            for call in self.calls.values():
                 call.future = None
             with suppress(Exception):
                 await client.close(timeout=STOP_WITHIN)
@@ -372,11 +353,11 @@ class Watch:
 
     def _report_outage(self, state: str) -> None:
         if not self.is_stopped:
-            self._worker.outages.report(
+            self._host.report_outage(
                 self._link.name,
                 f"the Dask cluster {self._link.options['address']} {state}",
-                {*self._types, *(call.type.name for call in self._calls.values())},
-                has_hand_offs=bool(self._calls),
+                {*self._types, *(call.type.name for call in self.calls.values())},
+                has_hand_offs=bool(self.calls),
             )
 
     async def _poll(self, client: Any) -> None:
@@ -385,13 +366,12 @@ class Watch:
         self._has_workers = identity["total_threads"] > 0
         if limit != self._limit and not self.is_stopped:
             self._limit = limit
-            self._worker.limiter.set_limit(self._link.name, limit, self._types)
-            self._worker.claim_again()
+            self._host.set_limit(self._link.name, limit, self._types)
 
     async def _find_leftovers(self, client: Any) -> None:
-        published = set(filter(None, map(Reference.parse, await self._answer(client.list_datasets()))))
-        running = await self._insist("get_by_status", self._read_running)
-        published -= {Reference.parse(task.hand_off_reference) for task in running}
+        published = set(filter(None, map(ClusterReference.parse, await self._answer(client.list_datasets()))))
+        running = await self._retry("get_by_status", self._read_running)
+        published -= {ClusterReference.parse(task.hand_off_reference) for task in running}
         # A store that has moved, or has no lasting name, knows its futures by the references on its records.
         records = await self._read({one.task_id for one in published if one.owner != self._owner})
         ended = {task.hand_off_reference for task in records.values()}
@@ -446,7 +426,7 @@ class Watch:
                     ClusterCall(handler, task, record, dependencies, kind.timeout, call.reference.topic)
                 )
             except Exception as error:  # noqa: BLE001 - the application's objects may raise anything
-                self._fail(call, error, may_retry=False)
+                self._fail(call, error, in_handler=False)
             await asyncio.sleep(0)
         if not packed:
             return
@@ -484,11 +464,11 @@ class Watch:
             else:
                 self._end(call, Completed(result_text=encode_result(call.type.converter, value)))
         except PayloadError as error:
-            self._fail(call, error, may_retry=False)
+            self._fail(call, error, in_handler=False)
 
     def _on_report(self, event: Any) -> None:
         name, is_late, progress = event[1]
-        if (call := self._calls.get(name)) and is_late:
+        if (call := self.calls.get(name)) and is_late:
             self._fail(call, timeout_error(call.type.timeout))
         elif call:
             self._spawn(self._show_progress(call, *progress))
@@ -496,4 +476,4 @@ class Watch:
     async def _show_progress(self, call: Call, fraction: float, message: str | None) -> None:
         # The hand-off may have ended, or the storage may be failing.
         with suppress(Exception):
-            await self._queue._hand_offs.progress(call.record.id, fraction, message, str(call.reference))
+            await self._host.report_progress(call.record.id, fraction, message, str(call.reference))

@@ -21,26 +21,23 @@ from datetime import timedelta
 from multiprocessing import Pipe, spawn
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
+from durable_queue._compat.adapters import identity_of
 from durable_queue._engine.attempts.local import LocalBackend
-from durable_queue._engine.attempts.runner import Runner
+from durable_queue._engine.attempts.runner import Runner, RunnerHost
+from durable_queue._engine.registry import TaskType
 from durable_queue._runners.importing import import_problem, importable
 from durable_queue._runners.process.child import CANCEL, MAIN_NAMES
 from durable_queue._runners.process.group import Channel, ProcessGroup
 from durable_queue._runners.remote import POLL_SECONDS, RemoteError, UnpicklableResult
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
-from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import TaskCancelledError
 from durable_queue.health import RunState
 from durable_queue.tasks import StoredTask
-
-if TYPE_CHECKING:
-    from durable_queue._engine.registry import TaskType
-    from durable_queue.queue import DurableQueue
 
 logger = logging.getLogger("durable_queue")
 
@@ -83,7 +80,8 @@ class _Call:
 class ProcessRunner(Runner):
     """Gives each attempt an idle process or a new one; the queue's slots bound their number."""
 
-    def __init__(self) -> None:
+    def __init__(self, host: RunnerHost) -> None:
+        self._host = host
         # While a spawned process imports the main module, it has only the second name.
         self.main_module = _describe_main("__main__") or _describe_main("__mp_main__")
         self.first_directory = _current_directory()
@@ -92,7 +90,7 @@ class ProcessRunner(Runner):
         self.idle: list[_Child] = []
         self._grace_ends: float | None = None
 
-    def check(self, queue: DurableQueue, task_type: TaskType) -> None:  # noqa: ARG002 - as in the base class
+    def accept(self, host: RunnerHost, task_type: TaskType) -> None:  # noqa: ARG002 - as in the base class
         if getattr(sys, "frozen", False):
             raise TypeError('run_in="process" needs a Python interpreter; use "thread" in a frozen program')
         for what, value in ("handler", task_type.handler), ("task class", task_type.codec.task_class):
@@ -106,9 +104,9 @@ class ProcessRunner(Runner):
             return "it is defined in an interactive session or a __main__.py; define it at the top level of a module"
         return import_problem(value)
 
-    def start(self, queue: DurableQueue) -> None:
+    def start(self) -> None:
         """Forget the last stop; processes start on demand."""
-        if queue.run_state is not RunState.STOPPING:
+        if self._host.run_state is not RunState.STOPPING:
             self._grace_ends = None
 
     async def run(
@@ -124,15 +122,14 @@ class ProcessRunner(Runner):
             dependencies = dict(await backend.read_dependencies())
         except Exception as error:  # noqa: BLE001 - raised only in a handler that asks for them
             dependencies = RemoteError(error)
-        # Tests that run side by side have the same ids and times.
-        scope = os.getpid() if isinstance(backend.services.clock, FakeQueueClock) else ""
-        lock_name = f"{scope} {record.id} {record.created_at.timestamp()}"
+        # Tests that run side by side have the same ids and times, in stores of their own.
+        lock_name = f"{identity_of(self._host.storage)} {record.id} {record.created_at.timestamp()}"
         message = (importable(task_type.handler), task, record, dependencies, lock_name, _current_directory())
         try:
             value = await self._call(message, backend, on_start)
         except (ChildProcessError, asyncio.CancelledError) as error:
             # The process may have died, or been killed by the queue, between its commit and its answer.
-            if isinstance(error, ChildProcessError) or backend.is_asked_to_end:
+            if isinstance(error, ChildProcessError) or backend.is_cancel_requested:
                 await backend.services.raise_if_marked(record)
             raise
         if isinstance(value, RemoteError):
@@ -161,7 +158,7 @@ class ProcessRunner(Runner):
                     )
                 if child.loop.time() < deadline:
                     await asyncio.sleep(5 * POLL_SECONDS)
-                    if backend.is_asked_to_end:
+                    if backend.is_cancel_requested:
                         raise TaskCancelledError("cancellation was requested before a process could start")
                     continue
             # A process that has died while it was idle must not cost the task an attempt.
@@ -217,7 +214,7 @@ class _Child:
                 self.end(kill=True)
                 await self.gone.wait()
                 # While the queue's process is suspended, a handler can finish and its time-out pass.
-                if call.has_result and call.backend.is_asked_to_end:
+                if call.has_result and call.backend.is_cancel_requested:
                     return
             raise
         if call.error is None and not self._is_ending:
@@ -283,7 +280,6 @@ class _Child:
     def _spawn(self, stack: ExitStack) -> tuple[subprocess.Popen[bytes], Channel]:
         # Not `multiprocessing.Process`: it cannot start in a new group, nor in the daemonic worker of a web server.
         python = os.fsdecode(spawn.get_executable())
-        flags = subprocess._args_from_interpreter_flags()  # type: ignore[attr-defined]  # noqa: SLF001 - as it does
         # A relative entry, as under `python -c`, may have found the handler before a change of directory.
         earlier = [Path(self._pool.first_directory, str(entry)) for entry in sys.path]
         path = dict.fromkeys(map(str, [*sys.path, *earlier]))
@@ -292,7 +288,7 @@ class _Child:
         with theirs:
             group = ProcessGroup(python)
             stack.callback(group.close)
-            command = [python, *flags, "-c", _PROGRAM, str(theirs.fileno()), *path]
+            command = [python, *_interpreter_flags(), "-c", _PROGRAM, str(theirs.fileno()), *path]
             process = stack.enter_context(group.spawn(command, theirs.fileno()))
         with self._lock:
             self._running = (group, process)
@@ -315,7 +311,7 @@ class _Child:
         has_asked = has_warned = False
         sent_at = self.loop.time()
         while True:
-            if call.backend.is_asked_to_end and not has_asked:
+            if call.backend.is_cancel_requested and not has_asked:
                 # The result of a process that has been killed may still be in the pipe.
                 with suppress(OSError):
                     channel.send_bytes(CANCEL)
@@ -361,6 +357,26 @@ def _unpickle_message(message: bytes) -> Any:
     with suppress(Exception):
         return pickle.loads(message)  # noqa: S301 - from a child, through a private pipe
     return "ended", UnpicklableResult()
+
+
+def _interpreter_flags() -> list[str]:
+    """Return the options that give another Python the settings of this one."""
+    given = sys.flags
+    counts = {
+        "b": given.bytes_warning,
+        "B": given.dont_write_bytecode,
+        "E": given.ignore_environment,
+        "I": given.isolated,
+        "O": given.optimize,
+        "P": given.safe_path,
+        "s": given.no_user_site,
+        "S": given.no_site,
+    }
+    return [
+        *(f"-{letter * count}" for letter, count in counts.items() if count),
+        *(f"-W{option}" for option in sys.warnoptions),
+        *(f"-X{name}" if value is True else f"-X{name}={value}" for name, value in sys._xoptions.items()),  # noqa: SLF001 - documented
+    ]
 
 
 def _current_directory() -> str:

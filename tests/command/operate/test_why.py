@@ -122,7 +122,7 @@ def test_without_a_consumer_the_program_has_to_be_started(cli, status, words):
 def test_no_command_is_given_where_none_would_help(cli):
     store_earlier_release()
     store(task("orphan", "cancelled", cause="gone"))
-    for name, words in [("orphan", "enqueue it anew"), ("parked", "Start a version of the program")]:
+    for name, words in [("orphan", "enqueue it again"), ("parked", "Start a version of the program")]:
         [told] = cli(f"why q.db {name} --json").objects
         assert (told["stuck"], told["command"], words in told["sentence"]) == (True, None, True)
 

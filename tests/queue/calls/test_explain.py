@@ -242,5 +242,5 @@ async def test_no_call_is_named_that_would_be_refused(make_queue):
     await queue.enqueue(Work(), deduplication_key="k")
     assert advised(await queue.explain("a")) == advised(await queue.explain("c")) == []
     await queue.delete("a")
-    with pytest.raises(TaskStateError, match="enqueue it anew"):
+    with pytest.raises(TaskStateError, match="enqueue it again"):
         await queue.retry("c")

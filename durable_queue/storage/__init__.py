@@ -1,0 +1,54 @@
+"""The interface between the queue and its storage.
+
+A storage keeps, orders and finds records. It does not read the clock, settle dependencies or publish events: the
+queue does that once for all adapters.
+
+Every method is atomic on its own and safe against concurrent calls from the queue's event loop; cancelling a caller
+never leaves half of it done. The queue treats any exception as a fault of the storage, and retries its own work.
+
+The numbered clauses are in ``docs/reference/storage-contract.md``; `contract_tests.QueueStorageContract` checks them.
+"""
+
+from durable_queue._util.exports import set_module
+from durable_queue.capabilities import Answer, Capability, ExternalChanges, ForgetSteps, StorageListener
+from durable_queue.changes import (
+    Change,
+    Delete,
+    KnownDependents,
+    Preconditions,
+    Save,
+    TaskChange,
+    Update,
+    WriteConflictError,
+)
+from durable_queue.health import Survey
+from durable_queue.storage._forwarding import ForwardingStorage
+from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
+from durable_queue.storage._values import ReadyHead, StoredStep, TaskFilter
+
+__all__ = [
+    "PAGE_SIZE",
+    "Answer",
+    "Capability",
+    "Change",
+    "Delete",
+    "ExternalChanges",
+    "ForgetSteps",
+    "ForwardingStorage",
+    "KnownDependents",
+    "Preconditions",
+    "QueueStorage",
+    "ReadyHead",
+    "Save",
+    "StorageListener",
+    "StoredStep",
+    "Survey",
+    "TaskChange",
+    "TaskFilter",
+    "Update",
+    "WriteConflictError",
+    "check_limit",
+    "pages",
+]
+
+set_module(__name__, ForwardingStorage, QueueStorage, ReadyHead, StoredStep, TaskFilter)

@@ -1,0 +1,58 @@
+"""What the reads of a storage take and return besides tasks."""
+
+from collections.abc import Collection
+from datetime import datetime
+from typing import NamedTuple
+
+import attrs
+
+from durable_queue._util.json_text import JsonText
+from durable_queue.tasks import StoredTask, TaskStatus
+
+
+@attrs.frozen(kw_only=True)
+class ReadyHead:
+    """The first tasks in ready order at an instant, with the facts needed to cache them.
+
+    Attributes:
+        tasks: in ready order, as `QueueStorage.get_ready` gives them.
+        is_all: whether nothing else was eligible.
+        until: the earliest `next_attempt_at` after the instant of all records that can be claimed; None if there is
+            none. Nothing becomes eligible before it by the passing of time.
+        with_dependents: the ids among `tasks` that the `depends_on` of any stored record may hold.
+    """
+
+    tasks: list[StoredTask]
+    is_all: bool
+    until: datetime | None
+    with_dependents: Collection[str]
+
+
+class TaskFilter(NamedTuple):
+    """Which records `QueueStorage.get_matching` returns; None matches any value, and `only_held` means active too."""
+
+    statuses: frozenset[TaskStatus] = frozenset(TaskStatus)
+    type: str | None = None
+    group: str | None = None
+    name: str | None = None
+    only_held: bool = False
+
+    def matches(self, task: StoredTask) -> bool:
+        """Whether a record is among them."""
+        return (
+            task.status in self.statuses
+            and self.type in (None, task.type)
+            and self.group in (None, task.group)
+            and self.name in (None, task.name)
+            and (not self.only_held or (task.held and not task.status.is_terminal))
+        )
+
+
+@attrs.frozen
+class StoredStep:
+    """The result of a `TaskContext.step`; it belongs to the task with this id and `created_at`."""
+
+    task_id: str
+    created_at: datetime
+    name: str
+    result_text: JsonText = attrs.field(repr=False)
