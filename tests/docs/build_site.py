@@ -17,6 +17,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 import durable_queue
+import durable_queue.storage
 import durable_queue.testing
 import durable_queue_sqlite
 from tests.docs.pages import PAGES, ROOT, name_of
@@ -80,7 +81,7 @@ def faults() -> Iterator[str]:
     documented = {
         anchor.rpartition(".")[2] for page in pages.values() for anchor in page.ids if "." in anchor
     }
-    for module in durable_queue, durable_queue.testing, durable_queue_sqlite:
+    for module in durable_queue, durable_queue.storage, durable_queue.testing, durable_queue_sqlite:
         for name in sorted(set(module.__all__) - documented):
             yield f"{module.__name__}.{name} has no docstring, or is on no page of docs/reference/api"
 
