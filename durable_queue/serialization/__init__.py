@@ -5,6 +5,7 @@ refused before it is stored. Unknown keys are ignored and missing keys take the 
 change while its tasks are stored. Error messages never contain a value.
 """
 
+from durable_queue._util.exports import set_module
 from durable_queue._util.json_text import JsonText
 from durable_queue.serialization._codec import (
     PayloadCodec,
@@ -15,3 +16,5 @@ from durable_queue.serialization._codec import (
 )
 
 __all__ = ["JsonText", "PayloadCodec", "Task", "encode_result", "make_converter", "task_type_name"]
+
+set_module(__name__, JsonText, PayloadCodec)
