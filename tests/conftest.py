@@ -68,6 +68,7 @@ def signals() -> None:
 
 
 @pytest.fixture(autouse=True)
-def patient_questions(monkeypatch):
-    """Give a consumer more than a second for an answer, which a loaded machine may take."""
-    monkeypatch.setattr("durable_queue._engine.calls.dispatch.QUERY_SECONDS", 4.0)
+def long_query_timeout(request, monkeypatch):
+    """Give a consumer more than the second of S19.7 for an answer, which a loaded machine may take."""
+    if not request.node.get_closest_marker("real_query_timeout"):
+        monkeypatch.setattr("durable_queue._engine.calls.dispatch.QUERY_SECONDS", 4.0)

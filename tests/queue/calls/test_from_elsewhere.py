@@ -2,11 +2,13 @@
 
 import asyncio
 import os
+from unittest.mock import AsyncMock
 
 import pytest
 
 from durable_queue import (
     EventsMissed,
+    FakeQueueClock,
     ManualGate,
     QueueStateError,
     ReasonKind,
@@ -15,8 +17,8 @@ from durable_queue import (
     TaskNotFoundError,
     TaskStarted,
 )
-from durable_queue.mailbox import Request
-from tests.queue.common import HOUR, SECOND, kinds, registered, run_all, settle, started
+from durable_queue.mailbox import Request, Stopwatch
+from tests.queue.common import HOUR, SECOND, TICK, kinds, pass_turns, registered, run_all, started
 from tests.queue.handlers import succeed
 from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute, on_connection, other_connection
@@ -48,9 +50,9 @@ async def test_questions_are_answered_from_the_memory_of_the_consumer(programs, 
     )
 
 
-async def test_without_an_answer_the_file_alone_speaks(programs, monkeypatch):
+@pytest.mark.real_query_timeout
+async def test_without_an_answer_the_file_alone_speaks(programs):
     """S19.7: and it does not blame the types of the program that asks."""
-    monkeypatch.undo()
     consumer, other = registered(await programs.open()), await programs.open()
     other.register(Work)
     task_id = await other.enqueue(Work())
@@ -62,6 +64,28 @@ async def test_without_an_answer_the_file_alone_speaks(programs, monkeypatch):
     assert [reason.kind for reason in explained.reasons] == [ReasonKind.QUEUE_IDLE]
     assert f"the stored state only: the consumer, process {os.getpid()}" in str(explained)
     assert (health.is_storage_only, health.ready, progress, programs.requests()) == (True, 1, {}, [])
+
+
+@pytest.mark.real_query_timeout
+async def test_a_query_waits_one_second_for_the_consumer(programs, clock, monkeypatch):
+    """S19.7."""
+    # Real time counts for such a wait too.
+    monkeypatch.setattr(f"{Stopwatch.__module__}.SystemQueueClock", FakeQueueClock)
+    silent, other = await programs.open(), await programs.open()
+    await silent.flaky.acquire_consumer()
+    mailbox = other.flaky.consumer_mailbox
+    monkeypatch.setattr(mailbox, "get", looks := AsyncMock(wraps=mailbox.get))
+    asking = await programs.post(other.health())
+
+    async def is_waiting_after(span):
+        clock.advance(span)
+        before = looks.call_count
+        await eventually(lambda: asking.done() or looks.call_count > before + 3)
+        return not asking.done()
+
+    assert await is_waiting_after(SECOND - TICK)
+    assert not await is_waiting_after(TICK)
+    assert (await asking).is_storage_only
 
 
 async def test_a_wait_lasts_while_any_process_consumes(programs, handler, clock):
@@ -150,7 +174,7 @@ async def test_concurrent_requests_share_their_commits(programs):
     with other_connection(programs.path) as database:
         database.execute("BEGIN IMMEDIATE")
         posting = asyncio.gather(*(mailbox.post(Request(str(number), "hold", "{}")) for number in range(50)))
-        await settle()
+        await pass_turns(20)
         database.rollback()
     await posting
     assert (len(programs.requests()), statements.count("COMMIT") <= 2) == (50, True)
