@@ -21,7 +21,7 @@ from durable_queue import (
 )
 from durable_queue.testing import collect_events
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.queue.common import SECOND, after_the_storage
+from tests.queue.common import SECOND, settle
 from tests.queue.handlers import Handler, succeed
 from tests.sqlite.support import task
 from tests.support import Work
@@ -64,7 +64,7 @@ async def test_nothing_is_acknowledged_that_would_go_into_a_lost_file(tmp_path, 
                 await queue.enqueue(Work(2))
             assert events == []
             clock.advance(SECOND)
-            await after_the_storage(queue)
+            await settle()
             assert [type(event) for event in events] == [QueueStorageFailure]
         assert sorted(file.parent.glob("*")) == left
         await queue.close()

@@ -19,8 +19,10 @@ from durable_queue import (
     Update,
 )
 from durable_queue.testing import FAKE_START, run_until_idle
+from durable_queue_sqlite import _connection
 from tests.queue.handlers import succeed
 from tests.support import Anything, Other, Work
+from tests.waiting import DEADLINE
 
 HOUR = timedelta(hours=1)
 TICK = timedelta(microseconds=1)
@@ -148,16 +150,21 @@ async def task_in(state, queue, clock, depends_on=(), **options):
 
 
 async def settle():
-    """Let everything happen that needs neither time nor a thread: a fixed number of turns of the loop."""
-    await pass_turns(20)
+    """Return when the event loop has nothing left to run, and no SQLite storage of it has a call under way.
 
+    What does not happen by then needs time, a handler's thread or another process.
+    """
+    loop = asyncio.get_running_loop()
 
-async def after_the_storage(queue):
-    """Return when what has been asked of the storage so far is answered, and the answers have been acted on."""
-    await settle()
-    # A storage with a thread answers in the order of the questions.
-    await queue.counts()
-    await settle()
+    def is_busy():
+        return loop._ready or any(
+            one._loop is loop and not one._yielding.is_idle for one in _connection._opened
+        )
+
+    async with asyncio.timeout(DEADLINE):
+        await asyncio.sleep(0)
+        while is_busy():  # noqa: ASYNC110 - neither sets an event
+            await asyncio.sleep(0 if loop._ready else 0.001)
 
 
 async def begin_stop(queue, grace=None):

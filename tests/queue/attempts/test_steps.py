@@ -20,12 +20,12 @@ from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer
 from tests.queue.common import (
     HOUR,
     SECOND,
-    after_the_storage,
     assert_task,
     atomic_only,
     memory_only,
     outcome,
     run_all,
+    settle,
     sqlite_only,
     submit,
     tries,
@@ -161,7 +161,7 @@ async def test_a_cancelled_attempt_ends_after_its_step_is_stored(make_queue, fla
     await (function.began.wait() if during == "thread" else gate.reached())
     clock.advance(SECOND) if end == "timeout" else await queue.cancel(task_id, force=True)
     for go_on in (function.released.set, gate.release):
-        await after_the_storage(queue)
+        await settle()
         assert (await queue.health()).slots_used == 1
         go_on()
     assert_task(await queue.wait(task_id), "failed" if end == "timeout" else "cancelled")
@@ -180,7 +180,7 @@ async def test_an_attempt_waits_for_the_step_beside_one_that_raised(queue, handl
 
     task_id = await submit(queue, both, timeout=SECOND)
     await handler.began.wait()
-    await after_the_storage(queue)
+    await settle()
     assert_task(await queue.get_task(task_id), "running")
     handler.released.set() if returns else clock.advance(SECOND)
     assert_task(await queue.wait(task_id), "failed", error_type="RuntimeError")
@@ -200,7 +200,7 @@ async def test_steps_side_by_side_share_a_commit_and_outlast_an_outage(make_queu
         task_id = await submit(queue, handler)
         # Together, then each alone.
         assert [(await anext(failures)).operation for _ in range(10)] == ["save_steps"] * 10
-    await after_the_storage(queue)
+    await settle()
     flaky.clear()
     clock.advance(SECOND)
     assert await queue.result(task_id) == list(range(9))

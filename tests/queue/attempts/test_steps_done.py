@@ -15,11 +15,11 @@ from tests.queue.common import (
     HOUR,
     NOW,
     SECOND,
-    after_the_storage,
     assert_task,
     begin_stop,
     memory_only,
     outcome,
+    settle,
     submit,
     tries,
 )
@@ -293,7 +293,7 @@ async def test_a_step_that_never_looked_is_stored_whatever_its_handler_sees(queu
     task_id = await submit(queue, plain if is_plain else coroutine)
     await threaded.began.wait()
     await queue.cancel(task_id, force=True)
-    await after_the_storage(queue)
+    await settle()
     threaded.released.set()
     # Blocks the loop, so that the handler ends before the step's result is seen.
     assert ended.wait(30)

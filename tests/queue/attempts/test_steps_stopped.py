@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import QueueStateError
-from tests.queue.common import NOW, SECOND, after_the_storage, assert_task, begin_stop, memory_only, submit
+from tests.queue.common import NOW, SECOND, assert_task, begin_stop, memory_only, settle, submit
 from tests.queue.handlers import Threaded
 from tests.waiting import eventually
 
@@ -47,7 +47,7 @@ async def test_a_time_out_reaches_a_step_that_its_handler_does_not_await(queue, 
 
     task_id = await submit(queue, plain if kind == "plain" else detaching, timeout=SECOND)
     await handler.began.wait()
-    await after_the_storage(queue)
+    await settle()
     clock.advance(SECOND)
     assert_task(await queue.wait(task_id), "failed", error_type="TaskTimeoutError")
     assert handler.cancelled.is_set()
@@ -72,7 +72,7 @@ async def test_after_a_lost_claim_no_attempt_starts_beside_the_thread_of_a_step(
     await submit(queue, lambda task, context: context.step("a", threaded, task, context))
     await threaded.began.wait()
     storage.end_claim()
-    await after_the_storage(queue)
+    await settle()
     with pytest.raises(QueueStateError, match="still running"):
         await queue.start()
     threaded.released.set()
@@ -89,7 +89,7 @@ async def test_a_late_error_of_a_step_is_not_logged(queue, clock, caplog):
     task_id = await submit(queue, handler, timeout=SECOND)
     await threaded.began.wait()
     clock.advance(SECOND)
-    await after_the_storage(queue)
+    await settle()
     threaded.released.set()
     await queue.wait(task_id)
     [line] = caplog.messages

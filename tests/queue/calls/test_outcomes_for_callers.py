@@ -11,8 +11,8 @@ from tests.queue.common import (
     HOUR,
     RUN,
     SECOND,
-    after_the_storage,
     memory_only,
+    settle,
     submit,
     task_in,
     tries,
@@ -51,7 +51,7 @@ async def test_cancel_says_whether_it_came_in_time(running, clock, state):
 async def test_wait_all_keeps_the_order_and_records_that_are_purged_meanwhile(running, clock):
     late, soon = await running.enqueue(Other(), delay=HOUR), await running.enqueue(Work(), delay=SECOND)
     waiting = asyncio.create_task(running.wait_all(iter([late, soon, late])))
-    await after_the_storage(running)
+    await settle()
     clock.advance(SECOND)
     await running.wait(soon)
     assert await running.purge() == 1
@@ -92,7 +92,7 @@ async def test_drain_can_wait_for_retries(queue, network, clock, obstacle):
     await queue.drain()
     for _ in range(3):
         await queue.drain()
-        await after_the_storage(queue)
+        await settle()
     assert not draining.done()
     if obstacle == "hold":
         await queue.hold(task_id)

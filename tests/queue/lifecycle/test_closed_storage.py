@@ -19,7 +19,7 @@ from durable_queue import (
 )
 from durable_queue.testing import advance, collect_events
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.queue.common import SECOND, after_the_storage, begin_stop, early_report, settle, started, tries
+from tests.queue.common import SECOND, begin_stop, early_report, settle, started, tries
 from tests.queue.handlers import Handler, HandsOffAndWaits, succeed
 from tests.support import Work
 
@@ -62,7 +62,7 @@ async def assert_claimed(file, clock):
             await other.start()
 
 
-async def test_a_value_that_comes_after_the_storage_was_closed(clock, file, caplog):
+async def test_a_value_that_comes_settle_was_closed(clock, file, caplog):
     """S7.12: the late value is dropped without a word, and the task is recovered as interrupted."""
     handler = Handler(swallows=9)
     async with SqliteQueueStorage(file) as storage:
@@ -130,7 +130,7 @@ async def test_a_queue_whose_storage_is_closed_becomes_idle(clock, file, opened_
     with collect_events(queue, QueueStorageFailure) as failures:
         async with storage:
             task_id = await started(queue, handler, retry_policy=TWICE)
-            await after_the_storage(queue)
+            await settle()
         assert queue.run_state is RunState.IDLE
         if opened_again:
             await storage.__aenter__()

@@ -6,7 +6,7 @@ import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, QueueStateError, RunState, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.queue.common import after_the_storage, run_all, started
+from tests.queue.common import run_all, settle, started
 from tests.queue.handlers import Handler, succeed
 from tests.support import Work
 
@@ -157,7 +157,7 @@ def test_a_file_whose_queue_was_not_stopped_in_another_loop(tmp_path, run):
         await queue.start()
         await queue.enqueue_all([Work(1), Work(2)])
         await handler.began.wait()
-        await after_the_storage(queue)
+        await settle()
 
     async def second():
         await storage.close()

@@ -17,7 +17,6 @@ from durable_queue.testing import collect_events
 from tests.queue.common import (
     DAY,
     SECOND,
-    after_the_storage,
     assert_task,
     begin_stop,
     in_process,
@@ -63,7 +62,7 @@ async def test_no_claim_follows_once_pause_has_returned(make_queue, flaky, handl
         assert count in (1, 2)
         handler.released.set()
         await queue.enqueue(Work(9))
-        await after_the_storage(queue)
+        await settle()
         assert len(events) == count
     await queue.resume()
     assert (await queue.drain()).scheduled == 0
@@ -138,7 +137,7 @@ async def test_drain_waits_for_what_becomes_ready_within_its_time(queue, clock, 
     draining = asyncio.create_task(queue.drain(within=5 * SECOND, timeout=5 * SECOND))
     # Without `within`, the retry is left as scheduled.
     assert await queue.drain() == DrainResult(scheduled=2, waiting=1, handed_off=1, held=0)
-    await after_the_storage(queue)
+    await settle()
     assert not draining.done()
 
     clock.advance(0.3 * SECOND)
@@ -247,7 +246,7 @@ async def test_wait_and_drain_give_up_at_their_timeout(queue, clock, handler, ve
     call = queue.wait(task_id, timeout=SECOND) if verb == "wait" else queue.drain(timeout=SECOND)
     short = asyncio.create_task(call)
     long = asyncio.create_task(queue.wait(task_id, timeout=DAY))
-    await after_the_storage(queue)
+    await settle()
     clock.advance(SECOND)
     with pytest.raises(TimeoutError, match="0:00:01"):
         await short
@@ -276,7 +275,7 @@ async def test_close_ends_every_wait_and_stop_does_not(queue):
     second = await queue.enqueue(Work(), delay=DAY)
     await queue.start()
     waits = [asyncio.create_task(queue.wait(task_id)) for task_id in (first, second)]
-    await after_the_storage(queue)
+    await settle()
     await queue.stop()
     await queue.start()
     await queue.cancel(first)

@@ -9,7 +9,7 @@ import pytest
 from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure, RunState
 from durable_queue.testing import crash
 from tests.platforms import removes_open_files
-from tests.queue.common import HOUR, after_the_storage, assert_task, in_process, started
+from tests.queue.common import HOUR, assert_task, in_process, settle, started
 from tests.queue.handlers import succeed
 from tests.queue.two_programs import POLL
 from tests.support import Work
@@ -28,7 +28,7 @@ async def test_a_standby_takes_over_and_recovers(queue, standby, handler, clock,
     await standby.start()
     assert standby.run_state is RunState.STANDBY
     waiting = asyncio.create_task(standby.wait(task_id))
-    await after_the_storage(standby)
+    await settle()
     await crash(queue)
     clock.advance(POLL)
     assert_task(await waiting, "completed", interruptions=1)
@@ -70,7 +70,7 @@ async def test_without_a_mailbox_a_standby_waits_but_changes_nothing(queue, stan
     with pytest.raises(QueueInUseError):
         await standby.cancel(task_id)
     waiting = asyncio.create_task(standby.result(task_id))
-    await after_the_storage(standby)
+    await settle()
     handler.released.set()
     assert await waiting == "done"
 

@@ -13,7 +13,6 @@ from tests.queue.common import (
     NOW,
     SECOND,
     TICK,
-    after_the_storage,
     assert_task,
     begin_stop,
     kinds,
@@ -317,11 +316,11 @@ async def test_a_teardown_writes_nothing_and_begins_nothing(make_queue, storage,
     task_id = await started(queue, handler, retry_policy=tries(2))
     others = await queue.enqueue_all([Work(n) for n in range(3)])
     while handler.starts < 2:
-        await after_the_storage(queue)
+        await settle()
     before = await storage.get_all()
     with collect_events(queue) as events:
         await cancel_everything()
-        await after_the_storage(queue)
+        await settle()
         assert list(events) == []
     assert await storage.get_all() == before
     assert handler.starts == 2

@@ -7,7 +7,6 @@ from durable_queue.testing import advance, crash
 from tests.queue.common import (
     MINUTE,
     SECOND,
-    after_the_storage,
     assert_task,
     memory_only,
     recorded,
@@ -23,8 +22,8 @@ from tests.support import Anything, Other, Work
 async def rested(queue, handler, starts):
     """Wait until a handler has been called so often, and then until the queue has nothing more to do."""
     while handler.starts < starts:
-        await after_the_storage(queue)
-    await after_the_storage(queue)
+        await settle()
+    await settle()
 
 
 async def test_no_more_tasks_of_a_type_run_at_once_than_it_may_have(make_queue):

@@ -15,7 +15,6 @@ from tests.queue.common import (
     RUN,
     SECOND,
     TICK,
-    after_the_storage,
     atomic_only,
     kinds,
     run_all,
@@ -56,7 +55,7 @@ async def test_each_task_that_has_not_started_expires_on_time(make_queue, clock,
     for task_id in (scheduled, waiting, held, ready):
         with collect_events(queue) as events:
             clock.advance(SECOND - TICK)
-            await after_the_storage(queue)
+            await settle()
             assert events == []
             clock.advance(TICK)
             assert_expired(await queue.wait(task_id))

@@ -14,7 +14,7 @@ from durable_queue import (
     TaskStatus,
 )
 from durable_queue.testing import FlakyStorage, crash, run_until_idle
-from tests.queue.common import SECOND, after_the_storage, begin_stop, settle, status_of
+from tests.queue.common import SECOND, begin_stop, settle, status_of
 from tests.queue.fault_support import OneHead
 from tests.queue.handlers import Counting, Handler
 from tests.support import Other, ThirteenMethodStorage, Work
@@ -50,7 +50,7 @@ class Scene:
         """Return how often the ready order is read while something is done."""
         before = self.flaky.calls["get_ready"]
         await action
-        await after_the_storage(self.queue)
+        await settle()
         return self.flaky.calls["get_ready"] - before
 
     async def go_on(self):
@@ -85,7 +85,7 @@ def set_scene(make_queue, flaky, clock, handler):
             await before(queue)
         await queue.start()
         await handler.began.wait()
-        await after_the_storage(queue)
+        await settle()
         assert flaky.calls["get_ready"] == 1
         return Scene(queue, flaky, handler, order, fails, ids)
 

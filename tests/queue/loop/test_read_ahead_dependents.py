@@ -9,7 +9,7 @@ import pytest
 from durable_queue import DependencyFailurePolicy, DurableQueue, RetryPolicy, TaskGraph, TaskStatus
 from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.queue.common import HOUR, SECOND, after_the_storage, status_of
+from tests.queue.common import HOUR, SECOND, settle, status_of
 from tests.queue.handlers import Counting, Handler, succeed
 from tests.support import Other, Work
 
@@ -54,7 +54,7 @@ async def scene(make_queue, handler):
     parent, behind = await queue.enqueue_all([Other(), Work()])
     await queue.start()
     await handler.began.wait()
-    await after_the_storage(queue)
+    await settle()
     yield Scene(queue, handler, parent, behind)
     handler.released.set()
 
@@ -85,7 +85,7 @@ async def test_a_dependent_that_comes_later_is_released(scene, make_queue, of, p
         graph.add(Work(1), name="child", depends_on=parents)
         child = (await queue.enqueue_graph(graph))["child"]
     # The end of another task first: what is known must not be forgotten by it.
-    await after_the_storage(scene.queue)
+    await settle()
     scene.handler.released.set()
     assert (await scene.queue.wait(child)).status is TaskStatus.COMPLETED
 
@@ -99,12 +99,11 @@ async def test_a_dependent_of_another_storage_object_is_released(scene, remote, 
     child = await remote.enqueue(Work(1), depends_on=[parent])
     if noticed:
         clock.advance(SECOND)
-        await after_the_storage(scene.queue)
-        await after_the_storage(scene.queue)
+        await settle()
     scene.handler.released.set()
     assert (await scene.queue.wait(parent)).status is TaskStatus.COMPLETED
     if not noticed:
-        await after_the_storage(scene.queue)
+        await settle()
         clock.advance(SECOND)
     assert (await scene.queue.wait(child)).status is TaskStatus.COMPLETED
 
@@ -115,8 +114,7 @@ async def test_a_better_task_of_another_storage_object_goes_first(scene, remote,
     order = []
     better = await remote.enqueue(Work(1), priority=1)
     clock.advance(SECOND)
-    await after_the_storage(scene.queue)
-    await after_the_storage(scene.queue)
+    await settle()
     scene.handler.released.set()
     waits = {asyncio.create_task(scene.queue.wait(task_id)): task_id for task_id in (better, scene.next)}
     for wait in waits:
@@ -193,7 +191,7 @@ async def test_a_queue_that_is_never_idle_keeps_nothing_of_what_has_ended(make_q
     # Its time has come: the order is read anew.
     clock.advance(SECOND)
     await queue.wait(delayed)
-    await after_the_storage(queue)
+    await settle()
     ahead = queue._worker.cache
     assert ahead.childless == {running}
     assert (ahead._order, ahead._by_id) == ([], {})
