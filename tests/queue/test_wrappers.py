@@ -1,0 +1,222 @@
+"""A queue over a `ForwardingStorage`, and over storages that call its listener (S10.9, S10.10)."""
+
+import asyncio
+import sqlite3
+import threading
+from contextlib import closing
+
+import pytest
+
+from durable_queue import (
+    BlockingQueue,
+    Capability,
+    DurableQueue,
+    ForwardingStorage,
+    MemoryQueueStorage,
+    QueueInUseError,
+    QueueStorageFailure,
+    RunState,
+    StorageError,
+    TaskEnqueued,
+    TaskStatus,
+)
+from durable_queue.storage import ExternalChanges
+from durable_queue.testing import FlakyStorage, collect_events
+from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
+from tests.queue.common import SECOND, run_all
+from tests.queue.handlers import fail, succeed
+from tests.queue.two_programs import POLL
+from tests.support import Work
+from tests.waiting import eventually
+
+
+class Recording(ForwardingStorage):
+    def __init__(self, inner):
+        super().__init__(inner)
+        self.changes = []
+
+    async def apply(self, changes):
+        self.changes += [type(change).__name__ for change in changes]
+        await super().apply(changes)
+
+
+async def test_two_wrapped_queues_on_one_file_are_one_consumer(programs, make_queue, clock):
+    """S10.9: the second is refused, and its request is answered through the first one's `apply`."""
+    async with Recording(SqliteQueueStorage(programs.path)) as first:
+        consumer = make_queue(storage=first, work=succeed)
+        await consumer.start()
+        async with ForwardingStorage(SqliteQueueStorage(programs.path)) as second:
+            other = make_queue(storage=second, work=succeed)
+            with pytest.raises(QueueInUseError):
+                await other.start()
+            task_id = await other.enqueue(Work(), delay=60 * SECOND)
+
+            assert await programs.answer(other.cancel(task_id)) is True
+
+        assert first.changes == ["Update", "Answer"]
+        await consumer.close()
+
+
+async def test_two_wrappers_of_one_storage_share_its_lock_and_wake_its_consumer(storage, make_queue):
+    """S10.9: no time passes here, so no poll finds the task."""
+    consumer = make_queue(storage=ForwardingStorage(storage), work=succeed)
+    other = make_queue(storage=ForwardingStorage(storage), work=succeed)
+    await run_all(consumer)
+
+    with pytest.raises(QueueInUseError):
+        await other.start()
+    task = await consumer.wait(await other.enqueue(Work()))
+
+    assert task.status is TaskStatus.COMPLETED
+
+
+async def test_a_wrapper_sees_steps_being_deleted(make_queue):
+    """S10.9: every write of tasks goes through `apply`."""
+
+    async def handler(task, context):
+        await context.step("first", int)
+        await fail(task, context)
+
+    storage = Recording(MemoryQueueStorage())
+    queue = make_queue(storage=storage, work=handler)
+    task_id = await queue.enqueue(Work())
+    await run_all(queue)
+    await queue.stop()
+    storage.changes.clear()
+
+    await queue.retry(task_id, fresh=True)
+
+    assert storage.changes == ["Update", "ForgetSteps"]
+    assert await storage.get_step_names(await storage.get(task_id)) == []
+
+
+async def test_a_wrapper_can_hide_capabilities(programs, make_queue):
+    """S10.9: the queue then neither asks another process nor stores a step."""
+
+    class Plain(ForwardingStorage):
+        capabilities = Capability.ATOMIC
+
+    async def handler(task, context):
+        await context.step("first", int)
+
+    async with Plain(SqliteQueueStorage(programs.path)) as storage:
+        queue = make_queue(storage=storage, work=handler)
+        task_id = await queue.enqueue(Work())
+        await run_all(queue)
+
+        assert (await queue.get_task(task_id)).last_failure.error_type == "NotImplementedError"
+        assert await queue.consumer() is None
+        assert queue.background_timers == []
+        await queue.close()
+
+
+async def test_closing_the_inner_storage_stops_the_queue(programs, make_queue):
+    """S10.9, S7.9: the listener is that of the inner storage."""
+    async with SqliteQueueStorage(programs.path) as file:
+        queue = make_queue(storage=ForwardingStorage(ForwardingStorage(file)))
+        await queue.start()
+
+    assert queue.run_state is RunState.IDLE
+
+
+def test_a_blocking_queue_opens_and_closes_through_a_wrapper(tmp_path):
+    """S10.9."""
+    file = SqliteQueueStorage(tmp_path / "queue.db")
+    queue = BlockingQueue(ForwardingStorage(file))
+    queue.register(Work, lambda task, context: task.n + 1)
+
+    with queue:
+        assert queue.result(queue.enqueue(Work(1))) == 2
+
+    with pytest.raises(StorageError, match="closed"):
+        asyncio.run(file.get("any"))
+
+
+async def test_an_enqueuer_refuses_another_file_behind_a_wrapper(tmp_path):
+    """S17.8: the task would be stored where its queue never looks."""
+    async with SqliteQueueStorage(tmp_path / "other.db"):
+        queue = DurableQueue(FlakyStorage(ForwardingStorage(SqliteQueueStorage(tmp_path / "own.db"))))
+        queue.register(Work)
+        with closing(sqlite3.connect(tmp_path / "other.db")) as database:
+            database.execute("BEGIN")
+            with pytest.raises(StorageError, match=r"own\.db"):
+                SqliteEnqueuer(database, queue).enqueue(Work())
+
+
+def test_capabilities_of_the_wrong_type_are_refused_with_the_right_form():
+    class Misspelt(MemoryQueueStorage):
+        capabilities = frozenset({Capability.ATOMIC})
+
+    with pytest.raises(TypeError, match=r"Misspelt.capabilities must be a Capability.*ATOMIC \| Capability"):
+        DurableQueue(Misspelt())
+
+
+async def test_a_failed_read_is_named_whatever_the_adapter_calls_its_functions(make_queue):
+    """S10.2: the name is that of the call, and not of a frame."""
+
+    class Broken(MemoryQueueStorage):
+        async def query(self):
+            raise OSError
+
+        get_next_wake_at = query
+
+    queue = make_queue(storage=Broken())
+    with collect_events(queue, QueueStorageFailure) as events:
+        await queue.start()
+        await eventually(lambda: events)
+
+    assert events[0].operation == "get_next_wake_at"
+
+
+async def test_a_storage_wakes_its_queue_from_any_thread_before_the_next_poll(programs):
+    """S10.10: the clock stands still, so only the listener can bring the task and its request."""
+    consumer, other = await programs.open(), await programs.open()
+    consumer.register(Work, succeed)
+    other.register(Work)
+    await run_all(consumer)
+    task_id = await other.enqueue(Work())
+    later = await other.enqueue(Work(), delay=100 * POLL)
+    cancelling = await programs.post(other.cancel(later))
+
+    with collect_events(consumer, TaskEnqueued) as events:
+        await asyncio.to_thread(consumer.flaky.consumer_listener.wake)
+
+        assert await cancelling is True
+        assert (await consumer.wait(task_id)).status is TaskStatus.COMPLETED
+    assert [event.task_id for event in events] == [task_id, later]
+
+
+async def test_a_wake_up_during_a_poll_brings_another(programs):
+    """S10.10: it may be about a commit that the poll under way has not seen."""
+    consumer, other = await programs.open(), await programs.open()
+    other.register(Work)
+    await run_all(consumer)
+    polling = consumer.flaky.gate("changes_elsewhere", after_commit=True)
+    consumer.flaky.consumer_listener.wake()
+    await polling.reached()
+    polls = consumer.flaky.calls["changes_elsewhere"]
+
+    consumer.flaky.consumer_listener.wake()
+    polling.release()
+    await consumer.drain()
+
+    assert consumer.flaky.calls["changes_elsewhere"] == polls + 1
+
+
+async def test_a_storage_without_a_mailbox_announces_arrivals(make_queue):
+    """S10.10, S19.9."""
+    storage = MemoryQueueStorage()
+    queue = make_queue(storage=storage)
+    await run_all(queue)
+
+    with queue.subscribe(TaskEnqueued) as events:
+        thread = threading.Thread(
+            target=storage.consumer_listener.announce, args=[ExternalChanges([("a", "work")])]
+        )
+        thread.start()
+        event = await anext(events)
+        thread.join()
+
+    assert (event.task_id, event.task_type) == ("a", "work")
+    await queue.stop()
+    assert storage.consumer_listener is None
