@@ -52,18 +52,15 @@ class CommandError(Exception):
 class _Rehearsal(ReadOnlySqliteStorage):
     """Lets a queue decide on changes, and refuses the first that it would store."""
 
+    capabilities = ReadOnlySqliteStorage.capabilities
     would_change = False
 
-    async def acquire_consumer(self) -> None:
+    async def borrow_consumer(self) -> None:
         """Take no lock."""
 
     async def apply(self, changes: Sequence[Change]) -> None:
         self.would_change = True
         await super().apply(changes)
-
-    async def forget_steps(self, task_ids: Collection[str], changes: Sequence[Change]) -> None:
-        self.would_change = True
-        await super().forget_steps(task_ids, changes)
 
 
 class QueueFile:
