@@ -14,7 +14,7 @@ from durable_queue.clock import SystemQueueClock
 from durable_queue.health import Consumer, Outage
 from durable_queue.mailbox import ABANDONED_AFTER, Mailbox, Request
 from durable_queue_sqlite._connection import Connection
-from durable_queue_sqlite._file import maintenance
+from durable_queue_sqlite._operations import maintenance
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import statements as sql
 

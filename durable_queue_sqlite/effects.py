@@ -16,8 +16,9 @@ from durable_queue.effects import RunningStep, note_marker, second_marker, step_
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import to_micros
 from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
+from durable_queue_sqlite._operations import reading, step_rows
 from durable_queue_sqlite._session import Session
-from durable_queue_sqlite._sql import queries, reading, step_rows
+from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._sql import statements as sql
 
 

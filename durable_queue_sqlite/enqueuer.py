@@ -19,8 +19,9 @@ from durable_queue.submission import (
     TransactionReader,
 )
 from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
+from durable_queue_sqlite._operations import reading, step_rows, writing
 from durable_queue_sqlite._session import Session
-from durable_queue_sqlite._sql import queries, reading, step_rows, writing
+from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite.storage import SqliteQueueStorage
 
 _T = TypeVar("_T")

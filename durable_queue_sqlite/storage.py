@@ -30,12 +30,12 @@ from durable_queue.storage import (
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key, from_micros, to_micros
 from durable_queue_sqlite import _compat
 from durable_queue_sqlite._connection import Connection
-from durable_queue_sqlite._file import maintenance
-from durable_queue_sqlite._file.maintenance import Backup, Checkpointer
 from durable_queue_sqlite._file.opening import MEMORY, identity, resolve
 from durable_queue_sqlite._mailbox import SqliteMailbox, ask_to_compact
+from durable_queue_sqlite._operations import maintenance, reading, step_rows, writing
+from durable_queue_sqlite._operations.maintenance import Backup, Checkpointer
 from durable_queue_sqlite._session import Session
-from durable_queue_sqlite._sql import queries, reading, row_format, step_rows, writing
+from durable_queue_sqlite._sql import queries, row_format
 
 _Result = TypeVar("_Result")
 _Ts = TypeVarTuple("_Ts")

@@ -11,7 +11,7 @@ from durable_queue._core.failures import interrupted_failure, is_stopped
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._util.checks import storable
-from durable_queue.clock import LONGEST_WAIT, later
+from durable_queue.clock import MAX_WAIT, later
 from durable_queue.events import QueueEvent, TaskHandedOff, TaskPostponed, TaskRetryScheduled
 from durable_queue.outcomes import (
     Completed,
@@ -94,7 +94,7 @@ def _after_failure(task: StoredTask, outcome: Failed, at: datetime, jitter: floa
     delay = outcome.delay
     if delay is None:
         delay = task.retry_policy.delay_after(task.attempts, lambda: jitter)
-    return transitions.schedule_retry(task, outcome.failure, later(at, min(delay, LONGEST_WAIT)), at)
+    return transitions.schedule_retry(task, outcome.failure, later(at, min(delay, MAX_WAIT)), at)
 
 
 def _after_interruption(task: StoredTask, outcome: Interrupted, at: datetime, jitter: float) -> StoredTask:

@@ -22,7 +22,7 @@ from durable_queue._util.checks import (
     is_coroutine_function,
     is_generator_function,
 )
-from durable_queue.clock import LONGEST_WAIT
+from durable_queue.clock import MAX_WAIT
 from durable_queue.errors import (
     DuplicateTaskTypeError,
     TaskCancelledError,
@@ -173,7 +173,7 @@ class TaskType:
             raise
         except BaseException:  # noqa: BLE001 - the outcome must be stored even if the callback raises
             return None
-        if not isinstance(delay, timedelta) or not timedelta(0) <= delay <= LONGEST_WAIT:
+        if not isinstance(delay, timedelta) or not timedelta(0) <= delay <= MAX_WAIT:
             return None
         return delay
 

@@ -1,1 +1,1 @@
-"""The database as a file: opening it, locks, checkpoints and backups."""
+"""The database as a file: opening it, locks, owners and damage."""

@@ -1,1 +1,1 @@
-"""The tables, and the statements that read and write them."""
+"""The tables, the statements, and the form of a row."""

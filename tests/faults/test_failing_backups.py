@@ -12,7 +12,8 @@ import pytest
 
 from durable_queue import StorageError
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._file import maintenance, opening
+from durable_queue_sqlite._file import opening
+from durable_queue_sqlite._operations import maintenance
 from tests.faults.injectors import DAMAGED
 from tests.sqlite.support import execute, names, task
 

@@ -5,7 +5,7 @@ import pytest
 
 from durable_queue import PayloadError, Save, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._sql import reading
+from durable_queue_sqlite._operations import reading
 from tests.sqlite.support import HOUR, SECOND, T0, count_steps, execute, ids, save_all, task, waiting
 
 MEBIBYTE = 1024 * 1024

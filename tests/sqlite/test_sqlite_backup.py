@@ -9,7 +9,7 @@ import pytest
 
 from durable_queue import DurableQueue, RetryPolicy, StorageError, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._file.maintenance import Backup
+from durable_queue_sqlite._operations.maintenance import Backup
 from tests.queue.common import NOW
 from tests.queue.handlers import Handler, succeed
 from tests.sqlite.support import execute, ids, names, task

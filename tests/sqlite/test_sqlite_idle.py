@@ -11,7 +11,7 @@ import pytest
 from durable_queue import DurableQueue, FakeQueueClock, StorageError
 from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._file.maintenance import QUIET_POLLS
+from durable_queue_sqlite._operations.maintenance import QUIET_POLLS
 from tests.faults.injectors import pragma
 from tests.queue.handlers import succeed
 from tests.sqlite.support import HOUR, SECOND, execute, names, on_connection, task

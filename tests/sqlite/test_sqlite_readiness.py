@@ -5,7 +5,7 @@ from datetime import timedelta
 
 from durable_queue import Save, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._sql import reading
+from durable_queue_sqlite._operations import reading
 from tests.sqlite.support import HOUR, SECOND, T0, count_steps, execute, ids, query, save_all, task
 
 

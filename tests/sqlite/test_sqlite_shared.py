@@ -8,7 +8,7 @@ import pytest
 
 from durable_queue import DurableQueue, SchemaTooNewError, StorageError, TaskStatus
 from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage
-from durable_queue_sqlite._file import maintenance
+from durable_queue_sqlite._operations import maintenance
 from durable_queue_sqlite._sql import schema
 from durable_queue_sqlite._sql.schema import with_prefix
 from tests.platforms import removes_open_files

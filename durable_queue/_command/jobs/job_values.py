@@ -12,7 +12,7 @@ from pathlib import PurePath
 from typing import Any
 
 from durable_queue._display import quoted, visible
-from durable_queue.clock import LONGEST_WAIT
+from durable_queue.clock import MAX_WAIT
 from durable_queue.tasks import DependencyFailurePolicy
 
 ENVIRONMENT_PREFIX = "DURABLE_QUEUE_"
@@ -215,7 +215,7 @@ def _duration(value: object) -> timedelta:
         raise BadValueError(f"must be a number of seconds or a string such as '1.5s', not {_kind(value)}")
     if seconds < 0:
         raise BadValueError("must not be negative")
-    if seconds > LONGEST_WAIT.total_seconds():
+    if seconds > MAX_WAIT.total_seconds():
         raise BadValueError("must be at most 365 days")
     return timedelta(seconds=seconds)
 

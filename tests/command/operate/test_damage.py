@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from durable_queue_sqlite._file import maintenance
+from durable_queue_sqlite._operations import maintenance
 from durable_queue_sqlite._sql.schema import with_prefix
 from tests.command.operate.support import FUTURE, nightly, store, store_earlier_release, task
 from tests.platforms import not_on_windows

@@ -9,10 +9,10 @@ from itertools import chain
 from durable_queue.changes import Change, Delete, ForgetSteps, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+from durable_queue_sqlite._operations import preconditions
+from durable_queue_sqlite._operations.reading import as_json, get
 from durable_queue_sqlite._session import Session
-from durable_queue_sqlite._sql import preconditions
 from durable_queue_sqlite._sql import statements as sql
-from durable_queue_sqlite._sql.reading import as_json, get
 from durable_queue_sqlite._sql.row_cache import MAX_ROWS, NOTHING, Known
 from durable_queue_sqlite._sql.row_format import Row, fixed_columns, fixed_fields, state_columns
 

@@ -8,9 +8,9 @@ from typing import Final
 from durable_queue.changes import Preconditions, WriteConflictError
 from durable_queue.errors import CorruptRecordError
 from durable_queue.tasks import TaskStatus
+from durable_queue_sqlite._operations.reading import as_json, get
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
-from durable_queue_sqlite._sql.reading import as_json, get
 from durable_queue_sqlite._sql.row_format import STATUS_CODES
 
 _HOLDERS: Final = """
