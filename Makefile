@@ -51,7 +51,8 @@ test-windows: ## Run the demo and the core of the suite with a Windows Python un
 system-packages: $(VENV)/.made-by-$(VERSION) ## Install the system packages that test-all needs, or name them
 	@.ci/system-packages $(BIN)/python
 
-lint: $(DEV_READY) ## Check style and format
+lint: $(DEV_READY) ## Check style, format and the layers of imports
+	$(BIN)/lint-imports
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
@@ -89,7 +90,7 @@ audit: $(AUDIT_READY) ## Look for known vulnerabilities in the run-time dependen
 	$(AUDIT_VENV)/bin/pip-audit --strict --progress-spinner off .
 
 clean: ## Remove what was built, installed and cached here
-	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) .venv-windows $(DIST) build run-demo *.egg-info .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) .venv-windows $(DIST) build run-demo *.egg-info .cache .import_linter_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
 
 $(VENV)/.made-by-$(VERSION) $(BENCH_VENV)/.made-by-$(VERSION) $(AUDIT_VENV)/.made-by-$(VERSION):
 	@$(PYTHON) -c "import sys; sys.exit(sys.version_info < (3, 11))" || { \

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 import attrs
 
 from durable_queue._compat.explanations import with_all_fields
-from durable_queue._sentences import Style, render, utc_time
+from durable_queue._sentences import Style, record_fields, render, utc_time
 from durable_queue.clock import SystemQueueClock
 from durable_queue.explanations import Explanation
 from durable_queue.health import Consumer
@@ -94,6 +94,6 @@ def describe_explanation(explanation: Explanation, tasks: Mapping[str, StoredTas
     `tasks` has the records of its `named_ids`, for the answer of an earlier release. Where they do not suffice, the
     result is the sentence of that release.
     """
-    whole = with_all_fields(explanation, tasks)
+    whole = with_all_fields(explanation, tasks, record_fields)
     style = attrs.evolve(style, format_time=describe_time, shows_calls=False)
     return visible(explanation.sentence if whole is None else render(whole, style))

@@ -18,11 +18,11 @@ DECODERS_THAT_RUN_CODE = {
     "ruamel",
 }
 PICKLES_CALLS = {
-    "durable_queue._runners.process.child": "pickle",
-    "durable_queue._runners.dask.call": "cloudpickle",
-    "durable_queue._runners.importing": "pickle",
-    "durable_queue._runners.process.pool": "pickle",
-    "durable_queue._runners.remote": "pickle",
+    "durable_queue._runners.process.child": {"pickle"},
+    "durable_queue._runners.dask.call": {"cloudpickle", "pickle"},
+    "durable_queue._runners.importing": {"pickle"},
+    "durable_queue._runners.process.pool": {"pickle"},
+    "durable_queue._runners.remote": {"pickle"},
 }
 """For `run_in`: they unpickle only what the program's own processes or cluster send, never anything stored."""
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}
@@ -32,9 +32,9 @@ def test_no_data_can_become_code():
     """S1.1: a task is data: nothing here unpickles, evaluates or imports by a name that is not written out."""
     found = []
     for module, file in MODULES.items():
-        names = {name.split(".")[0] for name in imports(file)} & DECODERS_THAT_RUN_CODE - {
-            PICKLES_CALLS.get(module)
-        }
+        names = {name.split(".")[0] for name in imports(file)} & DECODERS_THAT_RUN_CODE - PICKLES_CALLS.get(
+            module, set()
+        )
         for node in ast.walk(ast.parse(file.read_text("utf-8"))):
             # Also where it is not called: a name can be handed on. `re.compile` is an attribute and no such thing.
             if (isinstance(node, ast.Name) and node.id in RUNS_TEXT) or (
