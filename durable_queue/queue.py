@@ -39,6 +39,7 @@ from durable_queue._engine.registry import ErrorGates, Registry, TaskType
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.runner_host import Host
 from durable_queue._engine.status import Status
+from durable_queue._engine.storage_check import check_storage
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._util.checks import (
     check_choice,
@@ -146,11 +147,7 @@ class DurableQueue:
         rerun_interrupted: bool = False,
         standby: bool = False,
     ) -> None:
-        if not isinstance(storage, QueueStorage):
-            raise TypeError(
-                f"storage must be a QueueStorage, not {type(storage).__name__}; "
-                "for a file use durable_queue_sqlite.SqliteQueueStorage(path)"
-            )
+        check_storage(storage)
         check_kind(clock, QueueClock, "clock", "a QueueClock")
         check_kind(converter, cattrs.BaseConverter, "converter", "a cattrs converter")
         check_function(random_fraction, "random_fraction")

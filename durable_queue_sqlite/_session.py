@@ -414,9 +414,9 @@ class Session:
             return self.last_row()
         # NULL selects no row: what was stored before the start is not announced.
         foreign = (None if self.is_new_consumer else max(self.announced, self.last_own_row), self.writer)
-        self.announced, has_requests, count, head = self.fetch(sql.NEWS, (*foreign, *foreign, MAX_ARRIVALS))[
-            0
-        ]
+        self.announced, has_requests, count, head = self.fetch(
+            sql.EXTERNAL_CHANGES, (*foreign, *foreign, MAX_ARRIVALS)
+        )[0]
         if count or has_requests:
             arrivals = json.loads(head)
             self.announce(ExternalChanges(arrivals, count - len(arrivals), bool(has_requests)))

@@ -31,7 +31,7 @@ _NO_LONGER_READY = frozenset({TaskStatus.RUNNING, TaskStatus.CANCELLED})
 
 
 class StartLimits(Protocol):
-    """Limits, rates and gates during one transaction; each admitted task counts against the next query."""
+    """Limits, rates and gates during one transaction; each admitted task counts against the next one."""
 
     @property
     def has_closed_types(self) -> bool:

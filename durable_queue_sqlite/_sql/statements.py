@@ -215,7 +215,7 @@ WHERE made_at <= ? AND (type, idempotency_key) NOT IN (
 """Keeps the markers that apply to a stored task that has not completed, because it may still run."""
 
 
-NEWS: Final = f"""
+EXTERNAL_CHANGES: Final = f"""
 SELECT ({LAST_ROW}),
     EXISTS (SELECT 1 FROM consumer_requests INDEXED BY consumer_requests_open WHERE state < 2),
     (SELECT count(*) FROM tasks NOT INDEXED WHERE "row" > ? AND writer <> ?),

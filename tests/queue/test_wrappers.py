@@ -90,24 +90,33 @@ async def test_a_wrapper_sees_steps_being_deleted(make_queue):
     assert await storage.get_step_names(await storage.get(task_id)) == []
 
 
-async def test_a_wrapper_can_hide_capabilities(programs, make_queue):
-    """S10.9: the queue then neither asks another process nor stores a step."""
+async def test_a_wrapper_can_hide_requests(programs, make_queue):
+    """S10.9: the queue then neither polls nor looks for other processes."""
 
-    class Plain(ForwardingStorage):
+    class Alone(ForwardingStorage):
         capabilities = Capability.ATOMIC
+
+    async with Alone(SqliteQueueStorage(programs.path)) as storage, make_queue(storage=storage) as queue:
+        assert await queue.consumer() is None
+        assert queue.background_timers == []
+
+
+def declaring(base, capabilities, *arguments):
+    return type("Mine", (base,), {"capabilities": capabilities})(*arguments)
+
+
+@pytest.mark.parametrize("base", [(MemoryQueueStorage,), (ForwardingStorage, MemoryQueueStorage())])
+async def test_steps_that_are_not_declared_are_not_used(make_queue, base):
+    """S10.9: they could be stored, but `retry(fresh=True)` could not delete them."""
 
     async def handler(task, context):
         await context.step("first", int)
 
-    async with Plain(SqliteQueueStorage(programs.path)) as storage:
-        queue = make_queue(storage=storage, work=handler)
-        task_id = await queue.enqueue(Work())
-        await run_all(queue)
+    queue = make_queue(storage=declaring(base[0], Capability.ATOMIC, *base[1:]), work=handler)
+    task_id = await queue.enqueue(Work())
+    await run_all(queue)
 
-        assert (await queue.get_task(task_id)).last_failure.error_type == "NotImplementedError"
-        assert await queue.consumer() is None
-        assert queue.background_timers == []
-        await queue.close()
+    assert (await queue.get_task(task_id)).last_failure.error_type == "NotImplementedError"
 
 
 async def test_closing_the_inner_storage_stops_the_queue(programs, make_queue):
@@ -143,12 +152,37 @@ async def test_an_enqueuer_refuses_another_file_behind_a_wrapper(tmp_path):
                 SqliteEnqueuer(database, queue).enqueue(Work())
 
 
-def test_capabilities_of_the_wrong_type_are_refused_with_the_right_form():
-    class Misspelt(MemoryQueueStorage):
-        capabilities = frozenset({Capability.ATOMIC})
-
-    with pytest.raises(TypeError, match=r"Misspelt.capabilities must be a Capability.*ATOMIC \| Capability"):
-        DurableQueue(Misspelt())
+@pytest.mark.parametrize(
+    ("storage", "message"),
+    [
+        (declaring(MemoryQueueStorage, {Capability.ATOMIC}), r"must be a Capability.*ATOMIC \| Capability"),
+        (
+            declaring(MemoryQueueStorage, Capability.STEPS),
+            "Mine declares Capability.STEPS without Capability.ATOMIC",
+        ),
+        (declaring(MemoryQueueStorage, ~Capability.NONE), "both Capability.REQUESTS and a consumer_mailbox"),
+        (
+            declaring(SqliteQueueStorage, Capability.ATOMIC, "unused.db"),
+            "both Capability.REQUESTS and a consumer_m",
+        ),
+        (
+            declaring(ForwardingStorage, ~Capability.SHARED, SqliteQueueStorage("unused.db")),
+            "REQUESTS without Capability.SHARED",
+        ),
+        (
+            declaring(ForwardingStorage, Capability.SHARED, MemoryQueueStorage()),
+            "Mine declares Capability.SHARED, which MemoryQueueStorage lacks",
+        ),
+        (
+            FlakyStorage(declaring(MemoryQueueStorage, Capability.STEPS)),
+            "Mine declares Capability.STEPS without",
+        ),
+    ],
+    ids=["a set", "steps", "no mailbox", "a mailbox", "no polling", "more than inner", "wrapped"],
+)
+def test_capabilities_that_do_not_fit_together_are_refused(storage, message):
+    with pytest.raises(TypeError, match=message):
+        DurableQueue(storage)
 
 
 async def test_a_failed_read_is_named_whatever_the_adapter_calls_its_functions(make_queue):

@@ -24,7 +24,7 @@ STATEMENTS = {
 SCANS = {
     **{
         name: {"consumer_requests USING INDEX consumer_requests_open"}
-        for name in ("NEWS", "OPEN_REQUESTS", "TAKE_REQUESTS")
+        for name in ("EXTERNAL_CHANGES", "OPEN_REQUESTS", "TAKE_REQUESTS")
     },
     "SWEEP_REQUESTS": {"consumer_requests"},
     "VOID_REQUESTS": {"consumer_requests"},

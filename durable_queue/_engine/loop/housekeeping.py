@@ -70,7 +70,7 @@ class Housekeeping:
         self._is_replanning, self._replan_after, self._timers.needs_housekeeping = True, None, True
 
     async def run(self, tx: Transaction) -> list[StoredTask]:
-        """Put a batch of each due chore into the transaction, and return the tasks that have ended by them."""
+        """Put a batch of all that is due into the transaction, and return the tasks that this has ended."""
         timers, registry = self._timers, self._registry
         timers.needs_housekeeping = False
         ids: list[str] = []

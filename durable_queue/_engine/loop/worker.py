@@ -40,7 +40,7 @@ from durable_queue.capabilities import Capability
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.events import TaskFailed
 from durable_queue.outcomes import Requeued
-from durable_queue.storage import QueueStorage
+from durable_queue.storage import ForwardingStorage, QueueStorage
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
 
 OUTCOMES_PER_WRITE = 256
@@ -93,8 +93,8 @@ class Worker:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.registry = registry
         self.keep_failures = keep_failures
-        self.slots, most_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
-        self.cache = ReadyCache(reads, most_slots, self.attempts)
+        self.slots, max_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
+        self.cache = ReadyCache(reads, max_slots, self.attempts)
         self.timers = Timers(reads, clock, self._wake_if_started)
         # No timer is armed for the tasks that come due during the delay.
         self.failed = FailedWrites(
@@ -106,8 +106,15 @@ class Worker:
         self.meter = Meter(clock.monotonic)
         self.tuner = None if isinstance(slots, int) else SlotTuner(slots, clock, self.meter, self._set_slots)
         self.progress = ProgressBoard(clock, notifier.emit, self.attempts.keys)
+        # Wrapped, so that attempts use markers and steps only if the storage declares them.
         self._services = Services(
-            storage, clock, faults, self.limiter, self.progress, registry.converter, lambda: self.is_started
+            ForwardingStorage(storage),
+            clock,
+            faults,
+            self.limiter,
+            self.progress,
+            registry.converter,
+            lambda: self.is_started,
         )
         self.threads = self._services.threads
         self._wake = wake

@@ -137,7 +137,7 @@ os.killpg(0, signal.SIGKILL)
 def task_lock(name: str) -> Iterator[None]:
     """Wait until no other process of this user is in a block with this name (S21.3).
 
-    The consumer claim ends with the queue's process, a moment before its children do. The lock is one byte of an
+    The consumer lock ends with the queue's process, a moment before its children do. The lock is one byte of an
     empty temporary file, so it serves every storage; without a writable temporary folder there is none.
     """
     with ExitStack() as stack:
