@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -37,3 +39,13 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
                 left.append(target)
 
     assert sorted(name_of(page) for page in set(PAGES) - reached) == []
+
+
+@pytest.mark.parametrize("name", ["semantics.md", "storage-contract.md"])
+def test_no_two_clauses_have_one_number(name):
+    numbers = re.findall(
+        r"^- \*\*([SC]\d+\.\d+)\*\*", (ROOT / "docs" / "reference" / name).read_text("utf-8"), re.MULTILINE
+    )
+
+    assert numbers
+    assert [number for number, count in Counter(numbers).items() if count > 1] == []

@@ -1,4 +1,4 @@
-"""A queue over a `ForwardingStorage`, and over storages that call its listener (S10.9, S10.10)."""
+"""A queue over a `ForwardingStorage`, and over storages that call its listener (S10.12, S10.13)."""
 
 import asyncio
 import sqlite3
@@ -41,7 +41,7 @@ class Recording(ForwardingStorage):
 
 
 async def test_two_wrapped_queues_on_one_file_are_one_consumer(programs, make_queue, clock):
-    """S10.9: the second is refused, and its request is answered through the first one's `apply`."""
+    """S10.12: the second is refused, and its request is answered through the first one's `apply`."""
     async with Recording(SqliteQueueStorage(programs.path)) as first:
         consumer = make_queue(storage=first, work=succeed)
         await consumer.start()
@@ -58,7 +58,7 @@ async def test_two_wrapped_queues_on_one_file_are_one_consumer(programs, make_qu
 
 
 async def test_two_wrappers_of_one_storage_share_its_lock_and_wake_its_consumer(storage, make_queue):
-    """S10.9: no time passes here, so no poll finds the task."""
+    """S10.12: no time passes here, so no poll finds the task."""
     consumer = make_queue(storage=ForwardingStorage(storage), work=succeed)
     other = make_queue(storage=ForwardingStorage(storage), work=succeed)
     await run_all(consumer)
@@ -71,7 +71,7 @@ async def test_two_wrappers_of_one_storage_share_its_lock_and_wake_its_consumer(
 
 
 async def test_a_wrapper_sees_steps_being_deleted(make_queue):
-    """S10.9: every write of tasks goes through `apply`."""
+    """S10.12: every write of tasks goes through `apply`."""
 
     async def handler(task, context):
         await context.step("first", int)
@@ -91,7 +91,7 @@ async def test_a_wrapper_sees_steps_being_deleted(make_queue):
 
 
 async def test_a_wrapper_can_hide_requests(programs, make_queue):
-    """S10.9: the queue then neither polls nor looks for other processes."""
+    """S10.12: the queue then neither polls nor looks for other processes."""
 
     class Alone(ForwardingStorage):
         capabilities = Capability.ATOMIC
@@ -107,7 +107,7 @@ def declaring(base, capabilities, *arguments):
 
 @pytest.mark.parametrize("base", [(MemoryQueueStorage,), (ForwardingStorage, MemoryQueueStorage())])
 async def test_steps_that_are_not_declared_are_not_used(make_queue, base):
-    """S10.9: they could be stored, but `retry(fresh=True)` could not delete them."""
+    """S10.12: they could be stored, but `retry(fresh=True)` could not delete them."""
 
     async def handler(task, context):
         await context.step("first", int)
@@ -120,7 +120,7 @@ async def test_steps_that_are_not_declared_are_not_used(make_queue, base):
 
 
 async def test_closing_the_inner_storage_stops_the_queue(programs, make_queue):
-    """S10.9, S7.9: the listener is that of the inner storage."""
+    """S10.12, S7.9: the listener is that of the inner storage."""
     async with SqliteQueueStorage(programs.path) as file:
         queue = make_queue(storage=ForwardingStorage(ForwardingStorage(file)))
         await queue.start()
@@ -129,7 +129,7 @@ async def test_closing_the_inner_storage_stops_the_queue(programs, make_queue):
 
 
 def test_a_blocking_queue_opens_and_closes_through_a_wrapper(tmp_path):
-    """S10.9."""
+    """S10.12."""
     file = SqliteQueueStorage(tmp_path / "queue.db")
     queue = BlockingQueue(ForwardingStorage(file))
     queue.register(Work, lambda task, context: task.n + 1)
@@ -203,7 +203,7 @@ async def test_a_failed_read_is_named_whatever_the_adapter_calls_its_functions(m
 
 
 async def test_a_storage_wakes_its_queue_from_any_thread_before_the_next_poll(programs):
-    """S10.10: the clock stands still, so only the listener can bring the task and its request."""
+    """S10.13: the clock stands still, so only the listener can bring the task and its request."""
     consumer, other = await programs.open(), await programs.open()
     consumer.register(Work, succeed)
     other.register(Work)
@@ -221,7 +221,7 @@ async def test_a_storage_wakes_its_queue_from_any_thread_before_the_next_poll(pr
 
 
 async def test_a_wake_up_during_a_poll_brings_another(programs):
-    """S10.10: it may be about a commit that the poll under way has not seen."""
+    """S10.13: it may be about a commit that the poll under way has not seen."""
     consumer, other = await programs.open(), await programs.open()
     other.register(Work)
     await run_all(consumer)
@@ -238,7 +238,7 @@ async def test_a_wake_up_during_a_poll_brings_another(programs):
 
 
 async def test_a_storage_without_a_mailbox_announces_arrivals(make_queue):
-    """S10.10, S19.9."""
+    """S10.13, S19.9."""
     storage = MemoryQueueStorage()
     queue = make_queue(storage=storage)
     await run_all(queue)
