@@ -15,6 +15,8 @@ INTEGRATION_FOLDERS = {
 SLOW_FOLDERS = {Path(__file__).with_name(name) for name in ("architecture", "faults", "soak", "torture")}
 """All their tests have the marker `slow`."""
 
+TIMEOUT = pytest.StashKey()
+
 
 def pytest_addoption(parser):
     parser.addoption(
@@ -39,6 +41,18 @@ def pytest_collection_modifyitems(config, items):
             items=[item for item in items if item.get_closest_marker("integration")]
         )
         items[:] = [item for item in items if not item.get_closest_marker("integration")]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_timeout_set_timer(item, settings):
+    item.stash[TIMEOUT] = settings
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_exception_interact(node):
+    # pytest-timeout stops its timer at a failure, after which a clean-up may wait for a handler for ever.
+    if TIMEOUT in node.stash:
+        node.config.hook.pytest_timeout_set_timer(item=node, settings=node.stash[TIMEOUT])
 
 
 def pytest_collection_finish():
