@@ -120,7 +120,7 @@ async def test_a_caller_near_the_end_of_its_stack(queue):
         return await (enqueue_from(depth - 1) if depth else queue.enqueue(Anything(nested(98))))
 
     accepted, refused = [], 0
-    for depth in range(500, 1000, 10):
+    for depth in range(100, 1000, 10):
         try:
             accepted.append(await enqueue_from(depth))
         except (PayloadError, RecursionError):

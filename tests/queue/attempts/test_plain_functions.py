@@ -27,6 +27,7 @@ from tests.queue.common import (
     run_all,
     settle,
     started,
+    submit,
 )
 from tests.queue.handlers import Threaded, succeed
 from tests.support import Other, Work
@@ -262,3 +263,21 @@ async def test_a_coroutine_that_blocks_the_loop_delays_and_loses_nothing(make_qu
         # A minimal storage cannot say what expires next; the task is then cancelled when it would start.
         assert_task(await queue.get_task(expiring), "cancelled")
         assert [type(event) for event in events if event.task_id == expiring] == [TaskCancelled]
+
+
+async def test_a_coroutine_is_not_started_if_its_plain_wrapper_outlasts_the_timeout(queue, clock, handler):
+    """S5.6."""
+    wrapper = Threaded()
+    handler.released.set()
+
+    def wrap(task, context):
+        wrapper(task, context)
+        return handler(task, context)
+
+    task_id = await submit(queue, wrap, timeout=SECOND)
+    await wrapper.began.wait()
+    clock.advance(SECOND)
+    wrapper.released.set()
+
+    assert_task(await queue.wait(task_id), "failed", error_type="TaskTimeoutError")
+    assert handler.starts == 0

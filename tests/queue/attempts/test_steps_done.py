@@ -10,6 +10,8 @@ from unittest.mock import create_autospec
 import pytest
 
 from durable_queue import MemoryQueueStorage, QueueStorageFailure, StorageError, TaskContext
+from durable_queue.serialization import JsonText
+from durable_queue.storage import StoredStep
 from durable_queue.testing import WRITES, MemoryEffects
 from tests.queue.common import (
     HOUR,
@@ -334,3 +336,31 @@ async def test_a_step_and_its_plain_handler_each_run_an_event_loop(queue):
         return context.call(context.step("a", lambda: asyncio.run(asyncio.sleep(0, 7))))
 
     assert (await outcome(queue, lambda task, context: asyncio.run(main(context)))).result == 7
+
+
+async def test_a_step_that_was_marked_meanwhile_has_the_first_result(queue, storage):
+    """S20.1: the thread of an abandoned attempt may store the step while the next attempt is in it."""
+
+    async def pay(context):
+        task = await storage.get(context.task_id)
+        await storage.save_steps([StoredStep(task.id, task.created_at, "pay", JsonText('"first"'))])
+        return MemoryEffects(storage).done(context, "second")
+
+    async def handler(task, context):
+        return await context.step("pay", pay, context)
+
+    assert_task(await outcome(queue, handler), "completed", result="first")
+
+
+async def test_a_step_cannot_mark_its_effect_twice(queue, storage):
+    async def pay(context):
+        MemoryEffects(storage).done(context, "first")
+        MemoryEffects(storage).done(context, "second")
+
+    async def handler(task, context):
+        await context.step("pay", pay, context)
+
+    task = await outcome(queue, handler)
+
+    assert_task(task, "failed", error_type="TaskStateError")
+    assert "make two steps" in task.last_failure.error

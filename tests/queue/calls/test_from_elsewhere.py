@@ -18,7 +18,19 @@ from durable_queue import (
     TaskStarted,
 )
 from durable_queue.mailbox import Request, Stopwatch
-from tests.queue.common import HOUR, SECOND, TICK, kinds, pass_turns, registered, run_all, started
+from tests.queue.common import (
+    HOUR,
+    SECOND,
+    TICK,
+    assert_task,
+    kinds,
+    pass_turns,
+    registered,
+    run_all,
+    settle,
+    sqlite_only,
+    started,
+)
 from tests.queue.handlers import succeed
 from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute, on_connection, other_connection
@@ -184,3 +196,14 @@ async def test_concurrent_requests_share_their_commits(programs):
         False,
         True,
     ]
+
+
+@sqlite_only
+async def test_a_request_reaches_a_consumer_on_the_same_storage_object(make_queue, handler):
+    """S19.3: without a poll, which would not see it."""
+    consumer, other = make_queue(), make_queue()
+    task_id = await started(consumer, handler)
+    await settle()
+
+    assert await other.cancel(task_id, force=True)
+    assert_task(await consumer.wait(task_id), "cancelled")

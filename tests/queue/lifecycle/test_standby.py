@@ -10,7 +10,7 @@ from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure,
 from durable_queue.testing import crash
 from tests.platforms import removes_open_files
 from tests.queue.common import HOUR, assert_task, in_process, settle, started
-from tests.queue.handlers import succeed
+from tests.queue.handlers import Threaded, succeed
 from tests.queue.two_programs import POLL
 from tests.support import Work
 from tests.waiting import eventually
@@ -135,3 +135,29 @@ async def test_what_a_standby_was_told_counts_after_its_take_over(queue, standby
     clock.advance(HOUR)
     await standby.wait(planned.task_id)
     assert [task.payload["n"] for task in await standby.get_tasks()] == [1, 2]
+
+
+@removes_open_files
+async def test_no_take_over_while_a_thread_from_before_the_lost_lock_runs(programs, clock, monkeypatch):
+    """S19.2: its task would run twice at once."""
+    monkeypatch.setattr("durable_queue_sqlite._file.folder_lock.FolderLock.is_locked", lambda _: False)
+    first, second = await programs.open(standby=True), await programs.open(rerun_interrupted=True)
+    handler = Threaded()
+    task_id = await started(first, handler, rerun_interrupted=True)
+    await settle()
+    await asyncio.to_thread(Path(f"{programs.path}.lock").unlink)
+    await second.start(paused=True)
+    clock.advance(POLL)
+    await eventually(lambda: first.run_state is RunState.STANDBY)
+    await second.stop()
+
+    try:
+        for _ in range(10):
+            clock.advance(POLL)
+            await settle()
+        assert (first.run_state, len(handler.contexts)) == (RunState.STANDBY, 1)
+    finally:
+        handler.released.set()
+    await eventually(lambda: clock.advance(POLL) or first.run_state is RunState.RUNNING)
+    assert_task(await first.wait(task_id), "completed")
+    assert len(handler.contexts) == 2

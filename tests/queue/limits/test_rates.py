@@ -303,3 +303,18 @@ async def test_a_released_dependent_waits_for_the_rate_of_its_key(queue, clock, 
     await queue.start()
     await advance(queue, clock, SECOND)
     assert starts.all == [(0, 1), (1, 2)]
+
+
+@memory_only
+async def test_pruning_old_keys_keeps_the_starts_of_recent_ones(queue, clock, starts, monkeypatch):
+    """S14.3."""
+    monkeypatch.setattr("durable_queue._engine.limits.rates.PRUNE_THRESHOLD", 2)
+    queue.register(Fetch, starts)
+    queue.add_rate_limit("host", RateLimit(1, per=SECOND), key_of=lambda task: task.host)
+    await queue.enqueue(Fetch("a"))
+    await run_all(queue)
+    await advance(queue, clock, SECOND)
+    await queue.enqueue_all([Fetch(host, n) for n in (1, 2) for host in "bca"])
+    await advance(queue, clock, SECOND)
+
+    assert starts.all[1:] == [(n, (host, n)) for n in (1, 2) for host in "bca"]

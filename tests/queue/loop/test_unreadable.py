@@ -200,3 +200,13 @@ async def test_an_unreadable_dependency_in_a_minimal_storage(make_queue, clock):
     assert_task(await queue.get_task(child), "waiting")
     await queue.delete(parents[0])
     assert_task(await queue.wait(child), "completed")
+
+
+async def test_a_task_is_explained_although_the_cause_of_its_end_is_unreadable(queue, path):
+    cause, dependent = await queue.enqueue_chain([Work(1), Work(2)])
+    await queue.cancel(cause)
+    break_record(path, cause)
+
+    explanation = await queue.explain(dependent)
+
+    assert (explanation.reasons[0].task_ids[-1], explanation.cause) == (cause, None)
