@@ -1,4 +1,4 @@
-"""What the clauses say that a queue does, on plain data and by plain loops (S3, S4, S6, S14, S20).
+"""What the clauses say that a queue does, on plain data and by plain loops (S3, S4, S6, S14, S18, S20).
 
 Nothing here is taken from the engine, and nothing is clever: no index, no cascade, no plan. A task is an `Item`, and
 `Oracle.rest` goes over all of them again and again until no clause changes anything any more.
@@ -10,6 +10,7 @@ import copy
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from hashlib import blake2b
 
 import attrs
 
@@ -19,6 +20,9 @@ MOST_INTERRUPTIONS = 3
 
 POSTPONEMENT = RATE_SPAN = timedelta(hours=2)
 RATE = 2
+
+RUN_SEQUENCE = 0
+"""The sequence of every run of a schedule."""
 
 
 class RefusedError(Exception):
@@ -71,6 +75,9 @@ class Item:
         steps_used: the names that this attempt has used.
         reason: the type of the last recorded failure.
         roots: the tasks at the root of the cascade that ended it; several when they ended together.
+        is_run: whether a schedule has made it.
+        every: the interval of the schedule `node.name`, while this is its planned run.
+        written_at: when that planned run was last changed.
     """
 
     id: str
@@ -98,6 +105,9 @@ class Item:
     steps_used: tuple[str, ...] = ()
     reason: str | None = None
     roots: frozenset[str] = frozenset()
+    is_run: bool = False
+    every: timedelta | None = None
+    written_at: datetime | None = None
 
     @property
     def is_active(self) -> bool:
@@ -199,8 +209,41 @@ class Oracle:
         for item in self.items.values():
             if item.place[1] is None:
                 item.place = (item.place[0], sequences[item.id], item.id)
-            assert item.place[1] > last[item.is_from_elsewhere]
-            last[item.is_from_elsewhere] = item.place[1]
+            if not item.is_run:
+                assert item.place[1] > last[item.is_from_elsewhere]
+                last[item.is_from_elsewhere] = item.place[1]
+
+    def schedule(self, node: Node, every: timedelta, task_id: str) -> datetime:
+        """S18.1, S18.2: return the time of the next run; the node has the name of the schedule."""
+        run = self._planned_run(node.name)
+        if run is None:
+            self._add_run(task_id, node, every, due=self.now + every, created=self.now)
+            return self.now + every
+        before = copy.copy(run)
+        keeps_time = run.every == every and not self._is_misplanned(run)
+        run.node, run.every = node, every
+        run.place = (min(run.place[0], self.now), *run.place[1:])
+        self._set_time(run, run.due if keeps_time else self.now + every)
+        if run != before:
+            run.written_at = self.now
+        return run.due
+
+    def unschedule(self, name: str) -> bool:
+        """S18.6."""
+        if run := self._planned_run(name):
+            run.every = None
+            self._cancel([run], force=False)
+        return run is not None
+
+    def replan(self) -> None:
+        """S12.5: a retry or a run that was planned by a clock that was ahead gets its wait from now on."""
+        now = self.now
+        for item in self.items.values():
+            if item.status == "retryScheduled" and item.planned_at and min(item.due, item.planned_at) > now:
+                item.due, item.planned_at = now + max(timedelta(0), item.due - item.planned_at), now
+            if item.every and self._is_misplanned(item):
+                item.place, item.written_at = (now, *item.place[1:]), now
+                self._set_time(item, now + item.every)
 
     def cancel(self, task_id: str, *, force: bool) -> bool:
         """S6.1."""
@@ -218,14 +261,14 @@ class Oracle:
         """S14.7."""
         items = [item for item in self._chosen(task_id, group) if item.is_active and not item.held]
         for item in items:
-            item.held = True
+            item.held, item.written_at = True, self.now
         return len(items)
 
     def release(self, task_id: str | None, group: str | None) -> int:
         """S14.7."""
         items = [item for item in self._chosen(task_id, group) if item.held and item.status != "completed"]
         for item in items:
-            item.held = False
+            item.held, item.written_at = False, self.now
         return sum(item.is_active for item in items)
 
     def retry(
@@ -405,10 +448,14 @@ class Oracle:
                 item.was_set_back = True
                 item.expires = None
 
+    def change_queue(self) -> None:
+        """S1.9, S14.3: forget what only the memory of a queue holds."""
+        self._newest.clear()
+        self._rated_starts.clear()
+
     def crash(self) -> None:
         """S7.2: the process ends, and the next one starts."""
-        self._newest.clear()  # S1.9
-        self._rated_starts.clear()  # S14.3
+        self.change_queue()
         for task_id in self.running:
             item = self.items[task_id]
             item.interruptions += 1
@@ -495,6 +542,7 @@ class Oracle:
         first = min(ready, key=lambda item: (-item.node.priority, item.place))
         if first in self._overdue():
             return self._expire([first])
+        self._plan_next_run(first)
         first.status = "running"
         first.attempts += 1
         first.due = first.reference = None
@@ -503,6 +551,47 @@ class Oracle:
             self._rated_starts.append(self.elapsed)
         self.events.append(("TaskStarted", first.id))
         return True
+
+    def _plan_next_run(self, run: Item) -> None:
+        """S18.1, S18.3, S18.4, S18.6: a planned run that starts or ends is followed by the next."""
+        if run.every is not None:
+            due = run.due + run.every
+            while due <= self.now:
+                due += run.every
+            # No clause gives this id, but it can decide the order.
+            next_id = blake2b(run.id.encode(), digest_size=16).hexdigest()
+            self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
+            self.items[next_id].held, run.every = run.held, None
+
+    def _add_run(
+        self, task_id: str, node: Node, every: timedelta, *, due: datetime, created: datetime
+    ) -> None:
+        self.events.append(("TaskEnqueued", task_id))
+        self.items[task_id] = run = Item(
+            id=task_id,
+            node=node,
+            place=(created, RUN_SEQUENCE, task_id),
+            is_from_elsewhere=False,
+            depends_on=(),
+            status="pending",
+            due=None,
+            expires=None,
+            is_run=True,
+            every=every,
+            written_at=self.now,
+        )
+        self._set_time(run, due)
+
+    @staticmethod
+    def _set_time(run: Item, due: datetime) -> None:
+        run.due, run.expires = due, None if run.node.expires_in is None else due + run.node.expires_in
+
+    def _planned_run(self, name: str) -> Item | None:
+        return next((item for item in self.items.values() if item.every and item.node.name == name), None)
+
+    def _is_misplanned(self, run: Item) -> bool:
+        """S12.5, S18.4: written in the future, and more than an interval away."""
+        return max(run.place[0], run.written_at) > self.now and run.due > self.now + run.every
 
     def _is_within_limits(self, type_: str) -> bool:
         """S14.1, S14.3, S14.5."""
@@ -531,6 +620,7 @@ class Oracle:
             self._end(item, "failed", reason)
 
     def _end(self, item: Item, status: str, reason: str | None = None) -> None:
+        self._plan_next_run(item)
         item.status, item.ended_at = status, self.now
         if status == "completed":
             # Its last failure stays as it is.

@@ -5,7 +5,7 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -18,6 +18,7 @@ from durable_queue import (
     QueueStorage,
     RateLimit,
     RetryPolicy,
+    RunState,
     StorageError,
     StoredTask,
     TaskContext,
@@ -82,8 +83,17 @@ Way = Fault | str | None
 """How a call goes: plainly, into a fault, or `ELSEWHERE`, through a second queue."""
 
 
+class Program(NamedTuple):
+    """A queue with handlers, and what it has opened."""
+
+    opened: AsyncExitStack
+    storage: FlakyStorage
+    queue: DurableQueue
+    events: CollectedEvents
+
+
 class Side:
-    """A consumer and a second queue on its storage, driven from outside, beside their oracle.
+    """A consumer, a second queue and perhaps a standby on one storage, driven from outside, beside their oracle.
 
     Attributes:
         records: what was stored after the last step.
@@ -98,6 +108,7 @@ class Side:
         self.references: defaultdict[str, list[str]] = defaultdict(list)
         self.oracle = Oracle(self.clock.now(), slots=slots, is_prompt=is_prompt)
         self.records: list[StoredTask] = []
+        self.standby: Program | None = None
         self._slots = slots
         self._retention = retention
         self._must_purge = False
@@ -107,39 +118,70 @@ class Side:
         self._at_work: dict[str, asyncio.Queue[Order]] = {}
 
     async def open(self) -> None:
-        """Open the storage and start a queue over it."""
-        self._opened = AsyncExitStack()
-        self._inner = await self._opened.enter_async_context(self._open_storage())
-        self.storage = FlakyStorage(self._inner)
-        self._second: DurableQueue | None = None
-        self.queue = DurableQueue(
-            self.storage,
+        """Open the storage, and make the queue that is to consume it."""
+        self._adopt(await self._open_program(standby=False))
+
+    async def _open_program(self, *, standby: bool) -> Program:
+        opened = AsyncExitStack()
+        storage = FlakyStorage(await opened.enter_async_context(self._open_storage()))
+        queue = DurableQueue(
+            storage,
             clock=self.clock,
             max_concurrent_tasks=self._slots,
             # Tried again at once, so that a fault leaves the time as it was.
             storage_retry_delay=timedelta(0),
             id_generator=self._ids.popleft,
             retention=self._retention,
+            standby=standby,
         )
-        self.queue.register(Work, self._work)
-        self.queue.add_gate("gate", self.gate)
-        self.queue.register(Other, self._work, max_concurrent=1, requires=["gate"])
-        self.queue.register(Anything, self._work, rate_limit=RateLimit(RATE, per=RATE_SPAN))
-        self.events: CollectedEvents = self._opened.enter_context(collect_events(self.queue))
+        queue.register(Work, self._work)
+        queue.add_gate("gate", self.gate)
+        queue.register(Other, self._work, max_concurrent=1, requires=["gate"])
+        queue.register(Anything, self._work, rate_limit=RateLimit(RATE, per=RATE_SPAN))
+        return Program(opened, storage, queue, opened.enter_context(collect_events(queue)))
+
+    def _adopt(self, program: Program) -> None:
+        self._opened, self.storage, self.queue, self.events = program
+        self._second: DurableQueue | None = None
         self._announced_elsewhere: list[tuple[str, str]] = []
         self._seen = 0
         self._is_orderly = True
 
     async def close(self) -> None:
-        """Leave the queue as the end of its process would, and close the storage."""
+        """Leave the consumer as the end of its process would, and close its storage."""
         await crash(self.queue)
         self._at_work.clear()
         await self._opened.aclose()
 
+    async def add_standby(self, *, paused: bool) -> None:
+        """Start a standby beside the consumer."""
+        self.standby, self._is_standby_paused = await self._open_program(standby=True), paused
+        await self.standby.queue.start(paused=paused)
+
+    async def close_standby(self) -> None:
+        """End the standby, if there is one."""
+        if self.standby is not None:
+            await self.standby.queue.close()
+            await self.standby.opened.aclose()
+            self.standby = None
+
+    async def take_over(self, fault: Fault | None) -> None:
+        """S19.1: wait until the standby is the consumer; after a fault it tries again by itself."""
+        announced = _told(self.events[self._seen :])
+        self._adopt(self.standby)
+        self.standby, self._announced_elsewhere = None, announced
+        self.oracle.change_queue()
+        self.oracle.replan()
+        self.oracle.is_paused = self._is_standby_paused
+        self.fail_next(fault)
+        while self.queue.run_state is RunState.STANDBY:
+            self.clock.poll()
+            await settle()
+
     async def start(self, fault: Fault | None) -> None:
         """Start; a fault of the storage in the recovery goes to the caller, who tries again (S7.1)."""
         self.fail_next(fault)
-        self._replan()
+        self.oracle.replan()
         try:
             await self.queue.start()
         except StorageError:
@@ -153,6 +195,7 @@ class Side:
         expect: Callable[[Oracle], Any],
         *,
         ids: Sequence[str] = (),
+        is_enqueue: bool = False,
         way: Way = None,
     ) -> None:
         """Make a public call and hold its answer against the oracle's.
@@ -161,7 +204,8 @@ class Side:
             ask: makes the call.
             expect: has the oracle do the same.
             ids: what the id generator gives meanwhile.
-            way: a fault of its write goes to the caller (S10.3). Without a mailbox a second queue can only enqueue.
+            is_enqueue: whether a second queue can make it without a mailbox.
+            way: a fault of its write goes to the caller (S10.3).
         """
         fault = way if isinstance(way, Fault) else None
         self._ids.extend(ids)
@@ -181,7 +225,7 @@ class Side:
                 self._go_back(before, announced)
         answer: Any
         try:
-            is_possible = ids or self.storage.consumer_mailbox is not None
+            is_possible = is_enqueue or self.storage.consumer_mailbox is not None
             answer = await (self._ask_second(ask) if way == ELSEWHERE and is_possible else ask(self.queue))
         except DurableQueueError as error:
             answer = type(error).__name__
@@ -192,7 +236,7 @@ class Side:
         if self._second is None:
             storage = await self._opened.enter_async_context(self._open_storage())
             self._second = DurableQueue(
-                self.storage if storage is self._inner else storage,
+                self.storage if storage is self.storage.inner else storage,
                 clock=self.clock,
                 id_generator=self._ids.popleft,
             )
@@ -266,19 +310,12 @@ class Side:
         self._is_set_back = self.oracle.now - now > timedelta(hours=1)
         self.oracle.now = now
 
-    def _replan(self) -> None:
-        """S12.5: a retry that was planned by a clock that was ahead gets its wait from now on."""
-        now = self.oracle.now
-        for item in self.oracle.items.values():
-            if item.status == "retryScheduled" and item.planned_at and min(item.due, item.planned_at) > now:
-                item.due, item.planned_at = now + max(timedelta(0), item.due - item.planned_at), now
-
     async def rest(self) -> None:
         """Wait until the queue has nothing left to do, and hold all that it has done against the oracle."""
         if self._is_set_back:
             # The queue notices it when it next wakes up.
             self._is_set_back = False
-            self._replan()
+            self.oracle.replan()
             await self.queue.get_tasks(limit=1)
         await self._until_idle()
         self.storage.clear()
@@ -303,6 +340,9 @@ class Side:
             agree(_starts(announced), _starts(self.oracle.events))
         agree(sorted(self._at_work), sorted(self.oracle.running))
         await self._check_handlers()
+        agree(self.queue.run_state, RunState.PAUSED if self.oracle.is_paused else RunState.RUNNING)
+        if self.standby is not None:
+            agree((self.standby.queue.run_state, _told(self.standby.events)), (RunState.STANDBY, []))
         self._announced_elsewhere.clear()
         self._seen = len(self.events)
         self._is_orderly = True
@@ -411,6 +451,7 @@ def _view_of_item(item: Item, references: Sequence[str]) -> View:
         "asked to stop": item.asked_to_stop,
         "reference": None if item.reference is None else references[item.reference],
         "held": item.held,
+        "schedule": item.every and (item.node.name, item.every),
         "result": item.result,
         "reason": item.reason,
         "roots": item.roots if item.reason == "DependencyFailedError" else None,
@@ -431,6 +472,7 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         "asked to stop": task.cancel_requested,
         "reference": task.hand_off_reference,
         "held": task.held,
+        "schedule": task.schedule and (task.schedule.name, task.schedule.every),
         "result": task.result,
         "reason": _reason(task),
         # One of several that ended together is named.

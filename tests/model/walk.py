@@ -26,10 +26,10 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from durable_queue import DurableQueue, MemoryQueueStorage, QueueStorage, StoredTask, TaskStatus
+from durable_queue import DurableQueue, MemoryQueueStorage, QueueStorage, RetryPolicy, StoredTask, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.model.oracle import REOPENABLE, Item, Node, Oracle
-from tests.model.sides import ELSEWHERE, Fault, Side, Way, agree, graph_of
+from tests.model.sides import ELSEWHERE, TYPES, Fault, Side, Way, agree, graph_of
 from tests.support import ThirteenMethodStorage
 
 T = TypeVar("T")
@@ -37,6 +37,7 @@ T = TypeVar("T")
 HOUR = timedelta(hours=1)
 HOURS = st.integers(1, 3).map(lambda hours: hours * HOUR)
 NAMES = ("n0", "n1", "n2", "n3")
+SCHEDULES = ("s1", "s2")
 
 LONGEST = 20
 """Seconds after which a step that would never end fails."""
@@ -132,6 +133,7 @@ class QueueWalk(RuleBasedStateMachine):
                 flush=True,
             )
         try:
+            self._each(lambda side: side.close_standby())
             self._each(lambda side: side.close())
         finally:
             self._runner.close()
@@ -351,6 +353,38 @@ class QueueWalk(RuleBasedStateMachine):
 
         self._each(report)
 
+    @rule(name=st.sampled_from(SCHEDULES), every=HOURS, wanted=options(), way=ways)
+    def schedule(self, name: str, every: timedelta, wanted: dict[str, Any], way: Way) -> None:
+        """S18.1, S18.2: a new schedule, or a change of one."""
+        node = Node(
+            name=name, **{key: wanted[key] for key in ("type", "priority", "expires_in", "most", "wait")}
+        )
+        task_id = f"t{next(self._numbers)}"
+
+        async def ask(queue: DurableQueue) -> datetime | None:
+            made = await queue.schedule(
+                name,
+                TYPES[node.type](),
+                every=every,
+                priority=node.priority,
+                expires_in=node.expires_in,
+                retry_policy=RetryPolicy.fixed(max_attempts=node.most, delay=node.wait),
+            )
+            return made.next_at
+
+        self._call(ask, lambda oracle: oracle.schedule(node, every, task_id), ids=[task_id], way=way)
+
+    @rule(name=st.sampled_from(SCHEDULES), way=ways)
+    def unschedule(self, name: str, way: Way) -> None:
+        """S18.6."""
+        self._call(lambda queue: queue.unschedule(name), lambda oracle: oracle.unschedule(name), way=way)
+
+    @precondition(lambda self: self.sides["memory"].standby is None)
+    @rule(paused=st.booleans())
+    def add_standby(self, paused: bool) -> None:
+        """S19.1: it does nothing until the consumer stops or crashes."""
+        self._each(lambda side: side.add_standby(paused=paused))
+
     @rule()
     def open_or_close_the_gate(self) -> None:
         """S14.5."""
@@ -384,15 +418,19 @@ class QueueWalk(RuleBasedStateMachine):
 
     @rule(handing_off=st.booleans(), fault=faults)
     def stop_and_start(self, handing_off: bool, fault: Fault | None) -> None:
-        """S7.5: a stop with no grace puts back what runs."""
+        """S7.5: a stop with no grace requeues what runs; the same queue starts again, or the standby takes over."""
 
         async def again(side: Side) -> None:
             if handing_off:
                 await side.begin_hand_offs()
             await side.queue.stop(grace=timedelta(0))
             side.oracle.put_back()
-            side.oracle.is_paused = False
-            await side.start(fault)
+            if side.standby is None:
+                side.oracle.is_paused = False
+                await side.start(fault)
+            else:
+                await side.close()
+                await side.take_over(fault)
 
         self._each(again)
 
@@ -402,10 +440,13 @@ class QueueWalk(RuleBasedStateMachine):
 
         async def again(side: Side) -> None:
             await side.close()
-            await side.open()
             side.oracle.crash()
-            side.oracle.is_paused = False
-            await side.start(fault)
+            if side.standby is None:
+                await side.open()
+                side.oracle.is_paused = False
+                await side.start(fault)
+            else:
+                await side.take_over(fault)
 
         self._each(again)
 
@@ -434,18 +475,14 @@ class QueueWalk(RuleBasedStateMachine):
             lambda queue: queue.enqueue_graph(graph_of(nodes)),
             lambda oracle: oracle.enqueue(nodes, ids, elsewhere=way == ELSEWHERE),
             ids=ids,
+            is_enqueue=True,
             way=way,
         )
 
     def _call(
-        self,
-        ask: Callable[[DurableQueue], Awaitable[Any]],
-        expect: Callable[[Oracle], Any],
-        *,
-        ids: Sequence[str] = (),
-        way: Way,
+        self, ask: Callable[[DurableQueue], Awaitable[Any]], expect: Callable[[Oracle], Any], **how: Any
     ) -> None:
-        self._each(lambda side: side.call(ask, expect, ids=ids, way=way))
+        self._each(lambda side: side.call(ask, expect, **how))
 
     def _move(self, now: datetime, *, passing: bool, fault: Fault | None) -> None:
         async def move(side: Side) -> None:
