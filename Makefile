@@ -29,7 +29,7 @@ AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all test-windows system-packages lint types check docs build torture soak bench audit clean
+.PHONY: help run test test-all coverage test-windows system-packages lint types check docs build torture soak bench audit clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -44,6 +44,13 @@ test: $(TEST_READY) ## Test queue, storages, contract and command; needs only Py
 
 test-all: $(DEV_READY) $(if $(TESTS),,system-packages) ## Run all tests; installs or names the system packages
 	$(PYTEST) $(TESTS)
+
+# Not a part of `check`: the tests take several times as long. Some of them: `make coverage TESTS=tests/core`.
+# The report is made also if a test fails, as one that depends on speed may under measurement.
+coverage: $(DEV_READY) $(if $(TESTS),,system-packages) ## Measure branch coverage of all tests; pages in build/coverage/html
+	rm -rf build/coverage
+	$(BIN)/coverage run -m pytest --numprocesses $(WORKERS) --dist loadfile $(TESTS); status=$$?; \
+		$(BIN)/coverage combine --quiet && $(BIN)/coverage html --quiet && $(BIN)/coverage report && exit $$status
 
 test-windows: ## Run the demo and the core of the suite with a Windows Python under Wine
 	@PYTHON="$(PYTHON)" .ci/windows $(TESTS)
