@@ -240,8 +240,8 @@ def test_names_that_the_terminal_cannot_show(bench):
 def test_the_package_does_not_load_the_command():
     """`import durable_queue` loads nothing of the command, nor what only the command needs."""
     code = (
-        "import sys, durable_queue; "
-        "print([name for name in sys.modules if '_command' in name or name in ('argparse', 'tomllib', 'aiosqlite')])"
+        "import sys; before = set(sys.modules); import durable_queue; loaded = sys.modules.keys() - before; "
+        "print([name for name in loaded if '_command' in name or name in ('argparse', 'tomllib', 'aiosqlite')])"
     )
     assert run_python(code) == "[]\n"
 
