@@ -330,7 +330,7 @@ class DurableQueue:
         """Limit how often tasks of several types start, in total or per key.
 
         Every attempt counts. A task that has to wait keeps its place, and other types are not held up by it. Within a
-        type, at most 500 tasks whose keys have to wait are skipped to find one that can start.
+        type, a claim looks past at least 500 tasks whose keys have to wait; a task behind more may wait with them.
 
         Args:
             name: its name in explanations.
