@@ -32,10 +32,8 @@ answers: ContextVar[Sequence[Request]] = ContextVar("durable_queue_answers", def
 is_borrowing = ContextVar("durable_queue_is_borrowing", default=False)
 """True inside an `acquire_consumer` that stands for `borrow_consumer`."""
 
-_MEMORY = "MemoryQueueStorage"
-_RELEASED = frozenset(
-    {"QueueStorage", "FlakyStorage", _MEMORY, "ReadOnlySqliteStorage", "SqliteQueueStorage"}
-)
+_MEMORY, _FLAKY = "MemoryQueueStorage", "FlakyStorage"
+_RELEASED = frozenset({"QueueStorage", _FLAKY, _MEMORY, "ReadOnlySqliteStorage", "SqliteQueueStorage"})
 """Our classes that had subclasses before they declared anything."""
 
 _INFERRED_FROM = {
@@ -46,55 +44,21 @@ _INFERRED_FROM = {
 
 
 class _Inferred:
-    """What is known of a class that declares no capabilities, below one of the `_RELEASED` classes."""
+    """An attribute of an earlier class. Not a property, so that an instance can have its own of that name."""
 
-    def __init__(self, cls: type, base: type) -> None:
-        below = cls.__mro__[: cls.__mro__.index(base)]
-        self.base = base
-        self.overridden = {name for one in below for name in vars(one)}
-        self._added = Capability.NONE
-        for name in self.overridden & _INFERRED_FROM.keys():
-            self._added |= _INFERRED_FROM[name]
-        # A class that overrides only `get_ready` would be bypassed by the `read_ahead` that it inherits.
-        nearest = next((vars(one) for one in below if vars(one).keys() & {"read_ahead", "get_ready"}), None)
-        self._reads_ahead = None if nearest is None else "read_ahead" in nearest
+    def __init__(self, infer: Callable[[Any, type], object], base: type) -> None:
+        self._infer, self._base = infer, base
 
-    def capabilities(self, storage: Any) -> Capability:
-        found = self.inherited(storage) & ~(Capability.ATOMIC | Capability.READ_AHEAD | Capability.REQUESTS)
-        for capability, has_it in (
-            (self._added, True),
-            (Capability.ATOMIC, storage.atomic),
-            (Capability.READ_AHEAD, storage.reads_ahead),
-            (Capability.REQUESTS, storage.consumer_mailbox is not None),
-        ):
-            if has_it:
-                found |= capability
-        return found
-
-    def inherited(self, storage: Any) -> Capability:
-        declared = vars(self.base)["capabilities"]
-        return cast(Capability, declared.__get__(storage) if isinstance(declared, property) else declared)
-
-    def reads_ahead(self, storage: Any) -> bool:
-        if self._reads_ahead is None:
-            return Capability.READ_AHEAD in self.inherited(storage)
-        return self._reads_ahead
-
-
-class _InferredCapabilities:
-    """`capabilities` of such a class. Not a property, so that an instance can still declare its own."""
-
-    def __get__(self, storage: Any, owner: Any) -> Any:
-        return self if storage is None else owner._inferred.capabilities(storage)  # noqa: SLF001 - of this module
+    def __get__(self, storage: Any, owner: type) -> Any:
+        return self if storage is None else self._infer(storage, self._base)
 
 
 class _Atomic:
     """`atomic` of a storage that does not set it; earlier programs read it from the class too."""
 
     def __get__(self, storage: Any, owner: Any) -> bool:
-        inferred = owner._inferred  # noqa: SLF001 - of this module
         if storage is None:
-            declared = (inferred.base if inferred else owner).capabilities
+            declared = (owner._released_base or owner).capabilities  # noqa: SLF001 - of this module
             return not isinstance(declared, Capability) or Capability.ATOMIC in declared
         return Capability.ATOMIC in declared_by(storage)
 
@@ -106,25 +70,24 @@ class EarlierNames:
     consumed_by: weakref.ref[Any] | None = None
     """Holds `consumer_listener`, so that wrappers which forward this name forward the listener."""
 
-    _inferred: ClassVar[_Inferred | None] = None
+    _released_base: ClassVar[type | None] = None
+    """The one of `_RELEASED` that this class derives from, unless a class in between declares capabilities."""
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        base = next(one for one in cls.__mro__ if _declares(one))
-        is_earlier = (
-            base is not cls and base.__name__ in _RELEASED and base.__module__.startswith("durable_queue")
-        )
-        cls._inferred = _Inferred(cls, base) if is_earlier else None
-        if cls._inferred and isinstance(
-            cast(Any, cls).capabilities, (Capability, property, _InferredCapabilities)
-        ):
-            cast(Any, cls).capabilities = _InferredCapabilities()
+        base = next(filter(_declares, cls.__mro__))
+        is_earlier = base is not cls and _is_ours(base) and base.__name__ in _RELEASED
+        cls._released_base = base if is_earlier else None
+        if is_earlier:
+            for name, infer in ("capabilities", _infer_capabilities), ("identity", _infer_identity):
+                if _is_ours(_definer(cls, name)):
+                    setattr(cls, name, _Inferred(infer, base))
 
     @property
     def reads_ahead(self) -> bool:
         """Whether it has `Capability.READ_AHEAD`."""
-        inferred = _inference_for(self)
-        return inferred.reads_ahead(self) if inferred else Capability.READ_AHEAD in capabilities_of(self)
+        base = _earlier_base(self)
+        return _reads_ahead(self, base) if base else Capability.READ_AHEAD in capabilities_of(self)
 
     def end_claim(self: Any, *, stays_open: bool = False) -> Callable[[], bool] | None:
         """The earlier name of `notify_lock_lost`."""
@@ -134,33 +97,83 @@ class EarlierNames:
         """Do what `apply` does with a `ForgetSteps` for each id."""
         if Capability.STEPS not in declared_by(self):
             raise NotImplementedError("this storage keeps no steps")
-        inferred = _inference_for(self)
-        base: Any = inferred.base if inferred else type(self)
-        if inferred and base.__name__ == _MEMORY:
+        base: Any = _earlier_base(self)
+        if base and base.__name__ == _MEMORY:
             # Its subclasses have seen these changes in `apply`, and those of the others have not.
             await self.apply(changes)
             changes = ()
-        await base.apply(self, [*changes, *map(ForgetSteps, task_ids)])
+        await (base or type(self)).apply(self, [*changes, *map(ForgetSteps, task_ids)])
+
+
+def _is_ours(cls: type) -> bool:
+    return cls.__module__.partition(".")[0] in ("durable_queue", "durable_queue_sqlite")
 
 
 def _declares(cls: type) -> bool:
-    return isinstance(vars(cls).get("capabilities"), (Capability, property))
+    # Somebody else's property may return anything; `_earlier_base` asks it.
+    found = vars(cls).get("capabilities")
+    return isinstance(found, Capability) or (isinstance(found, property) and _is_ours(cls))
 
 
-def _inference_for(storage: Any) -> _Inferred | None:
-    inferred: _Inferred | None = storage._inferred  # noqa: SLF001 - of this module
-    return None if inferred is None or isinstance(vars(storage).get("capabilities"), Capability) else inferred
+def _definer(cls: type, *names: str) -> type:
+    return next(one for one in cls.__mro__ if not vars(one).keys().isdisjoint(names))
 
 
-def _overrides(storage: Any, *names: str) -> bool:
-    inferred = _inference_for(storage)
-    return inferred is not None and not inferred.overridden.isdisjoint(names)
+def _earlier_base(storage: Any) -> type | None:
+    """Return the released class that an earlier storage derives from; None for one that declares capabilities."""
+    base: type | None = storage._released_base  # noqa: SLF001 - of this module
+    if base is None or isinstance(vars(storage).get("capabilities", type(storage).capabilities), _Inferred):
+        return base
+    return None if isinstance(storage.capabilities, Capability) else base
+
+
+def _overrides(storage: Any, base: type, *names: str) -> bool:
+    # Not decided when the class is made: a decorator or `__init__` may add methods later.
+    return any(name in vars(storage) or _definer(type(storage), name) not in base.__mro__ for name in names)
+
+
+def _inherited(storage: Any, base: type) -> Capability:
+    declared = vars(base)["capabilities"]
+    return cast(Capability, declared.__get__(storage) if isinstance(declared, property) else declared)
+
+
+def _reads_ahead(storage: Any, base: type) -> bool:
+    # A class that overrides only `get_ready` would be bypassed by the `read_ahead` that it inherits.
+    nearest = _definer(type(storage), "read_ahead", "get_ready")
+    if nearest in base.__mro__:
+        return Capability.READ_AHEAD in _inherited(storage, base)
+    return "read_ahead" in vars(nearest)
+
+
+def _infer_capabilities(storage: Any, base: type) -> Capability:
+    found = _inherited(storage, base)
+    for name, capability in _INFERRED_FROM.items():
+        if _overrides(storage, base, name):
+            found |= capability
+    is_atomic = storage.atomic if _overrides(storage, base, "atomic") else Capability.ATOMIC in found
+    reads = storage.reads_ahead if _overrides(storage, base, "reads_ahead") else _reads_ahead(storage, base)
+    for capability, has_it in (
+        (Capability.ATOMIC, is_atomic),
+        (Capability.READ_AHEAD, reads),
+        (Capability.REQUESTS, storage.consumer_mailbox is not None),
+    ):
+        found = found | capability if has_it else found & ~capability
+    return found
+
+
+def _infer_identity(storage: Any, base: type) -> str | None:
+    if base.__name__ == _FLAKY:
+        return identity_of(storage.inner)
+    with suppress(AttributeError, OSError, TypeError):
+        path = Path(storage.path).resolve()
+        return f"{socket.gethostname()} {path} {path.stat().st_ino}"
+    return None
 
 
 def declared_by(storage: Any) -> Capability:
     """Return the capabilities that a storage declares or inherits, without the inferred ones."""
-    inferred = _inference_for(storage)
-    return inferred.inherited(storage) if inferred else capabilities_of(storage)
+    base = _earlier_base(storage)
+    return _inherited(storage, base) if base else capabilities_of(storage)
 
 
 def capabilities_of(storage: Any) -> Capability:
@@ -169,30 +182,28 @@ def capabilities_of(storage: Any) -> Capability:
     if isinstance(found, Capability):
         return found
     is_misspelt = isinstance(found, Collection) and any(isinstance(one, Capability) for one in found)
-    if is_misspelt or (inferred := _inference_for(storage)) is None:
+    if is_misspelt or (base := _earlier_base(storage)) is None:
         raise TypeError(
             f"{type(storage).__name__}.capabilities must be a Capability, not {type(found).__name__}; "
             "write Capability.ATOMIC | Capability.STEPS, or Capability.NONE"
         )
-    return inferred.capabilities(storage)
+    return _infer_capabilities(storage, base)
 
 
 def identity_of(storage: Any) -> str | None:
-    """Return `identity`; an earlier adapter could name its file in `path`."""
-    inferred = _inference_for(storage)
-    # A subclass of the memory storage may keep its records in a file, beyond the life of the object.
-    is_inherited = inferred and inferred.base.__name__ == _MEMORY and "identity" not in inferred.overridden
-    if isinstance(storage.identity, str) and not is_inherited:
-        return storage.identity
-    with suppress(AttributeError, OSError, TypeError):
-        path = Path(storage.path).resolve()
-        return f"{socket.gethostname()} {path} {path.stat().st_ino}"
-    return None
+    """Return `identity`. An earlier adapter names its file in `path`; its own `identity` may be a login."""
+    base = _earlier_base(storage)
+    return _infer_identity(storage, base) if base else cast("str | None", storage.identity)
+
+
+def _needs_translation(storage: Any, *names: str) -> bool:
+    base = _earlier_base(storage)
+    return base is not None and _overrides(storage, base, *names)
 
 
 async def apply(storage: Any, changes: Sequence[Any]) -> Any:
     """Call `apply` with changes of any kind."""
-    is_earlier = _overrides(storage, "apply", "forget_steps")
+    is_earlier = _needs_translation(storage, "apply", "forget_steps")
     if not is_earlier or not any(isinstance(change, (Answer, ForgetSteps)) for change in changes):
         return await storage.apply(changes)
     of_tasks = [change for change in changes if not isinstance(change, (Answer, ForgetSteps))]
@@ -206,7 +217,7 @@ async def apply(storage: Any, changes: Sequence[Any]) -> Any:
 
 async def borrow_consumer(storage: Any) -> None:
     """Call `borrow_consumer`."""
-    if not _overrides(storage, "acquire_consumer"):
+    if not _needs_translation(storage, "acquire_consumer"):
         await storage.borrow_consumer()
         return
     token = is_borrowing.set(True)

@@ -36,7 +36,8 @@ class QueueStorage(EarlierNames, ABC):
     Attributes:
         capabilities: what the queue may rely on; see `Capability`.
         identity: names the store: the same for every object that has it open, and for no other store. With None, a
-            Dask cluster keeps the results that a crash has orphaned a little longer.
+            Dask cluster keeps the results that a crash has orphaned a little longer. It counts only where
+            `capabilities` is declared too.
         consumer_mailbox: with `Capability.REQUESTS`, carries calls from other processes; without it they raise
             QueueInUseError.
     """
@@ -137,8 +138,8 @@ class QueueStorage(EarlierNames, ABC):
         Raises:
             TaskAlreadyExistsError: a `Save` found another record under its id.
             TaskNotFoundError: an `Update` found none.
-            WriteConflictError: the `preconditions` of a change do not hold. An atomic storage that several queues write
-                to should check them in its transaction; the default does not.
+            WriteConflictError: the `preconditions` of a change do not hold. With `Capability.ATOMIC` they are
+                checked in the transaction; the default does not check them.
         """
         saved: list[str] = []
         try:
@@ -342,8 +343,7 @@ class QueueStorage(EarlierNames, ABC):
     async def get_held_ids(self, error_type: str) -> Collection[str]:
         """Return the ids of the active held records whose last failure is of a type, each once, in any order.
 
-        The queue calls this at start to find parked tasks. Naming other held ones is
-        correct and only slower.
+        The queue calls this at start to find parked tasks. Naming other held ones is correct and only slower.
         """
         return [
             task.id
