@@ -1,4 +1,4 @@
-"""The storage contract as tests: what every adapter must do, checked by area.
+"""The storage contract as tests: what every adapter must do, then one part for each capability.
 
 An adapter author subclasses `QueueStorageContract` in a test module and overrides one fixture:
 
@@ -12,73 +12,70 @@ An adapter author subclasses `QueueStorageContract` in a test module and overrid
 Each test names the clauses of ``docs/reference/storage-contract.md`` that it checks.
 """
 
+# ruff: noqa: E402 - the parts are imported after their registration
+
 import pytest
 
-# Before the areas are imported: an adapter's author sees the values that differ only if their asserts are rewritten.
+# An adapter's author sees the values that differ only if the asserts are rewritten.
 pytest.register_assert_rewrite(
-    "contract_tests._ahead",
-    "contract_tests._apply",
-    "contract_tests._concurrency",
-    "contract_tests._consumer",
-    "contract_tests._dependents",
-    "contract_tests._durability",
-    "contract_tests._expiry",
-    "contract_tests._keys",
-    "contract_tests._mailbox",
-    "contract_tests._matching",
-    "contract_tests._paging",
-    "contract_tests._queries",
-    "contract_tests._readiness",
-    "contract_tests._records",
-    "contract_tests._steps",
-    "contract_tests._unreadable",
-    "contract_tests._walk",
+    "contract_tests._capabilities", "contract_tests._methods", "contract_tests._walk"
 )
 
-from contract_tests._ahead import AheadArea  # noqa: E402 - after the registration above
-from contract_tests._apply import ApplyArea  # noqa: E402
-from contract_tests._base import Damage, LoseClaim, OpenStorage, make_task  # noqa: E402
-from contract_tests._concurrency import ConcurrencyArea  # noqa: E402
-from contract_tests._consumer import ConsumerArea  # noqa: E402
-from contract_tests._dependents import DependentsArea  # noqa: E402
-from contract_tests._durability import DurabilityArea  # noqa: E402
-from contract_tests._expiry import ExpiryArea  # noqa: E402
-from contract_tests._keys import KeysArea  # noqa: E402
-from contract_tests._mailbox import MailboxArea  # noqa: E402
-from contract_tests._matching import MatchingArea  # noqa: E402
-from contract_tests._paging import PagingArea  # noqa: E402
-from contract_tests._queries import QueriesArea  # noqa: E402
-from contract_tests._readiness import ReadinessArea  # noqa: E402
-from contract_tests._records import RecordsArea  # noqa: E402
-from contract_tests._steps import StepsArea  # noqa: E402
-from contract_tests._unreadable import UnreadableArea  # noqa: E402
-from contract_tests._walk import WalkArea  # noqa: E402
+from contract_tests._base import Damage, LoseClaim, OpenStorage, WriteMarker, make_task
+from contract_tests._capabilities.atomic import AtomicArea
+from contract_tests._capabilities.declarations import DeclarationsArea
+from contract_tests._capabilities.markers import MarkersArea
+from contract_tests._capabilities.read_ahead import AheadArea
+from contract_tests._capabilities.requests import MailboxArea
+from contract_tests._capabilities.shared import SharedArea
+from contract_tests._capabilities.steps import StepsArea
+from contract_tests._methods.apply import ApplyArea
+from contract_tests._methods.concurrency import ConcurrencyArea
+from contract_tests._methods.consumer import ConsumerArea
+from contract_tests._methods.dependents import DependentsArea
+from contract_tests._methods.durability import DurabilityArea
+from contract_tests._methods.expiry import ExpiryArea
+from contract_tests._methods.keys import KeysArea
+from contract_tests._methods.matching import MatchingArea
+from contract_tests._methods.paging import PagingArea
+from contract_tests._methods.queries import QueriesArea
+from contract_tests._methods.readiness import ReadinessArea
+from contract_tests._methods.records import RecordsArea
+from contract_tests._methods.unreadable import UnreadableArea
+from contract_tests._walk import WalkArea
 
-__all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "make_task"]
+__all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteMarker", "make_task"]
 
 
-# Pytest runs the tests of the last base first: simple ones lead, and the random walk ends what they leave open.
+# Pytest runs the tests of the last base first, so read this list from the bottom.
 class QueueStorageContract(
     WalkArea,
+    # The capabilities
     MailboxArea,
+    SharedArea,
+    StepsArea,
+    MarkersArea,
+    AheadArea,
+    AtomicArea,
+    DeclarationsArea,
+    # The thirteen methods and the defaults
     UnreadableArea,
     ConsumerArea,
     DurabilityArea,
     ConcurrencyArea,
     ApplyArea,
     ExpiryArea,
+    MatchingArea,
     DependentsArea,
     KeysArea,
-    AheadArea,
     ReadinessArea,
-    MatchingArea,
-    StepsArea,
     PagingArea,
     QueriesArea,
     RecordsArea,
 ):
     """Every test of the contract. Subclass it under a name that begins with ``Test`` and override `open_storage`.
 
-    The flags `durable`, `answers_expiry`, `claims_whole_store` and the fixtures `damage` and `lose_claim` widen what is
-    checked; what they leave out is skipped with a sentence.
+    The tests of a `Capability` run when the storage declares it. The flags `durable`, `answers_expiry` and
+    `claims_whole_store`, and the fixtures `damage`, `lose_claim` and `write_marker`, widen what is checked. What is
+    left out is skipped with a sentence.
     """

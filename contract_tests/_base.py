@@ -1,8 +1,8 @@
-"""What the areas of the contract share: the fixtures an adapter overrides, its flags, and records to store."""
+"""What the parts of the contract share: the fixtures an adapter overrides, its flags, and records to store."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime, timedelta
 from itertools import takewhile, zip_longest
@@ -21,11 +21,13 @@ from durable_queue import (
     TaskFailure,
     TaskStatus,
 )
-from durable_queue.storage import Survey
+from durable_queue.serialization import JsonText
+from durable_queue.storage import Capability, ExternalChanges, ForwardingStorage, StorageListener, Survey
 
 OpenStorage: TypeAlias = Callable[[], AbstractAsyncContextManager[QueueStorage]]
 Damage: TypeAlias = Callable[[str], Awaitable[None]]
 LoseClaim: TypeAlias = Callable[[QueueStorage], Awaitable[None]]
+WriteMarker: TypeAlias = Callable[[QueueStorage, StoredTask, JsonText | None], Awaitable[None]]
 
 T0 = datetime(2026, 3, 1, 12, 0, 0, 500_000, tzinfo=UTC)
 TICK = timedelta(microseconds=1)
@@ -57,10 +59,10 @@ NASTY = (
     "x" * 1_000,
     "👾" * 1_000,
 )
-"""Texts that an adapter may meet as an id, a type, a key or a group; no two of them are equal."""
+"""Strings that an adapter may meet as an id, a type, a key or a group; no two of them are equal."""
 
 LOOKALIKES = ("Key", "key", "KEY", "key ", "ke_", "ke%", "\uff4b\uff45\uff59")
-"""Texts that are equal only to those who fold, trim or match patterns."""
+"""Strings that are equal only after case folding, trimming, normalizing or pattern matching."""
 
 
 class ContractBase:
@@ -69,7 +71,7 @@ class ContractBase:
     Attributes:
         durable: what was acknowledged is there when the store is opened again.
         answers_expiry: `get_expired` and `get_next_expiry_at` answer exactly, instead of nothing.
-        claims_whole_store: a consumer's claim also holds against other objects over the same store.
+        claims_whole_store: the consumer lock also holds against other objects over the same store.
         walk_examples: how many random walks are compared with the reference storage.
         walk_steps: how many steps each of them takes at most.
     """
@@ -101,11 +103,64 @@ class ContractBase:
 
     @pytest.fixture
     def lose_claim(self) -> LoseClaim | None:
-        """Return an async function that takes its consumer claim from an open storage object, or None.
+        """Return an async function that takes the consumer lock from an open storage object, or None.
 
-        It does what can happen to the claim while its process lives, such as ending the connection that holds it.
+        It does what can happen to the lock while its process lives, such as ending the connection that holds it.
         """
         return None
+
+    @pytest.fixture
+    def write_marker(self) -> WriteMarker | None:
+        """Return an async function that marks the effect of a stored task as done, or None.
+
+        It is given the open storage object, the task and the result, and commits the marker as a handler would.
+        """
+        return None
+
+
+class Listener(StorageListener):
+    """Stands for the queue that consumes a storage. The storage holds it weakly, so keep it in a variable.
+
+    Attributes:
+        losses: how often `lock_lost` was called.
+        announced: what was passed to `announce`.
+    """
+
+    def __init__(self, storage: QueueStorage) -> None:
+        self.losses = 0
+        self.announced: list[ExternalChanges] = []
+        storage.consumer_listener = self
+
+    def wake(self, waiting: Collection[str] = ()) -> None:
+        pass
+
+    def announce(self, changes: ExternalChanges) -> None:
+        self.announced.append(changes)
+
+    def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:  # noqa: ARG002 - either is allowed
+        self.losses += 1
+        return lambda: False
+
+
+def capabilities_of(storage: QueueStorage) -> Capability:
+    """Return the capabilities of a storage as the queue sees them."""
+    return ForwardingStorage(storage).capabilities
+
+
+_WITHOUT = {
+    Capability.ATOMIC: "a crash can leave a part of a transaction",
+    Capability.READ_AHEAD: "the queue calls get_ready instead",
+    Capability.MARKERS: "handlers cannot mark an effect as done",
+    Capability.STEPS: "context.step raises",
+    Capability.SHARED: "the queue does not look for the writes of other connections",
+    Capability.REQUESTS: "beside a consumer, other processes only read and enqueue",
+}
+
+
+def needs(storage: QueueStorage, capability: Capability) -> None:
+    """Skip the test unless the storage has a capability."""
+    if capability not in capabilities_of(storage):
+        pytest.skip(f"this adapter does not declare Capability.{capability.name}: {_WITHOUT[capability]}")
 
 
 def make_task(id: str = "task", **fields: Any) -> StoredTask:

@@ -1,4 +1,4 @@
-"""Area: random sequences of calls, compared with the reference storage after every step (C1.9)."""
+"""Random sequences of calls, compared with the reference storage after every step (C1.9)."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from contract_tests._base import (
     TICK,
     ContractBase,
     OpenStorage,
+    capabilities_of,
     first_difference,
     make_task,
     tasks_of,
@@ -35,7 +36,7 @@ from durable_queue import (
     Update,
 )
 from durable_queue.changes import TaskChange
-from durable_queue.storage import Survey
+from durable_queue.storage import Capability, Survey
 
 IDS = ("a", "b", "c", "d", "e", "f")
 KEYS = ("k1", "k2")
@@ -45,7 +46,7 @@ PLACES = (make_task("b", created_at=T0, sequence=1), make_task("cc", created_at=
 
 SINGLE = ("save", "update", "delete")
 
-MOST_REPEATS = 150
+MAX_REPEATS = 150
 """How often a walk that has failed is repeated to shorten it."""
 
 
@@ -53,14 +54,14 @@ MOST_REPEATS = 150
 class Step:
     """One step of a walk: `save`, `update`, `delete`, `apply`, `ask` at another time, or `reopen`."""
 
-    verb: str
+    action: str
     changes: tuple[TaskChange, ...] = ()
     now: datetime | None = None
 
     def __str__(self) -> str:
-        if self.verb in SINGLE:
+        if self.action in SINGLE:
             return _text(self.changes[0])
-        return f"{self.verb} {self.now or ', '.join(map(_text, self.changes))}".rstrip()
+        return f"{self.action} {self.now or ', '.join(map(_text, self.changes))}".rstrip()
 
 
 def _text(change: TaskChange) -> str:
@@ -98,24 +99,24 @@ def _draw_task(random: Random) -> StoredTask:
     )
 
 
-def _draw_change(random: Random, verb: str) -> TaskChange:
-    if verb == "delete":
+def _draw_change(random: Random, action: str) -> TaskChange:
+    if action == "delete":
         return Delete(random.choice(IDS))
-    return Save(_draw_task(random)) if verb == "save" else Update(_draw_task(random))
+    return Save(_draw_task(random)) if action == "save" else Update(_draw_task(random))
 
 
 def _draw_step(random: Random, *, durable: bool) -> Step:
-    verb = random.choice((*SINGLE, "save", "update", "apply", "ask", *(["reopen"] if durable else [])))
-    if verb == "apply":
+    action = random.choice((*SINGLE, "save", "update", "apply", "ask", *(["reopen"] if durable else [])))
+    if action == "apply":
         changes = [_draw_change(random, random.choice(SINGLE)) for _ in range(random.randrange(6))]
-        return Step(verb, tuple(changes))
-    if verb in SINGLE:
-        return Step(verb, (_draw_change(random, verb),))
-    return Step(verb, now=random.choice(INSTANTS) if verb == "ask" else None)
+        return Step(action, tuple(changes))
+    if action in SINGLE:
+        return Step(action, (_draw_change(random, action),))
+    return Step(action, now=random.choice(INSTANTS) if action == "ask" else None)
 
 
 class Walk:
-    """Does the same to an adapter and to the reference, and asks both the same questions.
+    """Does the same to an adapter and to the reference, and asks both the same queries.
 
     Attributes:
         taken: how many steps were begun.
@@ -144,7 +145,7 @@ class Walk:
         """Take steps up to the next `reopen`; return whether none is left."""
         for step in steps:
             self.taken += 1
-            if step.verb == "reopen":
+            if step.action == "reopen":
                 return False
             if step.now is not None:
                 self._now = step.now
@@ -156,7 +157,7 @@ class Walk:
     async def _change(self, storage: QueueStorage, step: Step) -> None:
         found = await _outcome(storage, step)
         assert found == await _outcome(self._model, step)
-        if found is not None and step.verb == "apply" and not storage.atomic:
+        if found is not None and step.action == "apply" and Capability.ATOMIC not in capabilities_of(storage):
             # How far a list got that failed is not promised where it is not atomic.
             self._model = MemoryQueueStorage()
             await self._model.apply([Save(task) for task in await storage.get_all()])
@@ -165,8 +166,8 @@ class Walk:
         """Compare every answer."""
         found = await _ask(storage, self._now)
         expected = await _ask(self._model, self._now)
-        for question, answer in expected.items():
-            assert found[question] == answer, first_difference(found[question], answer, question)
+        for query, answer in expected.items():
+            assert found[query] == answer, first_difference(found[query], answer, query)
         await self._compare_allowances(storage)
 
     async def _compare_allowances(self, storage: QueueStorage) -> None:
@@ -177,7 +178,7 @@ class Walk:
                 expected = await self._model.get_ready(self._now, limit, types=types)
                 assert found == expected[: len(found)]
                 assert bool(found) == bool(expected)
-            if storage.reads_ahead:
+            if Capability.READ_AHEAD in capabilities_of(storage):
                 await self._compare_heads(storage, limit)
             late = await storage.get_expired(self._now, limit)
             all_late = await self._model.get_expired(self._now, 100)
@@ -214,9 +215,9 @@ def can_be_claimed(task: StoredTask) -> bool:
 
 async def _outcome(storage: QueueStorage, step: Step) -> tuple[type[Exception], str] | None:
     try:
-        if step.verb == "apply":
+        if step.action == "apply":
             await storage.apply(step.changes)
-        for change in step.changes if step.verb != "apply" else ():
+        for change in step.changes if step.action != "apply" else ():
             if isinstance(change, Delete):
                 await storage.delete(change.task_id)
             else:
@@ -231,8 +232,8 @@ async def _survey(storage: QueueStorage, now: datetime) -> Survey:
 
 
 async def _ask(storage: QueueStorage, now: datetime) -> dict[str, Any]:
-    """Ask, all at the same time, the questions that have one right answer."""
-    questions: dict[str, Awaitable[Any]] = {
+    """Ask, all at the same time, the queries that have one right answer."""
+    queries: dict[str, Awaitable[Any]] = {
         "all": storage.get_all(),
         "pending": storage.get_pending(),
         "next ready": storage.get_next_ready(now),
@@ -243,24 +244,24 @@ async def _ask(storage: QueueStorage, now: datetime) -> dict[str, Any]:
         "many": storage.get_many([*IDS, "nobody"]),
     }
     for status in EVERY_STATUS:
-        questions[f"status {status.value}"] = storage.get_by_status(status)
-        questions[f"status {status.value}, limit"] = storage.get_by_status(status, limit=2)
+        queries[f"status {status.value}"] = storage.get_by_status(status)
+        queries[f"status {status.value}, limit"] = storage.get_by_status(status, limit=2)
         for number, place in enumerate(PLACES):
-            questions[f"status {status.value}, after {number}"] = storage.get_by_status(
+            queries[f"status {status.value}, after {number}"] = storage.get_by_status(
                 status, limit=3, after=place
             )
-        questions[f"status {status.value} in g1"] = storage.get_by_group("g1", status=status)
+        queries[f"status {status.value} in g1"] = storage.get_by_group("g1", status=status)
     for name in GROUPS:
-        questions[f"group {name}"] = storage.get_by_group(name)
+        queries[f"group {name}"] = storage.get_by_group(name)
     for key in KEYS:
-        questions[f"key {key}"] = storage.find_active_by_deduplication_key(key)
+        queries[f"key {key}"] = storage.find_active_by_deduplication_key(key)
     for task_id in IDS:
-        questions[f"record {task_id}"] = storage.get(task_id)
-        questions[f"waiting for {task_id}"] = storage.get_waiting_dependents(task_id)
-    questions["dependents of a"] = storage.get_dependents("a")
-    questions["waiting for any of a, b"] = storage.get_waiting_dependents_of(["a", "b"])
-    answers = await asyncio.gather(*questions.values())
-    return dict(zip(questions, answers, strict=True))
+        queries[f"record {task_id}"] = storage.get(task_id)
+        queries[f"waiting for {task_id}"] = storage.get_waiting_dependents(task_id)
+    queries["dependents of a"] = storage.get_dependents("a")
+    queries["waiting for any of a, b"] = storage.get_waiting_dependents_of(["a", "b"])
+    answers = await asyncio.gather(*queries.values())
+    return dict(zip(queries, answers, strict=True))
 
 
 def _without_a_step(steps: list[Step]) -> Iterator[list[Step]]:
@@ -270,7 +271,7 @@ def _without_a_step(steps: list[Step]) -> Iterator[list[Step]]:
 
 def _without_a_change(steps: list[Step]) -> Iterator[list[Step]]:
     for place, step in enumerate(steps):
-        for number in range(len(step.changes) if step.verb == "apply" else 0):
+        for number in range(len(step.changes) if step.action == "apply" else 0):
             changes = step.changes[:number] + step.changes[number + 1 :]
             yield [*steps[:place], attrs.evolve(step, changes=changes), *steps[place + 1 :]]
 
@@ -289,8 +290,6 @@ def _without_a_field(steps: list[Step]) -> Iterator[list[Step]]:
 
 
 class WalkArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_random_walk(self, open_storage: OpenStorage) -> None:
         """C1.9: after each step of a random sequence of calls every query answers as the reference does."""
@@ -314,7 +313,7 @@ class WalkArea(ContractBase):
 
     async def _shortened(self, open_storage: OpenStorage, steps: list[Step], error: Exception) -> Exception:
         """Leave out what the failure does not need, and note what is left at the error."""
-        repeats = MOST_REPEATS
+        repeats = MAX_REPEATS
         for simpler in (_without_a_step, _without_a_change, _without_a_field):
             place = 0
             while repeats and place < len(options := list(simpler(steps))):

@@ -6,19 +6,24 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import socket
 from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 from typing import Self
 
 from durable_queue import QueueStorage, StoredTask, TaskAlreadyExistsError, TaskNotFoundError, TaskStatus
+from durable_queue.storage import Capability
 
 
 class JsonFileStorage(QueueStorage):
-    """Reads the file once, answers from memory, and writes the whole file anew for every change."""
+    """Reads the file once, answers from memory, and writes the whole file again for every change."""
+
+    capabilities = Capability.NONE
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._path = Path(path)
+        self.identity = f"{socket.gethostname()} {self._path.resolve()}"
         self._lock = asyncio.Lock()
         records = json.loads(self._path.read_text("utf-8")) if self._path.exists() else []
         self._tasks = {task.id: task for task in map(StoredTask.from_json, records)}

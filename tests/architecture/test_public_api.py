@@ -38,7 +38,7 @@ TESTING = {
     "MemoryEffects",
     *("advance", "collect_events", "crash", "run_until_idle"),
 }
-CONTRACT_TESTS = {"Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "make_task"}
+CONTRACT_TESTS = {"Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteMarker", "make_task"}
 
 
 @pytest.mark.parametrize(

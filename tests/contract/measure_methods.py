@@ -16,13 +16,14 @@ from pathlib import Path
 import attrs
 
 from durable_queue import DurableQueue, QueueStorage, TaskStatus
+from durable_queue.storage import Capability
 from durable_queue_sqlite import SqliteQueueStorage
 
 METHODS = ("apply", "get_ready", "get_judgeable", "get_many")
 TASKS = 1_000
 SLOTS = 16
 ROUNDS = 3
-MOST_SECONDS = 10
+MAX_SECONDS = 10
 
 Load = Callable[[DurableQueue], Awaitable[None]]
 
@@ -57,7 +58,8 @@ def adapter(inner, methods, calls):
         return call
 
     members = {name: forward(name) for name in (*QueueStorage.__abstractmethods__, *methods)}
-    return type("Adapter", (QueueStorage,), {**members, "atomic": "apply" in methods})()
+    capabilities = Capability.ATOMIC if "apply" in methods else Capability.NONE
+    return type("Adapter", (QueueStorage,), {**members, "capabilities": capabilities})()
 
 
 async def measure(load, methods):
@@ -72,7 +74,7 @@ async def measure(load, methods):
             began = time.perf_counter()
             async with queue:
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(queue.drain(), MOST_SECONDS)
+                    await asyncio.wait_for(queue.drain(), MAX_SECONDS)
             seconds = time.perf_counter() - began
             done = (await inner.count_by_status())[TaskStatus.COMPLETED]
     return done / seconds, len(calls) / done

@@ -8,7 +8,7 @@ import pytest
 
 from contract_tests import QueueStorageContract, make_task
 from contract_tests._base import first_difference
-from contract_tests._walk import MOST_REPEATS
+from contract_tests._walk import MAX_REPEATS
 from durable_queue import MemoryQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
 
@@ -48,7 +48,7 @@ def test_a_failure_shows_the_field(pytester, monkeypatch, mode):
                 return Forgetful
         """
     )
-    areas = "every_field_comes_back or dependents_come_in_order or random_walk or outlive"
+    areas = "every_field_comes_back or dependents_come_in_order or random_walk or outlive_the"
     result = pytester.runpytest_subprocess("-k", areas, "-v", "-rs", "-p", "no:cacheprovider")
 
     result.assert_outcomes(passed=3, failed=1, skipped=2)
@@ -78,7 +78,7 @@ async def test_a_failed_walk_is_shortened_within_bounds():
     assert re.fullmatch(
         r"These steps on an empty store are enough:\nSave\(id='\w', .*nextAttemptAt=\S+, held=True\)", note
     )
-    assert WakesForAnyTask.opened <= QueueStorageContract.walk_examples + MOST_REPEATS
+    assert WakesForAnyTask.opened <= QueueStorageContract.walk_examples + MAX_REPEATS
 
 
 def test_a_difference_is_found_in_long_values():
@@ -96,7 +96,7 @@ class RaisesItsDriversError(MemoryQueueStorage):
 
     async def close(self):
         self.is_closed = True
-        self.end_claim()
+        self.notify_lock_lost()
 
     async def get_all(self):
         if self.is_closed:
@@ -109,7 +109,7 @@ async def test_a_closed_storage_may_raise_any_error():
     await QueueStorageContract().test_the_queue_is_told_that_its_claim_ends(RaisesItsDriversError)
 
 
-class ListensWithItsClaim(SqliteQueueStorage):
+class ListensWithItsLock(SqliteQueueStorage):
     listens = False
 
     async def acquire_consumer(self):
@@ -117,18 +117,18 @@ class ListensWithItsClaim(SqliteQueueStorage):
         self.listens = True
 
     async def changes_elsewhere(self):
-        assert self.listens, "asked without a claim"
+        assert self.listens, "asked without the lock"
         return await super().changes_elsewhere()
 
 
 @pytest.mark.parametrize("name", ["test_own_writes_are_not_others", "test_waiting_tasks_of_others_are_named"])
 async def test_only_a_consumer_is_asked_for_changes(tmp_path, name):
-    """The contract asks `changes_elsewhere` as the queue does: with the claim."""
+    """The contract asks `changes_elsewhere` as the queue does: with the consumer lock."""
 
     class Contract(QueueStorageContract):
         claims_whole_store = True
 
-    await getattr(Contract(), name)(lambda: ListensWithItsClaim(tmp_path / "queue.db"))
+    await getattr(Contract(), name)(lambda: ListensWithItsLock(tmp_path / "queue.db"))
 
 
 def test_a_forgotten_fixture_is_explained(pytester):

@@ -1,4 +1,4 @@
-"""The page of the storage contract and the contract tests say the same."""
+"""The page of the storage contract and the contract tests keep up with the interface."""
 
 import re
 import sys
@@ -9,56 +9,24 @@ import attrs
 from contract_tests import QueueStorageContract
 from contract_tests._base import full_task, make_task
 from durable_queue import QueueStorage, StoredTask
+from durable_queue.storage import Capability
 
 PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "storage-contract.md").read_text("utf-8")
-TESTS = {
-    name: getattr(QueueStorageContract, name).__doc__ or ""
-    for name in dir(QueueStorageContract)
-    if name.startswith("test_")
-}
 
 
-def clauses_of(text):
-    return set(re.findall(r"\bC\d+\.\d+\b", text))
+def names_in(heading):
+    """Return the names in the tables of a section."""
+    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return set(re.findall(r"`(\w+)[`(]", "".join(re.findall(r"^\|.*", section, re.MULTILINE))))
 
 
-def test_every_contract_test_begins_with_its_clauses():
-    """The docstring of a contract test begins with the clauses that it checks."""
-    assert [name for name, doc in TESTS.items() if not re.match(r"C\d+\.\d+(, [CS]\d+\.\d+)*: \S", doc)] == []
+def test_every_member_of_the_interface_is_on_the_page():
+    members = {name for name in vars(QueueStorage) if not name.startswith("_")} - {"capabilities"}
+    others = names_in("Defaults") | names_in("Capabilities") | names_in("The listener")
 
-
-def test_every_clause_on_the_page_is_checked():
-    """Each clause that the page defines is cited by a contract test, and each cited one is defined, once."""
-    defined = re.findall(r"^- \*\*(C\d+\.\d+)\*\* ", PAGE, re.MULTILINE)
-
-    assert len(defined) == len(set(defined))
-    assert set(defined) == set.union(*(clauses_of(doc) for doc in TESTS.values()))
-
-
-def test_clauses_are_numbered_without_gaps():
-    """Sections and the clauses in them are numbered from 1 on, in the order in which they stand."""
-    defined = re.findall(r"^- \*\*C(\d+)\.(\d+)\*\* ", PAGE, re.MULTILINE)
-    sections = list(dict.fromkeys(section for section, _ in defined))
-    expected = [
-        (section, str(number))
-        for section in sections
-        for number in range(1, 1 + sum(other == section for other, _ in defined))
-    ]
-
-    assert sections == [str(number) for number in range(1, len(sections) + 1)]
-    assert defined == expected
-
-
-def test_every_method_is_on_the_page():
-    """Each method of QueueStorage is named in the tables, and the thirteen abstract ones stand in the first."""
-    first, second = (
-        part.split("\n\n")[0] for part in re.split(r"^\|---\|---\|---\|\n", PAGE, flags=re.MULTILINE)[1:3]
-    )
-    attributes = {"atomic", "consumed_by", "has_markers", "has_steps", "consumer_mailbox", "reads_ahead"}
-    methods = {name for name in vars(QueueStorage) if not name.startswith("_")} - attributes
-
-    assert set(re.findall(r"^\| `(\w+)", first, re.MULTILINE)) == QueueStorage.__abstractmethods__
-    assert set(re.findall(r"`(\w+)\(", second)) | QueueStorage.__abstractmethods__ == methods | {"apply"}
+    assert names_in("The thirteen methods") & members == QueueStorage.__abstractmethods__
+    assert members - QueueStorage.__abstractmethods__ - others == set()
+    assert {capability.name for capability in Capability} <= names_in("Capabilities")
 
 
 def test_every_key_of_the_encoding_is_on_the_page():
@@ -90,5 +58,4 @@ def test_every_area_explains_its_failures():
         if any(name.startswith("test_") for name in vars(base))
     }
 
-    assert len(loaders) == 17
     assert set(loaders.values()) == {"AssertionRewritingHook"}

@@ -16,6 +16,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
+from tests.contract.markers import mark_in_memory
 from tests.queue.common import counted_calls
 
 T0 = datetime(2026, 3, 1, tzinfo=UTC)
@@ -28,6 +29,10 @@ class TestMemoryQueueStorage(QueueStorageContract):
     @pytest.fixture
     def open_storage(self):
         return MemoryQueueStorage
+
+    @pytest.fixture
+    def write_marker(self):
+        return mark_in_memory
 
 
 def can_be_judged(task, finished, stored):

@@ -3,11 +3,13 @@
 import os
 import sqlite3
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from contract_tests import QueueStorageContract
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.contract.markers import mark_in_file
 
 
 class TestSqliteQueueStorage(QueueStorageContract):
@@ -44,6 +46,10 @@ class TestSqliteQueueStorage(QueueStorageContract):
             (tmp_path / "queue.db.lock").unlink()
 
         return None if os.name == "nt" else lose_claim
+
+    @pytest.fixture
+    def write_marker(self, tmp_path):
+        return partial(mark_in_file, tmp_path / "queue.db", prefix=self.prefix)
 
     @pytest.mark.slow
     async def test_random_walk(self, open_storage):

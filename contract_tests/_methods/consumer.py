@@ -1,29 +1,17 @@
-"""Area: one live consumer, and what others do beside it (C11)."""
+"""The consumer lock, and how its loss reaches the listener (C11)."""
 
 from __future__ import annotations
 
-import weakref
 from contextlib import suppress
 
 import pytest
 
-from contract_tests._base import ContractBase, LoseClaim, OpenStorage, fill, ids, in_status, make_task
-from durable_queue import QueueInUseError, QueueStorage, TaskStatus
+from contract_tests._base import ContractBase, Listener, LoseClaim, OpenStorage, ids, make_task
+from durable_queue import QueueInUseError, QueueStorage
 
 
-class _Queue:
-    """Stands for a queue that has claimed a storage."""
-
-    def __init__(self) -> None:
-        self.losses = 0
-
-    def lose_claim(self, **_: object) -> None:
-        """Take note."""
-        self.losses += 1
-
-
-async def _write(storage: QueueStorage, queue: _Queue) -> None:
-    """Update a record as a queue does: a write that fails is repeated until the claim is over."""
+async def _write(storage: QueueStorage, queue: Listener) -> None:
+    """Update a record as a queue does: a write that fails is repeated until the lock is lost."""
     for _ in range(3):
         with suppress(Exception):
             await storage.update(make_task(priority=1))
@@ -33,23 +21,23 @@ async def _write(storage: QueueStorage, queue: _Queue) -> None:
 
 
 class ConsumerArea(ContractBase):
-    """See the module."""
-
     def _needs_whole_store(self) -> None:
         if not self.claims_whole_store:
-            pytest.skip("this adapter's claim covers one storage object: claims_whole_store is not set")
+            pytest.skip(
+                "this adapter's consumer lock covers one storage object: claims_whole_store is not set"
+            )
 
     def _needs_lose_claim(self, lose_claim: LoseClaim | None) -> LoseClaim:
         self._needs_whole_store()
         if lose_claim is None:
             pytest.skip(
-                "how a claim is lost while its process lives is not known: the fixture lose_claim is not set"
+                "how the consumer lock is lost while its process lives is not known: the fixture lose_claim is not set"
             )
         return lose_claim
 
     @pytest.mark.asyncio
     async def test_one_consumer_at_a_time(self, open_storage: OpenStorage) -> None:
-        """C11.1, S7.9: a second claim is refused with QueueInUseError as long as the first one stands."""
+        """C11.1, S7.9: `acquire_consumer` raises QueueInUseError while the lock is held."""
         async with open_storage() as storage:
             await storage.acquire_consumer()
             for _ in range(2):
@@ -61,7 +49,7 @@ class ConsumerArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_releasing_without_a_claim(self, open_storage: OpenStorage) -> None:
-        """C11.2: giving back a claim that is not held does nothing."""
+        """C11.2: releasing a lock that is not held does nothing."""
         async with open_storage() as storage:
             await storage.release_consumer()
             await storage.acquire_consumer()
@@ -72,7 +60,7 @@ class ConsumerArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_records_need_no_claim(self, open_storage: OpenStorage) -> None:
-        """C11.3: reading and writing records needs no claim, and a claim changes no record."""
+        """C11.3: reading and writing records needs no lock, and the lock changes no record."""
         async with open_storage() as storage:
             await storage.save(make_task("a"))
             await storage.acquire_consumer()
@@ -85,7 +73,7 @@ class ConsumerArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_a_claim_ends_with_its_storage(self, open_storage: OpenStorage) -> None:
-        """C11.4: a claim that was not given back is over when its storage object is closed."""
+        """C11.4: a lock that was not released ends when its storage object is closed."""
         async with open_storage() as storage:
             await storage.acquire_consumer()
             await storage.close()
@@ -98,8 +86,7 @@ class ConsumerArea(ContractBase):
         """C11.4: a storage that can be opened again tells the queue that still consumes it when it is closed."""
         async with open_storage() as storage:
             await storage.acquire_consumer()
-            queue = _Queue()
-            storage.consumed_by = weakref.ref(queue)
+            queue = Listener(storage)
             await storage.close()
             try:
                 await storage.get_all()
@@ -110,7 +97,7 @@ class ConsumerArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_a_claim_covers_the_whole_store(self, open_storage: OpenStorage) -> None:
-        """C11.5, S7.9: a claim through one object refuses one through another, which may still read and insert."""
+        """C11.5, S7.9: the lock of one object excludes another, which may still read and insert."""
         self._needs_whole_store()
         async with open_storage() as first, open_storage() as second:
             await first.acquire_consumer()
@@ -131,13 +118,12 @@ class ConsumerArea(ContractBase):
     async def test_a_lost_claim_is_taken_again(
         self, open_storage: OpenStorage, lose_claim: LoseClaim | None
     ) -> None:
-        """C11.8: a claim that was lost, and that nobody else has had, is taken again with the next write."""
+        """C11.8: a lock that was lost, and that nobody else has had, is taken again with the next write."""
         lose = self._needs_lose_claim(lose_claim)
         async with open_storage() as first, open_storage() as second:
             await first.save(make_task())
             await first.acquire_consumer()
-            queue = _Queue()
-            first.consumed_by = weakref.ref(queue)
+            queue = Listener(first)
             await lose(first)
             await _write(first, queue)
 
@@ -151,13 +137,12 @@ class ConsumerArea(ContractBase):
     async def test_a_claim_that_another_has_had_is_over(
         self, open_storage: OpenStorage, lose_claim: LoseClaim | None, still: bool
     ) -> None:
-        """C11.8, S7.9: a lost claim that another consumer has had is over, and the next write changes nothing."""
+        """C11.8, S7.9: the listener is told of a lost lock that another has had, and the next write changes nothing."""
         lose = self._needs_lose_claim(lose_claim)
         async with open_storage() as first, open_storage() as second:
             await first.save(make_task())
             await first.acquire_consumer()
-            queue = _Queue()
-            first.consumed_by = weakref.ref(queue)
+            queue = Listener(first)
             await lose(first)
             await second.acquire_consumer()
             if not still:
@@ -166,30 +151,3 @@ class ConsumerArea(ContractBase):
 
             assert queue.losses == 1
             assert await second.get("task") == make_task()
-
-    @pytest.mark.asyncio
-    async def test_own_writes_are_not_others(self, open_storage: OpenStorage) -> None:
-        """C11.6: `changes_elsewhere` does not report what was written through the same object."""
-        async with open_storage() as storage:
-            await storage.acquire_consumer()
-            await storage.changes_elsewhere()
-            await fill(storage, make_task("a"), in_status(TaskStatus.WAITING, "b", depends_on=("a",)))
-            await storage.delete("a")
-
-            assert await storage.changes_elsewhere() in (None, [])
-
-    @pytest.mark.asyncio
-    async def test_waiting_tasks_of_others_are_named(self, open_storage: OpenStorage) -> None:
-        """C11.7, S7.14: `changes_elsewhere` notices what others wrote and names their waiting tasks, once."""
-        self._needs_whole_store()
-        async with open_storage() as first, open_storage() as second:
-            await first.acquire_consumer()
-            await first.changes_elsewhere()
-            await second.save(make_task("pending"))
-            assert await first.changes_elsewhere() == []
-
-            await fill(
-                second, in_status(TaskStatus.WAITING, "waits", depends_on=("pending",)), make_task("more")
-            )
-            assert await first.changes_elsewhere() == ["waits"]
-            assert await first.changes_elsewhere() is None

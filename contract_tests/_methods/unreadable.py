@@ -1,4 +1,4 @@
-"""Area: one record that cannot be read stops nothing (C12)."""
+"""One record that cannot be read stops nothing (C12)."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from durable_queue.storage import TaskFilter
 
 
 class UnreadableArea(ContractBase):
-    """See the module."""
-
     @asynccontextmanager
     async def _with_a_damaged_record(
         self, open_storage: OpenStorage, damage: Damage | None

@@ -1,35 +1,43 @@
-"""Area: remembered steps (C15)."""
+"""`Capability.STEPS`: the results of `TaskContext.step` (C15)."""
 
 from __future__ import annotations
 
 import pytest
 
-from contract_tests._base import EVERY_STATUS, T0, TICK, ContractBase, OpenStorage, fill, in_status, make_task
+from contract_tests import _compat
+from contract_tests._base import (
+    EVERY_STATUS,
+    T0,
+    TICK,
+    ContractBase,
+    OpenStorage,
+    fill,
+    in_status,
+    make_task,
+    needs,
+)
 from durable_queue import QueueStorage, TaskNotFoundError, TaskStatus, Update
 from durable_queue.serialization import JsonText
-from durable_queue.storage import StoredStep
+from durable_queue.storage import Capability, ForgetSteps, ForwardingStorage, StoredStep
 
 
 def _step(task_id: str, name: str = "step", text: str = "1") -> StoredStep:
     return StoredStep(task_id, T0, name, JsonText(text))
 
 
-async def _require_steps(storage: QueueStorage) -> None:
-    try:
-        await storage.get_step_names(make_task())
-    except NotImplementedError:
-        pytest.skip("this adapter keeps no steps: its queue works, but context.step raises")
+async def _needs_steps(storage: QueueStorage) -> None:
+    needs(storage, Capability.STEPS)
+    if await _compat.only_forwards_steps(storage, make_task()):
+        pytest.skip("the storage inside this wrapper keeps no steps: context.step raises")
 
 
 class StepsArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_the_first_result_of_a_step_stays(self, open_storage: OpenStorage) -> None:
         """C15.1: steps come back by name and in order, for the task with that id and `created_at` only."""
         task, newer = make_task(), make_task("newer", created_at=T0 + TICK)
         async with open_storage() as storage:
-            await _require_steps(storage)
+            await _needs_steps(storage)
             await fill(storage, task, newer)
             await storage.save_steps(
                 [_step("task", "b", "null"), _step("task", "a"), _step("newer"), _step("gone")]
@@ -50,7 +58,7 @@ class StepsArea(ContractBase):
     async def test_steps_go_when_their_task_completes_or_is_deleted(self, open_storage: OpenStorage) -> None:
         """C15.2: and with no other status."""
         async with open_storage() as storage:
-            await _require_steps(storage)
+            await _needs_steps(storage)
             for status in EVERY_STATUS:
                 await storage.save(make_task())
                 assert await storage.get_step_names(make_task()) == []
@@ -67,16 +75,16 @@ class StepsArea(ContractBase):
     async def test_steps_are_forgotten_with_the_changes_or_not_at_all(
         self, open_storage: OpenStorage
     ) -> None:
-        """C15.3: those of other tasks stay."""
+        """C15.3: `ForgetSteps` is a change like the others; the steps of other tasks stay."""
         changed, other = make_task(attempts=1), make_task("other")
         async with open_storage() as storage:
-            await _require_steps(storage)
+            await _needs_steps(storage)
             await fill(storage, make_task(), other)
             await storage.save_steps([_step("task"), _step("other")])
             with pytest.raises(TaskNotFoundError):
-                await storage.forget_steps(["task"], [Update(make_task("gone"))])
+                await ForwardingStorage(storage).apply([ForgetSteps("task"), Update(make_task("gone"))])
             assert await storage.get_step_names(changed) == ["step"]
 
-            await storage.forget_steps(["task"], [Update(changed)])
+            await ForwardingStorage(storage).apply([Update(changed), ForgetSteps("task")])
             assert [await storage.get_step_names(task) for task in (changed, other)] == [[], ["step"]]
             assert await storage.get("task") == changed

@@ -1,4 +1,4 @@
-"""Storages that read ahead wrongly, and the contract run on them. `test_teeth` runs this module and counts."""
+"""Storages that read ahead wrongly, and the contract run on them. `test_mutants` runs this module and counts."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -7,8 +7,8 @@ import attrs
 from durable_queue import MemoryQueueStorage as Memory
 from durable_queue import TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.contract.breaking import AREA_OF, breaks, order
-from tests.contract.broken_writes import DamagedFile
+from tests.contract.mutants import AREA_OF, breaks, order
+from tests.contract.mutants.writes import DamagedFile
 
 
 async def head_of(storage, now, limit, **fields):

@@ -1,4 +1,4 @@
-"""Area: requests between processes, for a storage that has a mailbox (C14)."""
+"""`Capability.REQUESTS`: the mailbox, `Answer`, the temporary lock and `announce` (C14)."""
 
 from __future__ import annotations
 
@@ -8,10 +8,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from contract_tests._base import ContractBase, OpenStorage, fill, ids, make_task
+from contract_tests import _compat
+from contract_tests._base import ContractBase, Listener, OpenStorage, fill, ids, make_task, needs
 from durable_queue import QueueInUseError, QueueStorage, Save, TaskNotFoundError, Update
+from durable_queue.capabilities import MAX_ARRIVALS
 from durable_queue.changes import Change
-from durable_queue.mailbox import MOST_ARRIVALS, Mailbox, News, Request, answers, is_borrowing
+from durable_queue.mailbox import Mailbox, Request
+from durable_queue.storage import Answer, Capability, ExternalChanges, ForwardingStorage
 
 POSTED = Request("request", "cancel", '{"task_id": "it\'s 👾"}')
 TAKEN = POSTED._replace(is_taken=True)
@@ -19,8 +22,8 @@ ANSWERED = TAKEN._replace(body='{"value": true}', is_answered=True)
 
 
 def _mailbox(storage: QueueStorage) -> Mailbox:
-    if storage.consumer_mailbox is None:
-        pytest.skip("this adapter has no mailbox: beside a consumer, other processes only read and enqueue")
+    needs(storage, Capability.REQUESTS)
+    assert storage.consumer_mailbox is not None
     return storage.consumer_mailbox
 
 
@@ -35,18 +38,13 @@ async def _consumer_and_caller(open_storage: OpenStorage) -> AsyncIterator[tuple
 
 
 async def _apply(storage: QueueStorage, request: Request, *changes: Change) -> None:
-    token = answers.set([request])
-    try:
-        await storage.apply(changes)
-    finally:
-        answers.reset(token)
+    await ForwardingStorage(storage).apply([*changes, Answer(request)])
 
 
-def _take_news(storage: QueueStorage) -> News:
-    """Remove the news, and return their sum."""
-    news = _mailbox(storage).news
-    taken = [news.popleft() for _ in range(len(news))]
-    return News(
+def _take_announced(storage: QueueStorage, listener: Listener) -> ExternalChanges:
+    """Return the sum of what was announced since the last call."""
+    taken, listener.announced = [*listener.announced, *_compat.take_news(storage)], []
+    return ExternalChanges(
         [(task_id, kind) for one in taken for task_id, kind in one.arrivals],
         sum(one.more for one in taken),
         any(one.has_requests for one in taken),
@@ -54,22 +52,20 @@ def _take_news(storage: QueueStorage) -> News:
 
 
 class MailboxArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_a_request_waits_for_the_next_consumer(self, open_storage: OpenStorage) -> None:
-        """C14.1, C14.2, C14.7: a request is stored without the claim, and reported to each new consumer."""
+        """C14.2, C14.7: a request is stored without the lock, and announced to each new consumer."""
         async with open_storage() as storage:
             await _mailbox(storage).post(POSTED)
-            assert storage.atomic
             assert await _mailbox(storage).get("unknown") is None
 
         for expected in POSTED, TAKEN:
             async with open_storage() as storage:
                 assert await _mailbox(storage).get(POSTED.id) == expected
                 await storage.acquire_consumer()
+                queue = Listener(storage)
                 await storage.changes_elsewhere()
-                assert _take_news(storage).has_requests
+                assert _take_announced(storage, queue).has_requests
                 assert await _mailbox(storage).take() == [TAKEN]
 
     @pytest.mark.asyncio
@@ -129,17 +125,17 @@ class MailboxArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_others_see_how_the_claim_is_held(self, open_storage: OpenStorage) -> None:
-        """C14.6: a borrowed claim excludes others as any claim does, and they can tell the two apart."""
+        """C14.6: a temporary lock excludes others as the usual one does, and they can tell the two apart."""
         async with _consumer_and_caller(open_storage) as (consumer, caller):
             for is_borrowed in True, False:
                 await consumer.release_consumer()
                 assert await _mailbox(caller).consumer() is None
 
-                token = is_borrowing.set(is_borrowed)
-                try:
-                    await consumer.acquire_consumer()
-                finally:
-                    is_borrowing.reset(token)
+                await (
+                    ForwardingStorage(consumer).borrow_consumer()
+                    if is_borrowed
+                    else consumer.acquire_consumer()
+                )
                 with pytest.raises(QueueInUseError):
                     await caller.acquire_consumer()
                 holder = await _mailbox(caller).consumer()
@@ -148,21 +144,24 @@ class MailboxArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_the_consumer_gets_news_of_others(self, open_storage: OpenStorage) -> None:
-        """C14.7, S19.9: each task of another object is reported once, at the latest by the next write."""
+        """C14.7, S19.9: each task of another object is announced once, before the next write or poll returns."""
         async with _consumer_and_caller(open_storage) as (consumer, caller):
+            queue = Listener(consumer)
             await caller.save(make_task("before the start"))
             await consumer.changes_elsewhere()
             await caller.save(make_task("foreign"))
             await fill(consumer, make_task("own"))
-            assert _take_news(consumer) == News([("foreign", "mail")])
+            assert _take_announced(consumer, queue) == ExternalChanges([("foreign", "mail")])
 
             await _mailbox(caller).post(POSTED)
             await consumer.changes_elsewhere()
-            assert _take_news(consumer) == News([], has_requests=True)
+            assert _take_announced(consumer, queue) == ExternalChanges([], has_requests=True)
 
             await _mailbox(consumer).take()
             await _apply(consumer, ANSWERED)
-            _take_news(consumer)
-            await fill(caller, *(make_task(str(n), sequence=n) for n in range(MOST_ARRIVALS + 2)))
+            _take_announced(consumer, queue)
+            await fill(caller, *(make_task(str(n), sequence=n) for n in range(MAX_ARRIVALS + 2)))
             await consumer.changes_elsewhere()
-            assert _take_news(consumer) == News([(str(n), "mail") for n in range(MOST_ARRIVALS)], more=2)
+            assert _take_announced(consumer, queue) == ExternalChanges(
+                [(str(n), "mail") for n in range(MAX_ARRIVALS)], more=2
+            )

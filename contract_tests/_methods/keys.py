@@ -1,4 +1,4 @@
-"""Area: deduplication keys (C6)."""
+"""Deduplication keys (C6)."""
 
 from __future__ import annotations
 
@@ -23,8 +23,6 @@ from durable_queue import TaskStatus
 
 
 class KeysArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_an_active_task_holds_its_key(self, open_storage: OpenStorage) -> None:
         """C6.1, S2.3: active tasks are found by their key, terminal ones are not."""

@@ -1,4 +1,4 @@
-"""Area: what is left when the store is closed and opened again (C10)."""
+"""What is left when the store is closed and opened again (C10)."""
 
 from __future__ import annotations
 
@@ -20,14 +20,12 @@ from contract_tests._base import (
     in_status,
     make_task,
 )
-from contract_tests._queries import in_order, shuffled
-from contract_tests._records import assert_same_list
+from contract_tests._methods.queries import in_order, shuffled
+from contract_tests._methods.records import assert_same_list
 from durable_queue import Delete, Save, TaskAlreadyExistsError, TaskNotFoundError, TaskStatus, Update
 
 
 class DurabilityArea(ContractBase):
-    """See the module."""
-
     def _needs_durable(self) -> None:
         if not self.durable:
             pytest.skip("this adapter does not outlive its process: durable is not set")

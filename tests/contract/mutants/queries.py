@@ -1,4 +1,4 @@
-"""Storages with a fault in a query, and the contract run on them. `test_teeth` runs this module and counts."""
+"""Storages with a fault in a query, and the contract run on them. `test_mutants` runs this module and counts."""
 
 import sqlite3
 from datetime import UTC, datetime
@@ -7,7 +7,7 @@ import attrs
 
 from durable_queue import MemoryQueueStorage as Memory
 from durable_queue import TaskStatus
-from tests.contract.breaking import breaks, order
+from tests.contract.mutants import breaks, order
 
 
 @breaks("queries")

@@ -1,4 +1,4 @@
-"""The contract notices what is broken: each broken storage fails the area that is about its fault."""
+"""The contract notices what is broken: each mutant fails the area that is about its fault."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ from collections import defaultdict
 
 import pytest
 
-from contract_tests import QueueStorageContract
-from tests.contract import broken_heads, broken_queries, broken_writes
-from tests.contract.breaking import AREA_OF
+import contract_tests
+from tests.contract.mutants import AREA_OF, queries, read_ahead, writes
 
 pytestmark = pytest.mark.slow
 
 
 class Outcomes:
-    """A plugin that keeps, of each broken storage, the tests of the area that has to notice, and their outcomes."""
+    """A plugin that keeps, of each mutant, the tests of the area that has to notice, and their outcomes."""
 
     def __init__(self) -> None:
         self.failed: dict[str, list[str]] = defaultdict(list)
@@ -35,22 +34,23 @@ class Outcomes:
 
 def _is_wanted(node_id: str) -> bool:
     _, case, test = node_id.split("::")
-    area = getattr(QueueStorageContract, test.partition("[")[0]).__module__
-    return case not in AREA_OF or area == f"contract_tests._{AREA_OF[case]}"
+    return case not in AREA_OF or hasattr(
+        getattr(contract_tests, f"{AREA_OF[case].title()}Area"), test.partition("[")[0]
+    )
 
 
 @pytest.fixture(scope="module")
 def outcomes() -> Outcomes:
-    """Run the contract on all broken storages, once."""
+    """Run the contract on all mutants, once."""
     plugin = Outcomes()
     options = ["-q", "-p", "no:cacheprovider", "--no-header", "--tb=no"]
-    broken = [module.__file__ for module in (broken_heads, broken_queries, broken_writes)]
+    broken = [module.__file__ for module in (queries, read_ahead, writes)]
     pytest.main([*broken, *options], plugins=[plugin])
     return plugin
 
 
 @pytest.mark.parametrize("case", sorted(AREA_OF))
-def test_a_broken_storage_fails(case: str, outcomes: Outcomes) -> None:
+def test_a_mutant_fails(case: str, outcomes: Outcomes) -> None:
     """A storage with one fault fails at least one test of the area that is about it."""
     assert outcomes.failed[case] != []
 

@@ -1,4 +1,4 @@
-"""How the broken storages of this directory become test classes."""
+"""Mutants: storages with one fault each, and how they become test classes."""
 
 import sys
 
@@ -7,11 +7,11 @@ import pytest
 import contract_tests
 
 AREA_OF = {}
-"""For each test class of a broken storage, the area that has to notice."""
+"""For each test class of a mutant, the area that has to notice."""
 
 
 def breaks(area, **flags):
-    """Put a test class of a broken storage into its module. `kept` opens the same object each time."""
+    """Put a test class of a mutant into its module. `kept` opens the same object each time."""
     kept = flags.pop("kept", False)
 
     def decorate(storage):

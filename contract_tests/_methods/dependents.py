@@ -1,4 +1,4 @@
-"""Area: who waits for whom (C7)."""
+"""Who waits for whom (C7)."""
 
 from __future__ import annotations
 
@@ -28,8 +28,6 @@ def waiting(id: str, *depends_on: str, **fields: object) -> StoredTask:
 
 
 class DependentsArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_only_waiting_dependents(self, open_storage: OpenStorage) -> None:
         """C7.1, S4.1: `get_waiting_dependents` returns no record that is not waiting."""
@@ -170,7 +168,7 @@ class DependentsArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_whoever_can_be_judged_is_found(self, open_storage: OpenStorage) -> None:
-        """C7.7, S4.3, S4.9: `get_judgeable` misses nobody whose verdict can fall, and returns dependents only."""
+        """C7.7, S4.3, S4.9: `get_judgeable` misses none that can be evaluated, and returns dependents only."""
         run = DependencyFailurePolicy.RUN
         async with open_storage() as storage:
             await fill(

@@ -1,4 +1,4 @@
-"""Area: names, and lists by a filter in either direction (C2.9, C4.15, C4.16)."""
+"""Names, and lists by a filter in either direction (C2.9, C4.15, C4.16)."""
 
 from __future__ import annotations
 
@@ -34,8 +34,6 @@ async def _keeps_names(open_storage: OpenStorage) -> bool:
 
 
 class MatchingArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_a_name_comes_back(self, open_storage: OpenStorage) -> None:
         """C2.9: `name` is stored by every write and returned by queries, or else is dropped altogether."""
@@ -147,7 +145,7 @@ class MatchingArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_a_group_is_counted_and_ids_are_found_by_their_end(self, open_storage: OpenStorage) -> None:
-        """C4.17: every status is a key, and a suffix is no pattern."""
+        """C4.17: every status is a key, and a suffix is not a pattern."""
         ends = "aA%_*?[é"
         async with open_storage() as storage:
             await fill(storage, *(make_task(f"x{end}", group="g") for end in ends))

@@ -1,4 +1,4 @@
-"""Area: calls side by side, and callers that give up (C1)."""
+"""Calls side by side, and callers that give up (C1)."""
 
 from __future__ import annotations
 
@@ -26,8 +26,6 @@ async def settled(storage: QueueStorage, task_id: str) -> StoredTask | None:
 
 
 class ConcurrencyArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_concurrent_saves_are_all_stored(self, open_storage: OpenStorage) -> None:
         """C1.2: fifty saves at the same time store fifty records."""

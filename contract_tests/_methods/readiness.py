@@ -1,4 +1,4 @@
-"""Area: who is ready, in which order, and when somebody will be (C5)."""
+"""Who is ready, in which order, and when somebody will be (C5)."""
 
 from __future__ import annotations
 
@@ -41,8 +41,6 @@ async def ready_ids(storage: QueueStorage, now: datetime) -> list[str | None]:
 
 
 class ReadinessArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_only_pending_and_retry_scheduled_are_ready(self, open_storage: OpenStorage) -> None:
         """C5.1, S3.1: of all statuses only pending and retryScheduled are ever ready."""
@@ -291,7 +289,7 @@ class ReadinessArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_a_claim_takes_the_task_out_of_the_order(self, open_storage: OpenStorage) -> None:
-        """C5.9, S3.2: claimed by an update to running, a task is ready no more; put back, it is at its old place."""
+        """C5.9, S3.2: claimed by an update to running, a task is ready no more; requeued, it is at its old place."""
         async with open_storage() as storage:
             tasks = [make_task(f"t{n}", sequence=n, next_attempt_at=T0 if n % 2 else None) for n in range(6)]
             await fill(storage, *tasks)

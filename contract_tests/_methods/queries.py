@@ -1,4 +1,4 @@
-"""Area: lists, groups, counts and aggregates (C4)."""
+"""Lists, groups, counts and aggregates (C4)."""
 
 from __future__ import annotations
 
@@ -58,8 +58,6 @@ def shuffled(tasks: list[StoredTask]) -> list[StoredTask]:
 
 
 class QueriesArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_an_empty_store_answers(self, open_storage: OpenStorage) -> None:
         """C4.1: an empty store answers every query with nothing, not with an error."""
@@ -312,15 +310,6 @@ class QueriesArea(ContractBase):
             assert await since() == 70
             await storage.delete("new")
             assert await since() == 75
-
-    @pytest.mark.asyncio
-    async def test_nothing_is_marked_as_done(self, open_storage: OpenStorage) -> None:
-        """C13.1, S17.3: as long as no effect is marked as done there is nothing for `get_markers` to return."""
-        async with open_storage() as storage:
-            tasks = [in_status(TaskStatus.RUNNING), in_status(TaskStatus.COMPLETED, idempotency_key="k")]
-            await fill(storage, *tasks)
-
-            assert await storage.get_markers(tasks) == await storage.get_markers([]) == {}
 
     @pytest.mark.asyncio
     async def test_held_are_found_by_their_last_failure(self, open_storage: OpenStorage) -> None:

@@ -1,4 +1,4 @@
-"""Area: limits and continuing after a record (C4.11, C4.12)."""
+"""Limits and continuing after a record (C4.11, C4.12)."""
 
 from __future__ import annotations
 
@@ -17,13 +17,11 @@ from contract_tests._base import (
     in_status,
     make_task,
 )
-from contract_tests._queries import in_order, shuffled
+from contract_tests._methods.queries import in_order, shuffled
 from durable_queue import StoredTask, TaskStatus
 
 
 class PagingArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_a_limit_bounds_the_list(self, open_storage: OpenStorage) -> None:
         """C4.11: `limit` returns the first so many, everything when there are fewer, for each status."""

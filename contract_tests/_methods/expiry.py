@@ -1,4 +1,4 @@
-"""Area: tasks whose time is over before they started (C8)."""
+"""Tasks whose time is over before they started (C8)."""
 
 from __future__ import annotations
 
@@ -22,8 +22,6 @@ CAN_EXPIRE = {"pending", "waiting", "retryScheduled"}
 
 
 class ExpiryArea(ContractBase):
-    """See the module."""
-
     def _needs_answers(self) -> None:
         if not self.answers_expiry:
             pytest.skip("this adapter leaves expiry to the queue: answers_expiry is not set")

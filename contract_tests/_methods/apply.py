@@ -1,8 +1,6 @@
-"""Area: ordered lists of changes (C9)."""
+"""Ordered lists of changes (C9)."""
 
 from __future__ import annotations
-
-import asyncio
 
 import pytest
 
@@ -19,25 +17,16 @@ from contract_tests._base import (
 )
 from durable_queue import (
     Delete,
-    QueueStorage,
     Save,
     TaskAlreadyExistsError,
     TaskNotFoundError,
     TaskStatus,
     Update,
 )
-from durable_queue.changes import Change, KnownDependents, Preconditions, WriteConflictError
-
-
-def needs_atomic(storage: QueueStorage) -> None:
-    """Skip where lists of changes are not all-or-nothing."""
-    if not storage.atomic:
-        pytest.skip("this adapter does not say that apply is all-or-nothing: atomic is not set")
+from durable_queue.changes import Change
 
 
 class ApplyArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_changes_of_every_kind(self, open_storage: OpenStorage) -> None:
         """C9.1: `apply` carries out saves, updates and deletes, and every query knows of them."""
@@ -185,98 +174,3 @@ class ApplyArea(ContractBase):
                     ]
                 )
             assert await storage.get_all() == [make_task("old")]
-
-    @pytest.mark.asyncio
-    async def test_all_or_nothing(self, open_storage: OpenStorage) -> None:
-        """C9.7, S4.7: an atomic storage changes nothing when a change of the list fails, wherever it stands."""
-        good: list[Change] = [
-            Save(make_task("new", group="g")),
-            Update(in_status(TaskStatus.RUNNING, "b", attempts=1)),
-            Delete("c"),
-            Update(make_task("d", priority=9)),
-        ]
-        before = [
-            make_task("b"),
-            make_task("c", deduplication_key="k"),
-            in_status(TaskStatus.WAITING, "d", depends_on=("c",)),
-        ]
-        async with open_storage() as storage:
-            needs_atomic(storage)
-            await fill(storage, *before)
-            for bad in (Update(make_task("nobody")), Save(make_task("b", priority=1))):
-                for place in range(len(good) + 1):
-                    with pytest.raises((TaskNotFoundError, TaskAlreadyExistsError)):
-                        await storage.apply([*good[:place], bad, *good[place:]])
-                    assert await storage.get_all() == before
-                    assert ids([await storage.get_next_ready(T0)]) == ["b"]
-                    assert await storage.get_by_group("g") == []
-                    assert ids(await storage.get_waiting_dependents("c")) == ["d"]
-                    assert ids([await storage.find_active_by_deduplication_key("k")]) == ["c"]
-            await storage.apply(good)
-            assert ids(await storage.get_all()) == ["b", "d", "new"]
-
-    @pytest.mark.asyncio
-    async def test_readers_see_all_or_nothing(self, open_storage: OpenStorage) -> None:
-        """C1.1, C9.7: beside an atomic `apply` a reader sees none of its changes or all of them."""
-        async with open_storage() as storage:
-            needs_atomic(storage)
-            old, new = ([make_task(f"t{n}", priority=p) for n in range(9)] for p in (0, 1))
-            await fill(storage, *old)
-            answers = await asyncio.gather(
-                storage.get_all(),
-                storage.apply([Update(task) for task in new]),
-                *(storage.get_all() for _ in range(5)),
-            )
-            assert all(answer in (old, new, None) for answer in answers)
-            assert await storage.get_all() == new
-
-    @pytest.mark.asyncio
-    async def test_a_cancelled_list_is_whole_or_nothing(self, open_storage: OpenStorage) -> None:
-        """C1.4, C9.7, S2.7: when the caller of an atomic `apply` is cancelled, all of the list is done or none."""
-        async with open_storage() as storage:
-            needs_atomic(storage)
-            for turns in range(8):
-                tasks = [make_task(f"t{turns}-{n}", group=f"g{turns}") for n in range(5)]
-                call = asyncio.create_task(storage.apply([Save(task) for task in tasks]))
-                for _ in range(turns):
-                    await asyncio.sleep(0)
-                call.cancel()
-                await asyncio.gather(call, return_exceptions=True)
-                await storage.save(make_task(f"later {turns}"))
-                assert await storage.get_by_group(f"g{turns}") in ([], tasks)
-
-    @pytest.mark.asyncio
-    async def test_preconditions_are_checked_wholly_or_not_at_all(self, open_storage: OpenStorage) -> None:
-        """C9.8, S7.14: a list whose preconditions do not hold stores nothing, and the error names what breaks them."""
-        broken = Preconditions(
-            holders={"key": ()},
-            statuses={"gone": {TaskStatus.PENDING}, "root": {None}},
-            dependents=[KnownDependents(["root"], known=())],
-        )
-        holding = Preconditions(
-            holders={"key": {"holder"}},
-            statuses={"gone": {None}, "root": {TaskStatus.PENDING}},
-            dependents=[
-                KnownDependents(["root"], {"dependent"}),
-                KnownDependents(["root"], (), only_waiting=True),
-            ],
-        )
-        async with open_storage() as storage:
-            needs_atomic(storage)
-            await fill(
-                storage,
-                make_task("root"),
-                make_task("holder", deduplication_key="key"),
-                in_status(TaskStatus.COMPLETED, "dependent", depends_on=("root",), deduplication_key="key"),
-            )
-            try:
-                await storage.apply([Save(make_task("new")), Delete("root", preconditions=broken)])
-            except WriteConflictError as error:
-                conflicts = error.task_ids
-            else:
-                pytest.skip("this adapter checks no preconditions, so the calls of two queues can race")
-            assert conflicts == ["dependent", "gone", "holder", "root"]
-            assert set(await storage.get_many(["new", "root"])) == {"root"}
-
-            await storage.apply([Delete("root"), Save(make_task("new"), preconditions=holding)])
-            assert set(await storage.get_many(["new", "root"])) == {"new"}

@@ -1,4 +1,4 @@
-"""Area: the head of the ready order, for a reader who keeps it for a while (C5.10 to C5.13)."""
+"""`Capability.READ_AHEAD`: the head of the ready order, with the facts needed to cache it (C5.10 to C5.13)."""
 
 from __future__ import annotations
 
@@ -21,18 +21,14 @@ from contract_tests._base import (
     ids,
     in_status,
     make_task,
+    needs,
 )
 from durable_queue import QueueStorage, TaskStatus
+from durable_queue.storage import Capability
 
 RETRY = TaskStatus.RETRY_SCHEDULED
 EPOCH = datetime.min.replace(tzinfo=T0.tzinfo)
 MEBIBYTE = 1024 * 1024
-
-
-def needs_read_ahead(storage: QueueStorage) -> None:
-    """Skip where the head cannot be asked for."""
-    if not storage.reads_ahead:
-        pytest.skip("this adapter does not override read_ahead: the queue asks its get_ready instead")
 
 
 async def until(storage: QueueStorage, now: datetime) -> datetime | None:
@@ -43,13 +39,11 @@ async def until(storage: QueueStorage, now: datetime) -> datetime | None:
 
 
 class AheadArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_the_head_is_what_is_ready(self, open_storage: OpenStorage) -> None:
         """C5.10, C1.7: `read_ahead` gives the first eligible records, whole and in ready order, every time."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             for limit in (1, 100):
                 assert (await storage.read_ahead(T0, limit)).tasks == []
             ready = [
@@ -80,7 +74,7 @@ class AheadArea(ContractBase):
     async def test_all_means_that_nothing_else_is_eligible(self, open_storage: OpenStorage) -> None:
         """C5.11: `is_all` is false as long as a single eligible record is missing, however the head is cut."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             await fill(
                 storage,
                 *(make_task(f"t{n}", sequence=n) for n in range(3)),
@@ -98,7 +92,7 @@ class AheadArea(ContractBase):
         tasks = [make_task(f"t{n}", sequence=n, payload={"text": "é" * MEBIBYTE}) for n in range(3)]
         huge = make_task("huge", priority=1, payload={"text": "x" * 5 * MEBIBYTE})
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             await fill(storage, huge, *tasks)
             for left in ([huge, *tasks], tasks):
                 for limit in (2, 100):
@@ -114,7 +108,7 @@ class AheadArea(ContractBase):
     async def test_until_is_the_earliest_time_to_come(self, open_storage: OpenStorage) -> None:
         """C5.12: `until` is the earliest next_attempt_at after `now`; overdue ones do not hide it."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             assert await until(storage, T0) is None
             await fill(storage, make_task("without"), make_task("overdue", next_attempt_at=T0 - SECOND))
             assert await until(storage, T0) is None
@@ -135,7 +129,7 @@ class AheadArea(ContractBase):
     async def test_until_on_a_clock_that_goes_back(self, open_storage: OpenStorage) -> None:
         """C1.8, C5.12: with an earlier `now`, what was due is to come again at its time, and is not in the head."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             await fill(
                 storage,
                 *(make_task(f"t{n}", sequence=n, next_attempt_at=T0 + n * SECOND) for n in range(5)),
@@ -151,7 +145,7 @@ class AheadArea(ContractBase):
     async def test_until_ignores_what_cannot_be_claimed(self, open_storage: OpenStorage) -> None:
         """C5.4, C5.12: times of held, waiting, running and finished records do not count."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             others = set(EVERY_STATUS) - {TaskStatus.PENDING, RETRY}
             later = T0 + SECOND
             await fill(
@@ -169,7 +163,7 @@ class AheadArea(ContractBase):
     async def test_every_task_with_a_dependent_is_named(self, open_storage: OpenStorage) -> None:
         """C5.13: `with_dependents` names each task of the head that any stored record depends on, at any place."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             names = [f"on {status.value}" for status in EVERY_STATUS]
             await fill(
                 storage,
@@ -193,7 +187,7 @@ class AheadArea(ContractBase):
     async def test_dependents_that_come_later_are_named(self, open_storage: OpenStorage) -> None:
         """C3.4, C5.13: what a save, an update or a list of changes makes depend on a task counts at once."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             await fill(storage, *(make_task(name, sequence=n) for n, name in enumerate("abcx")))
 
             async def named() -> set[str]:
@@ -219,7 +213,7 @@ class AheadArea(ContractBase):
         """C1.5, C5.13: whatever an id looks like, a task that is depended on is named."""
         names = LOOKALIKES + NASTY
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             await fill(storage, *(make_task(name, sequence=n) for n, name in enumerate(names)))
             for number, name in enumerate(names):
                 await storage.save(in_status(TERMINAL[number % 3], f"child {number}", depends_on=(name,)))
@@ -233,7 +227,7 @@ class AheadArea(ContractBase):
     async def test_a_limit_below_one_is_refused_ahead(self, open_storage: OpenStorage) -> None:
         """C1.6: a limit below 1 is a ValueError, with records stored or without."""
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             for stored in ([], [make_task()]):
                 await fill(storage, *stored)
                 for limit in (0, -1):
@@ -252,7 +246,7 @@ class AheadArea(ContractBase):
         tasks = [make_task(f"t{n}", sequence=n) for n in range(8)]
         child = in_status(TaskStatus.WAITING, "child", depends_on=("t3", "t7"))
         async with open_storage() as storage:
-            needs_read_ahead(storage)
+            needs(storage, Capability.READ_AHEAD)
             await fill(storage, *tasks, child)
         broken = ("t0", "t1", "t2", "t4", "child")
         for task_id in broken:

@@ -1,4 +1,4 @@
-"""Area: records come back as they were stored, and single writes do what they say (C2, C3)."""
+"""Records come back as they were stored, and single writes do what they say (C2, C3)."""
 
 from __future__ import annotations
 
@@ -38,8 +38,6 @@ from durable_queue import (
 
 
 class RecordsArea(ContractBase):
-    """See the module."""
-
     @pytest.mark.asyncio
     async def test_every_field_comes_back(self, open_storage: OpenStorage) -> None:
         """C2.1, S1.2: a record with no field at its default comes back equal, field by field."""
@@ -397,7 +395,7 @@ class RecordsArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_deleting_again_does_nothing(self, open_storage: OpenStorage) -> None:
-        """C3.7: deleting an id that is not stored does nothing, and a deleted id can be saved anew."""
+        """C3.7: deleting an id that is not stored does nothing, and a deleted id can be saved again."""
         async with open_storage() as storage:
             await fill(storage, full_task(), make_task("other"))
             await storage.delete("full")

@@ -1,4 +1,4 @@
-"""Storages with a fault in how they write or keep records. `test_teeth` runs this module and counts."""
+"""Storages with a fault in how they write or keep records. `test_mutants` runs this module and counts."""
 
 import asyncio
 import sqlite3
@@ -20,8 +20,9 @@ from durable_queue import (
     TaskStatus,
 )
 from durable_queue import MemoryQueueStorage as Memory
+from durable_queue.storage import Capability
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.contract.breaking import AREA_OF, breaks, order
+from tests.contract.mutants import AREA_OF, breaks, order
 
 
 class ForgettingStorage(Memory):
@@ -111,8 +112,9 @@ class KeepsOldGroups(Memory):
         return sorted((task for task in members if status in (None, task.status)), key=order)
 
 
-@breaks("apply")
+@breaks("atomic")
 class SaysItIsAtomic(Memory):
+    capabilities = Capability.ATOMIC
     apply = QueueStorage.apply
 
 
@@ -133,7 +135,7 @@ class RefusesAnEqualSave(Memory):
 
 @breaks("apply")
 class LeavesAPrefix(Memory):
-    atomic = False
+    capabilities = Capability.NONE
 
     async def apply(self, changes):
         for change in changes:
@@ -216,8 +218,10 @@ class NeverGivesTheClaimBack(Memory):
         pass
 
 
-@breaks("consumer")
+@breaks("shared")
 class ReportsItsOwnWrites(Memory):
+    capabilities = Capability.SHARED
+
     async def changes_elsewhere(self):
         return [task.id for task in await self.get_by_status(TaskStatus.WAITING)]
 

@@ -1,0 +1,1 @@
+"""One module for each `Capability`; its tests run when the storage declares it."""

@@ -1,0 +1,1 @@
+"""What every storage must do: the thirteen methods, and those that have a default."""
