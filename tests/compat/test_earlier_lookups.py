@@ -1,0 +1,35 @@
+"""An enqueuer whose `Lookups` have no base class keeps working."""
+
+import attrs
+import pytest
+
+from durable_queue import TaskStatus
+from durable_queue.submission import Submitter
+from tests.compat.adapters import Lookups, LookupsWithDependents
+from tests.support import Work
+
+
+def enqueue(lookups, **options):
+    submitter = Submitter()
+    submitter.register(Work)
+    return submitter.enqueue(Work(), options).decide(lookups)
+
+
+@pytest.mark.parametrize("kind", [Lookups, LookupsWithDependents])
+def test_keys_and_dependencies_are_looked_up(kind):
+    (first,), first_id = enqueue(kind([]), deduplication_key="k")
+    (second,), _ = enqueue(kind([first]), depends_on=[first_id])
+
+    assert enqueue(kind([first]), deduplication_key="k") == ([], first_id)
+    assert (second.status, second.sequence) == (TaskStatus.WAITING, first.sequence + 1)
+
+
+@pytest.mark.parametrize(("kind", "finds_it"), [(Lookups, False), (LookupsWithDependents, True)])
+def test_the_follower_of_a_running_task_is_found_with_the_fifth_method(kind, finds_it):
+    options = {"deduplication_key": "k", "deduplicate_running": False}
+    (task,), _ = enqueue(kind([]), **options)
+    running = attrs.evolve(task, status=TaskStatus.RUNNING, attempts=1)
+    (follower,), follower_id = enqueue(kind([running]), **options)
+
+    assert follower.depends_on == (running.id,)
+    assert (enqueue(kind([running, follower]), **options)[1] == follower_id) is finds_it

@@ -1,0 +1,80 @@
+"""What is inferred for a storage that declares nothing, and that a declaration ends it."""
+
+import weakref
+
+import pytest
+
+from durable_queue import MemoryQueueStorage
+from durable_queue.storage import Capability, ForwardingStorage
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.compat import adapters, stores
+
+ALL = ~Capability.NONE
+OF_MEMORY = MemoryQueueStorage.capabilities
+
+
+@pytest.mark.parametrize(
+    ("name", "capabilities"),
+    [
+        ("json", Capability.NONE),
+        ("OwnProperties-json", Capability.NONE),
+        ("server", ALL & ~Capability.READ_AHEAD & ~Capability.MARKERS),
+        ("Wrapper-sqlite", ALL),
+        ("DecoratedWrapper-sqlite", ALL),
+        ("OverridesApply-flaky", ALL),
+        ("OwnAttributes-sqlite", ALL),
+        ("OverridesGetReady-sqlite", ALL & ~Capability.READ_AHEAD),
+        ("OwnClassAttributes-memory", OF_MEMORY),
+    ],
+)
+def test_capabilities_are_inferred(tmp_path, name, capabilities):
+    storage = stores.ALL[name](tmp_path)()
+
+    assert ForwardingStorage(storage).capabilities == capabilities
+    assert storage.atomic is (Capability.ATOMIC in capabilities)
+    assert storage.reads_ahead is (Capability.READ_AHEAD in capabilities)
+
+
+def test_a_subclass_can_declare_fewer_than_were_inferred():
+    class Declaring(adapters.subclass(adapters.OverridesGetReady, MemoryQueueStorage)):
+        @property
+        def capabilities(self):
+            return super().capabilities & ~Capability.MARKERS
+
+    assert ForwardingStorage(Declaring()).capabilities == Capability.ATOMIC | Capability.STEPS
+
+
+def test_a_set_of_capabilities_is_refused():
+    class Misspelt(MemoryQueueStorage):
+        capabilities = frozenset({Capability.ATOMIC})
+
+    with pytest.raises(TypeError, match=r"Misspelt\.capabilities must be a Capability, not frozenset"):
+        ForwardingStorage(Misspelt())
+
+
+def test_an_attribute_called_identity_does_not_name_the_store(tmp_path):
+    assert ForwardingStorage(stores.ALL["OwnAttributes-json"](tmp_path)()).identity is None
+
+
+async def test_a_subclass_of_sqlite_has_the_identity_of_its_file(tmp_path):
+    path = tmp_path / "queue.db"
+    async with SqliteQueueStorage(path) as plain:
+        earlier = adapters.subclass(adapters.OwnClassAttributes, SqliteQueueStorage)(path)
+
+        assert ForwardingStorage(earlier).identity == plain.identity
+
+
+def test_a_stand_in_for_the_queue_in_consumed_by_is_told():
+    """The tests of an earlier adapter may do what the contract tests did."""
+
+    class Queue:
+        losses = 0
+
+        def lose_claim(self):
+            self.losses += 1
+
+    storage, queue = MemoryQueueStorage(), Queue()
+    storage.consumed_by = weakref.ref(queue)
+    storage.end_claim()
+
+    assert (queue.losses, storage.consumed_by) == (1, None)
