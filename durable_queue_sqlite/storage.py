@@ -78,6 +78,7 @@ class SqliteQueueStorage(QueueStorage):
         self._synchronous = synchronous
         self._shared = shared
         self._connection: Connection | None = None
+        self._store_identity: str | None = None
         self._log = Checkpointer(self._path)
         self.consumer_mailbox = None if self._path == MEMORY else SqliteMailbox(self._open_connection)
 
@@ -88,6 +89,11 @@ class SqliteQueueStorage(QueueStorage):
     def capabilities(self) -> Capability:  # type: ignore[override]  # they follow from the path
         """All of them, but ``":memory:"`` takes no requests."""
         return _CAPABILITIES if self.consumer_mailbox is None else _CAPABILITIES | Capability.REQUESTS
+
+    @property
+    def identity(self) -> str | None:  # type: ignore[override]  # not assigned: a subclass may have its own
+        """Names the file, once it has been opened."""
+        return self._store_identity
 
     @property
     def path(self) -> str:
@@ -135,7 +141,7 @@ class SqliteQueueStorage(QueueStorage):
         await connection.open()
         if self._connection is None:
             self._connection = connection
-            self.identity = _identity_of(self._path)
+            self._store_identity = _identity_of(self._path)
             # The queue is notified before the lock is released, so before another consumer can take its tasks.
             connection.on_closing = self.notify_lock_lost
         else:

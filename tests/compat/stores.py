@@ -40,7 +40,7 @@ WITH_REQUESTS = {
     **{f"{one.__name__}-sqlite": wrapped(one, in_file(SqliteQueueStorage)) for one in WRAPPERS},
     **{
         f"{one.__name__}-sqlite": in_file(adapters.subclass(one, SqliteQueueStorage))
-        for one in [*adapters.OVERRIDING, adapters.OwnAttributes, adapters.OwnClassAttributes]
+        for one in adapters.OVERRIDING + adapters.OWN_NAMES
     },
 }
 WITH_STEPS = {

@@ -165,7 +165,6 @@ async def test_an_override_of_acquire_consumer_sees_temporary_locks(subclass_wit
             assert inner.seen[-1] is False
 
 
-@pytest.mark.parametrize("subclass_with", ["memory"], indirect=True)
 @pytest.mark.parametrize("mixin", adapters.OWN_NAMES)
 async def test_attributes_of_its_own_are_left_alone(subclass_with, wrap, mixin):
     inner = subclass_with(mixin)
