@@ -40,7 +40,12 @@ class QueueClock(ABC):
     """A queue's source of time and timers.
 
     `now` is aware UTC. Callbacks run in the queue's event loop, never inside the call that armed them.
+
+    Attributes:
+        is_simulated: whether its times are made up, so that separate programs may see the same ones.
     """
+
+    is_simulated = False
 
     @abstractmethod
     def now(self) -> datetime:
@@ -185,6 +190,8 @@ class FakeQueueClock(QueueClock):
     Args:
         start: the initial wall-clock time, aware; 2030-01-01T00:00:00 UTC by default.
     """
+
+    is_simulated = True
 
     def __init__(self, start: datetime | None = None) -> None:
         self._now = FAKE_START if start is None else check_instant(start, "start")

@@ -55,7 +55,7 @@ class DaskRunner(Runner):
     def __repr__(self) -> str:
         return f"DaskRunner({self._options['address']!r})"
 
-    def accept(self, host: RunnerHost, task_type: TaskType) -> None:
+    def check(self, host: RunnerHost, task_type: TaskType) -> None:
         """Accept a type; TypeError if its handler cannot be pickled, ValueError if this serves another queue."""
         handler = task_type.handler
         try:
@@ -75,17 +75,17 @@ class DaskRunner(Runner):
             raise ValueError("this DaskRunner serves another queue; make one for each queue")
         task_type.gates |= {self._link.name}
 
-    def start(self) -> None:
+    def start(self, host: RunnerHost) -> None:
         """Connect, and watch the stored hand-offs."""
         assert self._link is not None  # noqa: S101 - for the type checker
         if self._watch is None or self._watch.is_stopped:
-            if not self._link.host.types_of(self):
+            if not host.types_of(self):
                 return
             self._watch = Watch(self._link)
         self._watch.reload(
             [
                 watch
-                for runner in self._link.host.runners
+                for runner in host.runners
                 if isinstance(runner, DaskRunner) and (watch := runner._watch) and not watch.is_stopped  # noqa: SLF001 - the same class
             ]
         )

@@ -37,7 +37,7 @@ from durable_queue._engine.migration import Migrate
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.registry import ErrorGates, Registry, TaskType
 from durable_queue._engine.retention import Retention
-from durable_queue._engine.runner_host import Host
+from durable_queue._engine.runner_host import EngineHost
 from durable_queue._engine.status import Status
 from durable_queue._engine.storage_check import check_storage
 from durable_queue._engine.subscriptions import Subscription
@@ -195,7 +195,7 @@ class DurableQueue:
         self._waits = Waits(storage, clock, writer, worker=worker, notifier=notifier, status=status)
         engine = operations.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
         self._dispatcher = Dispatcher(storage, writer, faults, engine)
-        self._host = Host(
+        self._host = EngineHost(
             storage,
             clock,
             faults=faults,
@@ -1280,9 +1280,9 @@ class DurableQueue:
                 raise TypeError(
                     "run_in is for plain functions; a coroutine function runs in the queue's event loop"
                 )
-            runner.accept(self._host, task_type)
+            runner.check(self._host, task_type)
         self._worker.limiter.add_type(task_type)
-        self._worker.runners.assign(task_type.name, runner)
+        self._worker.runners.assign(task_type.name, runner, self._host)
 
     def _runner_for(self, run_in: RunIn) -> Runner | None:
         if isinstance(run_in, Runner):
@@ -1293,7 +1293,7 @@ class DurableQueue:
             from durable_queue._runners.process.pool import ProcessRunner  # noqa: PLC0415 - slow to load
 
             pools = (runner for runner in self._worker.runners.all if isinstance(runner, ProcessRunner))
-            return next(pools, None) or ProcessRunner(self._host)
+            return next(pools, None) or ProcessRunner()
         raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def _start_runners(self) -> None:

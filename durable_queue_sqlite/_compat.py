@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from durable_queue import mailbox
-from durable_queue.storage import Answer, ExternalChanges
+from durable_queue.storage import Answer, ExternalChanges, QueueStorage
 
 
 def answers() -> list[Answer]:
@@ -21,3 +21,8 @@ def is_borrowing() -> bool:
 def without_listener(requests: mailbox.Mailbox) -> Callable[[ExternalChanges], None]:
     """Return how to announce behind a wrapper that forwards the mailbox and not the listener."""
     return requests.news.append
+
+
+def notify_lock_lost(storage: QueueStorage) -> Callable[..., Callable[[], bool] | None]:
+    """Return `notify_lock_lost` by its earlier name, which a subclass may have overridden."""
+    return storage.end_claim

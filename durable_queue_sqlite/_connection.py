@@ -162,7 +162,7 @@ class Connection:
 
     def release_lost_lock(self, is_needed: Callable[[], bool] | None) -> None:
         """See `ConsumerLock.release_lost`."""
-        self._session.lock.release_lost(is_needed)
+        self._session.consumer_lock.release_lost(is_needed)
 
     def take_unreadable(self) -> list[CorruptRecordError]:
         """Return and clear the errors of the records that queries skipped."""
@@ -203,7 +203,7 @@ class Connection:
     @property
     def has_steps(self) -> bool:
         """Whether any step may be stored; only the consumer knows that there is none."""
-        return self._session.has_steps or not self._session.lock.is_consuming
+        return self._session.has_steps or not self._session.consumer_lock.is_consuming
 
     @property
     def _is_alive(self) -> bool:

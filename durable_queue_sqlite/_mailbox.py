@@ -62,7 +62,7 @@ class SqliteMailbox(Mailbox):
 
     async def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
         await self._connection().run(
-            "publish", lambda session: session.lock.publish(is_stopped=is_stopped, outage=outage)
+            "publish", lambda session: session.consumer_lock.publish(is_stopped=is_stopped, outage=outage)
         )
 
     async def compact(self) -> int:
@@ -116,7 +116,7 @@ def _commit_all(session: Session, writes: list[_Write], timeout: float | None) -
 
 
 def _holder(session: Session) -> Consumer | None:
-    return session.lock.holder()
+    return session.consumer_lock.holder()
 
 
 def _read(session: Session, statement: str, parameters: tuple[Any, ...] = ()) -> list[Request]:

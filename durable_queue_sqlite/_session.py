@@ -52,7 +52,7 @@ class Session:
         cache: the rows that can be updated without a SELECT.
         has_markers: whether any effect is marked as done, as of the last own write.
         has_steps: whether any step may be stored, likewise.
-        lock: the right to consume, held or not.
+        consumer_lock: the right to consume, held or not.
         is_lock_needed: says whether the lock has to outlive `close`, because a handler still runs.
         has_other_writers: whether others have written since it was opened.
         is_cancelled: says whether the caller of the operation under way was cancelled.
@@ -72,7 +72,7 @@ class Session:
         self.last_own_row = 0
         self.cache = RowCache()
         self.has_markers = self.has_steps = False
-        self.lock = ConsumerLock(path)
+        self.consumer_lock = ConsumerLock(path)
         self.is_lock_needed: Callable[[], bool] = lambda: False
         self.has_other_writers = False
         self.is_repeating = False
@@ -120,7 +120,7 @@ class Session:
             self._disconnect()
         finally:
             if was_open:
-                self.lock.release_after(self.is_lock_needed)
+                self.consumer_lock.release_after(self.is_lock_needed)
 
     @property
     def has_log(self) -> bool:
@@ -176,20 +176,20 @@ class Session:
             if is_outermost:
                 database.rollback()
 
-    def write(self, work: Callable[[], _Result], *, needs_lock: bool = False) -> _Result:
+    def write(self, work: Callable[[], _Result], *, as_consumer: bool = False) -> _Result:
         """Run work in one transaction that has the write lock from the start.
 
         Args:
             work: what to do in it.
-            needs_lock: whether to verify the consumer lock, if this session holds one.
+            as_consumer: whether to verify the consumer lock, if this session holds one.
         """
         self.ensure_log()
-        result = self._write(work, needs_lock)
+        result = self._write(work, as_consumer)
         while self.ensure_log():
             # The log was replaced, and the new one may lack this write.
             self.is_repeating = True
             try:
-                result = self._write(work, needs_lock)
+                result = self._write(work, as_consumer)
             finally:
                 self.is_repeating = False
         return result
@@ -254,21 +254,21 @@ class Session:
     def _may_checkpoint(self) -> bool:
         """Whether no other queue consumes: SQLite's WAL-reset bug needs a checkpoint beside another's write."""
         with suppress(OSError):
-            return self.lock.is_held or self.lock.holder() is None
+            return self.consumer_lock.is_held or self.consumer_lock.holder() is None
         return False
 
-    def _write(self, work: Callable[[], _Result], needs_lock: bool) -> _Result:
+    def _write(self, work: Callable[[], _Result], as_consumer: bool) -> _Result:
         database = self.database
         database.execute(sql.BEGIN_WRITE)
         try:
-            if needs_lock and self.is_cancelled is not None and self.is_cancelled():
+            if as_consumer and self.is_cancelled is not None and self.is_cancelled():
                 # A stop has given this write up while it waited for a lock: no handler would run for its claims.
                 raise StorageError(f"{self.path}: the write was cancelled")
             result = work()
             # Checked last, because BEGIN may have waited for seconds.
             self.check_file()
-            if needs_lock:
-                self.lock.renew()
+            if as_consumer:
+                self.consumer_lock.renew()
             database.execute(sql.COMMIT)
         except BaseException:
             # Even a COMMIT that raises may have been stored, so the next write reads everything again.
@@ -285,11 +285,11 @@ class Session:
 
         Otherwise each queued call would wait the full timeout in turn. Without a log, reads and commits wait too.
         """
-        allowed = time.monotonic() - self._timed_out_at
+        since_timeout = time.monotonic() - self._timed_out_at
         try:
-            if allowed >= BUSY_SECONDS:
+            if since_timeout >= BUSY_SECONDS:
                 return operation(self, *arguments)
-            with self.busy_timeout(allowed):
+            with self.busy_timeout(since_timeout):
                 return operation(self, *arguments)
         except sqlite3.OperationalError as error:
             if kind_of(error, self.path) == "locked":
@@ -348,7 +348,11 @@ class Session:
             has_its_log = (
                 self._log_lock.is_in_place(wait=False) if self._log_lock else not identity(f"{self.path}-shm")
             )
-            if has_its_log and identity(self.path) == self._identity and not self.lock.needs_renewal():
+            if (
+                has_its_log
+                and identity(self.path) == self._identity
+                and not self.consumer_lock.needs_renewal()
+            ):
                 with self.busy_timeout(0):
                     return self.data_version() == self.seen[0]
         return False
@@ -370,13 +374,13 @@ class Session:
 
     def begin_consuming(self, announce: Callable[[ExternalChanges], None] | None, is_borrowed: bool) -> None:
         """Take the consumer lock, and report to `announce` from now on."""
-        self.lock.acquire(is_borrowed=is_borrowed)
+        self.consumer_lock.acquire(is_borrowed=is_borrowed)
         self.is_new_consumer, self.announce = True, announce
         try:
             # Since the last write, others may have run tasks.
             self.refresh_markers()
         except BaseException:
-            self.lock.release()
+            self.consumer_lock.release()
             raise
 
     def catch_up(self) -> int:
@@ -410,7 +414,7 @@ class Session:
 
     def announce_external(self) -> int:
         """Return `last_row`, and report to a consumer what others have stored."""
-        if self.announce is None or not self.lock.is_consuming:
+        if self.announce is None or not self.consumer_lock.is_consuming:
             return self.last_row()
         # NULL selects no row: what was stored before the start is not announced.
         foreign = (None if self.is_new_consumer else max(self.announced, self.last_own_row), self.writer)

@@ -110,7 +110,7 @@ class _ReadOnlySession(Session):
             raise StorageError(f"{path}: the file cannot be read; run this as its owner", kind="denied")
         self.is_live = opening.is_writable(path)
         if not self.is_live and (
-            opening.is_in_use(path) or ((holder := self.lock.holder()) and holder.is_confirmed)
+            opening.is_in_use(path) or ((holder := self.consumer_lock.holder()) and holder.is_confirmed)
         ):
             raise StorageError(
                 f"{path}: a program has the file open, or was killed with it open; to read it then, SQLite needs write "
@@ -156,7 +156,7 @@ class _ReadOnlySession(Session):
     def ensure_log(self) -> bool:
         return False
 
-    def write(self, work: Callable[[], _Result], *, needs_lock: bool = False) -> _Result:  # noqa: ARG002
+    def write(self, work: Callable[[], _Result], *, as_consumer: bool = False) -> _Result:  # noqa: ARG002
         _refuse(self.path)
 
     def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:

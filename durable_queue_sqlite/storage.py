@@ -141,9 +141,9 @@ class SqliteQueueStorage(QueueStorage):
         await connection.open()
         if self._connection is None:
             self._connection = connection
-            self._store_identity = _identity_of(self._path)
+            self._store_identity = _name_of_store(self._path)
             # The queue is notified before the lock is released, so before another consumer can take its tasks.
-            connection.on_closing = self.notify_lock_lost
+            connection.on_closing = _compat.notify_lock_lost(self)
         else:
             # A concurrent call has opened it.
             await connection.close()
@@ -435,7 +435,7 @@ class SqliteQueueStorage(QueueStorage):
         def poll(session: Session) -> list[str] | None:
             session.check_file()
             session.ensure_log()
-            session.lock.renew()
+            session.consumer_lock.renew()
             # The queue asks twice a second, also when it has nothing to write.
             log.poll(session.database)
             return reading.changes_elsewhere(session)
@@ -454,7 +454,7 @@ class SqliteQueueStorage(QueueStorage):
 
     async def release_consumer(self) -> None:
         """Release the consumer lock; a no-op without one."""
-        await self._run("release_consumer", lambda session: session.lock.release())
+        await self._run("release_consumer", lambda session: session.consumer_lock.release())
 
     def _announcer(self) -> Callable[[ExternalChanges], None] | None:
         """Return what the connection's thread calls; it must not keep a dropped storage alive."""
@@ -486,7 +486,7 @@ class SqliteQueueStorage(QueueStorage):
         try:
             return await self._run(name, operation, *arguments)
         except QueueInUseError:
-            is_working = self.notify_lock_lost(stays_open=True)
+            is_working = _compat.notify_lock_lost(self)(stays_open=True)
             if self._connection is not None:
                 self._connection.release_lost_lock(is_working)
             raise
@@ -504,7 +504,7 @@ class SqliteQueueStorage(QueueStorage):
         return self._connection
 
 
-def _identity_of(path: str) -> str:
+def _name_of_store(path: str) -> str:
     # With the inode, because containers on one host can have the same name and path on different volumes.
     return (
         f"memory {os.urandom(16).hex()}"

@@ -76,9 +76,9 @@ class EarlierNames:
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         base = next(filter(_declares, cls.__mro__))
-        is_earlier = base is not cls and _is_ours(base) and base.__name__ in _RELEASED
-        cls._released_base = base if is_earlier else None
-        if is_earlier:
+        declares_nothing = base is not cls and _is_ours(base) and base.__name__ in _RELEASED
+        cls._released_base = base if declares_nothing else None
+        if declares_nothing:
             for name, infer in ("capabilities", _infer_capabilities), ("identity", _infer_identity):
                 if _is_ours(_definer(cls, name)):
                     setattr(cls, name, _Inferred(infer, base))
@@ -170,6 +170,11 @@ def _infer_identity(storage: Any, base: type) -> str | None:
     return None
 
 
+def is_earlier(storage: Any) -> bool:
+    """Whether any of its capabilities is inferred."""
+    return _earlier_base(storage) is not None or "atomic" in vars(storage)
+
+
 def declared_by(storage: Any) -> Capability:
     """Return the capabilities that a storage declares or inherits, without the inferred ones."""
     base = _earlier_base(storage)
@@ -180,7 +185,8 @@ def capabilities_of(storage: Any) -> Capability:
     """Return `capabilities`, also of an earlier adapter that uses this name for something else."""
     found = storage.capabilities
     if isinstance(found, Capability):
-        return found
+        # Tests set `atomic` on an object to take the other path.
+        return found if vars(storage).get("atomic", True) else found & ~Capability.ATOMIC
     is_misspelt = isinstance(found, Collection) and any(isinstance(one, Capability) for one in found)
     if is_misspelt or (base := _earlier_base(storage)) is None:
         raise TypeError(
@@ -203,8 +209,8 @@ def _needs_translation(storage: Any, *names: str) -> bool:
 
 async def apply(storage: Any, changes: Sequence[Any]) -> Any:
     """Call `apply` with changes of any kind."""
-    is_earlier = _needs_translation(storage, "apply", "forget_steps")
-    if not is_earlier or not any(isinstance(change, (Answer, ForgetSteps)) for change in changes):
+    needs_translation = _needs_translation(storage, "apply", "forget_steps")
+    if not needs_translation or not any(isinstance(change, (Answer, ForgetSteps)) for change in changes):
         return await storage.apply(changes)
     of_tasks = [change for change in changes if not isinstance(change, (Answer, ForgetSteps))]
     forgotten = [change.task_id for change in changes if isinstance(change, ForgetSteps)]
@@ -227,8 +233,8 @@ async def borrow_consumer(storage: Any) -> None:
         is_borrowing.reset(token)
 
 
-def inbox_for(storage: Any) -> deque[ExternalChanges]:
-    """Return where a queue collects what is announced; an earlier adapter appends to its mailbox's `news`."""
+def news_of(storage: Any) -> deque[ExternalChanges]:
+    """Return what an earlier adapter appends to instead of calling `StorageListener.announce`."""
     return deque() if storage.consumer_mailbox is None else storage.consumer_mailbox.news
 
 

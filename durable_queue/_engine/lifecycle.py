@@ -6,7 +6,7 @@ import asyncio
 import contextvars
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
@@ -129,11 +129,11 @@ class Lifecycle:
                 raise
             self._stand_by(paused=paused)
 
-    def _stand_by(self, *, paused: bool) -> None:
+    def _stand_by(self, *, paused: bool, aborted: Collection[Attempt] = ()) -> None:
         standby = self.standby
 
         async def take_over() -> None:
-            if any(attempt.is_running for attempt in self._abandoned):
+            if any(attempt.is_running for attempt in (*self._abandoned, *aborted)):
                 raise QueueInUseError("handlers from before the lock was lost are still running")
             await self._consume(paused=True)
             if not standby.is_paused:
@@ -160,7 +160,7 @@ class Lifecycle:
             await self._recover()
             # Another process may have inserted waiting tasks while there was no consumer to evaluate them.
             self._worker.housekeeping.to_review += await self._storage.changes_elsewhere() or ()
-            if any(changes.has_requests for changes in self._writer.external.copy()):
+            if self._writer.has_unpublished_requests:
                 # Before the first claim: a request that was left behind may be to cancel or hold a task.
                 await self._dispatcher.serve()
         except BaseException:
@@ -209,7 +209,7 @@ class Lifecycle:
 
     async def pause(self) -> None:
         """Return once no claim can follow (S7.4)."""
-        self._require(RunState.RUNNING, RunState.PAUSED, method="paused")
+        self._require(RunState.RUNNING, RunState.PAUSED, participle="paused")
         self._enter(RunState.PAUSED)
         await self._writer.exclusive(checkpoint)
 
@@ -218,7 +218,7 @@ class Lifecycle:
         if self._status.state is RunState.STANDBY and self.standby.is_paused:
             self.standby.is_paused = False
             return
-        self._require(RunState.RUNNING, RunState.PAUSED, method="resumed")
+        self._require(RunState.RUNNING, RunState.PAUSED, participle="resumed")
         self._enter(RunState.RUNNING)
         self._worker.claim_again()
 
@@ -274,7 +274,7 @@ class Lifecycle:
             finally:
                 worker.stop()
                 self._dispatcher.stop()
-            for runner in worker.runners.all:
+            for runner in list(worker.runners.all):
                 await runner.wait_stopped()
             if self._abandoned:
                 with suppress(TimeoutError):
@@ -376,7 +376,7 @@ class Lifecycle:
         if not self._writer.has_consumer:
             await self._storage.acquire_consumer()
             self._writer.has_consumer = True
-            self._writer.external.clear()
+            self._writer.drop_external()
             self._storage.consumer_listener = self._listener
 
     async def _release_lock(self) -> None:
@@ -413,13 +413,15 @@ class Lifecycle:
             # The lock was left over from a stop with abandoned handlers, or from an event loop that has ended.
             return
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
-        self._abandoned = [attempt for attempt in self._worker.running if attempt.has_threads]
+        running = self._worker.running
+        self._abandoned = [attempt for attempt in running if attempt.has_threads]
         # For the answer of a stop that is under way.
         self._worker.requeued += self._abort()
         if not stands_by or self._stopping is not None:
             self._enter(RunState.IDLE if self._stopping is None else RunState.STOPPING)
         else:
-            self._stand_by(paused=self._status.state is RunState.PAUSED)
+            # A cancelled coroutine may take its time too.
+            self._stand_by(paused=self._status.state is RunState.PAUSED, aborted=running)
         is_final = self.standby.timer is None
         self._faults.report_end(
             QueueStateError(
@@ -444,12 +446,14 @@ class Lifecycle:
         self._waits.poll_if_needed()
         self._notifier.check_conditions()
 
-    def _require(self, *states: RunState, method: str) -> None:
+    def _require(self, *states: RunState, participle: str) -> None:
         if self._status.state is RunState.STANDBY:
-            raise QueueStateError(f"a standby cannot be {method}; hold and release work from every process")
+            raise QueueStateError(
+                f"a standby cannot be {participle}; hold and release work from every process"
+            )
         if self._status.state not in states:
             raise QueueStateError(
-                f"the queue is {self._status.state.value}; only a started one can be {method}"
+                f"the queue is {self._status.state.value}; only a started one can be {participle}"
             )
 
 

@@ -39,7 +39,7 @@ class ConsumerListener(StorageListener):
 
     def announce(self, changes: ExternalChanges) -> None:
         # Kept at once, so that the write which has found a task publishes its arrival before its start.
-        self._writer.external.append(changes)
+        self._writer.keep_external(changes)
         if self._worker.loop is not None:
             call_in(self._worker.loop, self._publish, changes)
 
@@ -48,7 +48,7 @@ class ConsumerListener(StorageListener):
 
     def _wake(self, waiting: list[str]) -> None:
         if self._worker.is_started:
-            self._worker.timers.poll_now()
+            self._worker.timers.mark_poll_due()
             self._worker.invalidate(waiting)
 
     def _publish(self, changes: ExternalChanges) -> None:

@@ -25,7 +25,7 @@ from durable_queue.tasks import StoredTask
 EVENT_BUFFER = 1024
 
 
-class Host:
+class EngineHost:
     """Implements `RunnerHost` with the parts of one queue."""
 
     def __init__(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from durable_queue._compat.adapters import capabilities_of, declared_by
+from durable_queue._compat.adapters import capabilities_of, is_earlier
 from durable_queue.storage import Capability, ForwardingStorage, QueueStorage
 
 _NEEDS = {
@@ -19,8 +19,8 @@ def check_storage(storage: object) -> None:
             f"storage must be a QueueStorage, not {name}; for a file use durable_queue_sqlite.SqliteQueueStorage(path)"
         )
     declared = capabilities_of(storage)
-    if declared != declared_by(storage):
-        # Inferred for an earlier adapter, which has worked as it is.
+    if is_earlier(storage):
+        # It has worked as it is.
         return
     if isinstance(storage, ForwardingStorage):
         offered = capabilities_of(storage.inner)

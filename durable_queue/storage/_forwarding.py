@@ -27,8 +27,8 @@ class ForwardingStorage(QueueStorage):
     """Passes everything on to another storage: its methods, its capabilities, its consumer lock and its listener.
 
     Subclass it to log, measure or check calls. Override `forward` to see them all, or single methods; the queue writes
-    tasks through `apply`. To hide a capability, declare fewer `capabilities`. ``async with`` opens and closes the inner
-    storage.
+    tasks through `apply`, and with `Capability.REQUESTS` it takes the lock through `borrow_consumer` too. To hide a
+    capability, declare fewer `capabilities`. ``async with`` opens and closes the inner storage.
 
     A wrapper does not see what `SqliteEnqueuer`, `SqliteEffects` and the mailbox write, so it cannot change the stored
     form of tasks.

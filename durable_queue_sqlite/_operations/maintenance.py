@@ -239,7 +239,7 @@ def compact(session: Session) -> int:
             f"{session.path}: the queue shares this database with an application, whose tables compact would "
             "rewrite too; execute VACUUM through a connection of the application instead"
         )
-    with session.lock.held():
+    with session.consumer_lock.held():
         session.check_file()
         session.ensure_log()
         database = session.database

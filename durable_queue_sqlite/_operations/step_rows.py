@@ -27,7 +27,7 @@ def result(session: Session, task: StoredTask, name: str) -> JsonText | None:
 
 def save(session: Session, steps: Sequence[StoredStep]) -> None:
     """Insert steps in a transaction of their own."""
-    session.write(lambda: [insert(session, step) for step in steps], needs_lock=True)
+    session.write(lambda: [insert(session, step) for step in steps], as_consumer=True)
 
 
 def insert(session: Session, step: StoredStep) -> bool:

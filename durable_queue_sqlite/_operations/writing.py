@@ -50,7 +50,7 @@ def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = Tr
     if changes:
         # Assigned after the commit: a row number that was rolled back may go to another connection.
         # Any connection may enqueue; only the consumer changes what is stored (S7.13).
-        session.last_own_row = session.write(write, needs_lock=kinds != {Save})
+        session.last_own_row = session.write(write, as_consumer=kinds != {Save})
 
 
 def insert(session: Session, tasks: Sequence[StoredTask]) -> None:

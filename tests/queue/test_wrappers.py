@@ -23,7 +23,7 @@ from durable_queue import (
 from durable_queue.storage import ExternalChanges
 from durable_queue.testing import FlakyStorage, collect_events
 from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
-from tests.queue.common import SECOND, run_all
+from tests.queue.common import SECOND, memory_only, run_all, settle
 from tests.queue.handlers import fail, succeed
 from tests.queue.two_programs import POLL
 from tests.support import Work
@@ -40,6 +40,7 @@ class Recording(ForwardingStorage):
         await super().apply(changes)
 
 
+@memory_only
 async def test_two_wrapped_queues_on_one_file_are_one_consumer(programs, make_queue, clock):
     """S10.12: the second is refused, and its request is answered through the first one's `apply`."""
     async with Recording(SqliteQueueStorage(programs.path)) as first:
@@ -70,6 +71,7 @@ async def test_two_wrappers_of_one_storage_share_its_lock_and_wake_its_consumer(
     assert task.status is TaskStatus.COMPLETED
 
 
+@memory_only
 async def test_a_wrapper_sees_steps_being_deleted(make_queue):
     """S10.12: every write of tasks goes through `apply`."""
 
@@ -90,6 +92,7 @@ async def test_a_wrapper_sees_steps_being_deleted(make_queue):
     assert await storage.get_step_names(await storage.get(task_id)) == []
 
 
+@memory_only
 async def test_a_wrapper_can_hide_requests(programs, make_queue):
     """S10.12: the queue then neither polls nor looks for other processes."""
 
@@ -101,11 +104,68 @@ async def test_a_wrapper_can_hide_requests(programs, make_queue):
         assert queue.background_timers == []
 
 
+@memory_only
+async def test_requests_that_a_wrapper_hides_are_no_fault(programs, make_queue, clock):
+    """S10.12: the storage inside still announces them."""
+    async with declaring(
+        ForwardingStorage, ~Capability.REQUESTS, SqliteQueueStorage(programs.path)
+    ) as storage:
+        queue, other = make_queue(storage=storage), await programs.open()
+        await queue.start()
+        cancelling = await programs.post(other.cancel("any"))
+
+        with collect_events(queue, QueueStorageFailure) as failures:
+            clock.advance(POLL)
+            await settle()
+
+        assert (failures, programs.requests()) == ([], [("cancel", 0)])
+        cancelling.cancel()
+        await asyncio.wait([cancelling])
+        await queue.close()
+
+
+@memory_only
+async def test_a_wrapper_can_add_a_lock_to_a_storage_without_requests(make_queue):
+    """S10.12: a change by an idle queue takes it too."""
+    calls = []
+
+    class Locking(ForwardingStorage):
+        async def acquire_consumer(self):
+            calls.append("acquire")
+
+        async def release_consumer(self):
+            calls.append("release")
+
+    queue = make_queue(storage=Locking(MemoryQueueStorage()), work=succeed)
+
+    await queue.cancel(await queue.enqueue(Work()))
+
+    assert calls == ["acquire", "release"]
+
+
+async def test_no_arrival_is_dropped_while_the_loop_is_busy(programs):
+    """S10.13."""
+    consumer = await programs.open()
+    await run_all(consumer)
+    listener = consumer.flaky.consumer_listener
+    thread = threading.Thread(
+        target=lambda: [listener.announce(ExternalChanges([(f"t{n}", "work")])) for n in range(100)]
+    )
+
+    with collect_events(consumer, TaskEnqueued) as events:
+        thread.start()
+        thread.join()
+        await settle()
+
+    assert [event.task_id for event in events] == [f"t{n}" for n in range(100)]
+
+
 def declaring(base, capabilities, *arguments):
     return type("Mine", (base,), {"capabilities": capabilities})(*arguments)
 
 
 @pytest.mark.parametrize("base", [(MemoryQueueStorage,), (ForwardingStorage, MemoryQueueStorage())])
+@memory_only
 async def test_steps_that_are_not_declared_are_not_used(make_queue, base):
     """S10.12: they could be stored, but `retry(fresh=True)` could not delete them."""
 
@@ -119,6 +179,7 @@ async def test_steps_that_are_not_declared_are_not_used(make_queue, base):
     assert (await queue.get_task(task_id)).last_failure.error_type == "NotImplementedError"
 
 
+@memory_only
 async def test_closing_the_inner_storage_stops_the_queue(programs, make_queue):
     """S10.12, S7.9: the listener is that of the inner storage."""
     async with SqliteQueueStorage(programs.path) as file:
@@ -185,6 +246,7 @@ def test_capabilities_that_do_not_fit_together_are_refused(storage, message):
         DurableQueue(storage)
 
 
+@memory_only
 async def test_a_failed_read_is_named_whatever_the_adapter_calls_its_functions(make_queue):
     """S10.2: the name is that of the call, and not of a frame."""
 
@@ -237,6 +299,7 @@ async def test_a_wake_up_during_a_poll_brings_another(programs):
     assert consumer.flaky.calls["changes_elsewhere"] == polls + 1
 
 
+@memory_only
 async def test_a_storage_without_a_mailbox_announces_arrivals(make_queue):
     """S10.13, S19.9."""
     storage = MemoryQueueStorage()

@@ -133,11 +133,11 @@ class Runner(ABC):
     watches_hand_offs = False
 
     @abstractmethod
-    def accept(self, host: RunnerHost, task_type: TaskType) -> None:
-        """Take on a type that is about to be registered, or raise if it cannot run here."""
+    def check(self, host: RunnerHost, task_type: TaskType) -> None:
+        """Raise if a type that is about to be registered cannot run here."""
 
     @abstractmethod
-    def start(self) -> None:
+    def start(self, host: RunnerHost) -> None:
         """Begin, in the event loop of a queue that has become the consumer, or has registered a type as that."""
 
     @abstractmethod
@@ -168,23 +168,22 @@ class Runners:
 
     Attributes:
         by_type: by type name; a type whose handler runs in this process is absent.
-        all: those too whose types were replaced, since their attempts may still run.
+        all: each with its host; those too whose types were replaced, since their attempts may still run.
     """
 
     def __init__(self) -> None:
         self.by_type: dict[str, Runner] = {}
-        self.all: list[Runner] = []
+        self.all: dict[Runner, RunnerHost] = {}
 
-    def assign(self, task_type: str, runner: Runner | None) -> None:
+    def assign(self, task_type: str, runner: Runner | None, host: RunnerHost) -> None:
         """Set where a type runs from now on."""
         if runner is None:
             self.by_type.pop(task_type, None)
             return
         self.by_type[task_type] = runner
-        if runner not in self.all:
-            self.all.append(runner)
+        self.all[runner] = host
 
     def start(self) -> None:
         """Start them all; one that is started already takes on its new types."""
-        for runner in self.all:
-            runner.start()
+        for runner, host in list(self.all.items()):
+            runner.start(host)

@@ -174,8 +174,10 @@ class Dispatcher:
 
     def notice_requests(self) -> None:
         """Begin to carry out the open requests."""
-        self._has_untaken = True
-        self._spawn("take", self._take)
+        # A wrapper may hide the mailbox of a storage that still announces requests; they are not taken then.
+        if self._storage.consumer_mailbox is not None:
+            self._has_untaken = True
+            self._spawn("take", self._take)
 
     async def serve(self) -> None:
         """Carry out the open requests; long ones go on after the return."""

@@ -95,7 +95,7 @@ class FailedWrites:
         batch.failures += 1
         if self._timer is None:
             self._timer = self._clock.call_later(self._faults.delay, self._end_delay)
-        operation = "apply" if is_write else self._storage.failed_call
+        operation = "apply" if is_write else self._storage.name_of(error)
         self._faults.report(operation, error, batch.failures, is_write=is_write)
 
     async def find_stored(

@@ -82,7 +82,7 @@ class Housekeeping:
             try:
                 inserted = await tx.storage.changes_elsewhere()
             except BaseException:
-                timers.poll_now()
+                timers.mark_poll_due()
                 raise
             timers.arm_poll()
             if inserted is not None:

@@ -199,7 +199,7 @@ class Timers:
             delay = QUICK_POLL_EVERY if self._quick_polls else POLL_EVERY
             self.poll_timer = self._clock.call_later(delay, self._fire_poll)
 
-    def poll_now(self) -> None:
+    def mark_poll_due(self) -> None:
         """Have the next transaction ask for commits of other processes, if the storage can tell of them."""
         self.is_poll_due = self._polls
 

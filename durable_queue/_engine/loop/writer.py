@@ -60,7 +60,6 @@ class Writer:
         context: the context variables that transactions, and so handlers, start with.
         batch: the worker's part of the transaction under way, or None.
         transactions: how many have begun.
-        external: what the storage has announced, until it is published.
     """
 
     def __init__(
@@ -79,7 +78,8 @@ class Writer:
         self.batch: Batch | None = None
         self.transactions = 0
         self._storage = storage
-        self.external = adapters.inbox_for(storage)
+        self._announced: deque[ExternalChanges] = deque()
+        self._news = adapters.news_of(storage)
         self._is_atomic = Capability.ATOMIC in worker.storage.capabilities
         self._on_requests = on_requests
         self._clock = clock
@@ -249,7 +249,7 @@ class Writer:
             calls.clear()
             if self._is_borrowing:
                 await self._return_consumer()
-        if self.external:
+        if self._announced or self._news:
             self.publish_external()
         if self._notifier.conditions:
             self._notifier.check_conditions()
@@ -309,7 +309,7 @@ class Writer:
         if tx.records or tx.requests:
             try:
                 await (
-                    self._apply_with_more(tx)
+                    self._apply_with_answers_or_steps(tx)
                     if tx.requests or tx.forgotten
                     else self._storage.apply(tx.changes())
                 )
@@ -332,8 +332,7 @@ class Writer:
                 call.future.set_result(call.answer)
         return None
 
-    async def _apply_with_more(self, tx: Transaction) -> None:
-        """Write a transaction that also answers requests or deletes steps."""
+    async def _apply_with_answers_or_steps(self, tx: Transaction) -> None:
         await adapters.apply(self._storage, tx.changes())
         if self._faults.is_failing and not self._worker.failed.waiting:
             self._faults.clear(wrote=True, quiet=False)
@@ -379,7 +378,7 @@ class Writer:
 
     def _publish(self, tx: Transaction) -> None:
         """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""
-        if self.external:
+        if self._announced or self._news:
             # First, so that a task from elsewhere is announced before it is started.
             self.publish_external()
         self._worker.observe(tx)
@@ -392,10 +391,24 @@ class Writer:
                 [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
             )
 
+    def keep_external(self, changes: ExternalChanges) -> None:
+        """Keep what others have stored until it is published; safe to call from any thread."""
+        self._announced.append(changes)
+
+    def drop_external(self) -> None:
+        """Forget what was announced under an earlier lock."""
+        self._announced.clear()
+        self._news.clear()
+
+    @property
+    def has_unpublished_requests(self) -> bool:
+        """Whether requests were announced that `publish_external` has not passed on."""
+        return any(changes.has_requests for changes in (*self._announced.copy(), *self._news.copy()))
+
     def publish_external(self) -> None:
         """Publish what others have stored, and have their requests taken."""
-        while self.external and self._worker.is_started:
-            changes = self.external.popleft()
+        while (waiting := self._announced or self._news) and self._worker.is_started:
+            changes = waiting.popleft()
             self._notifier.announce(changes)
             if changes.has_requests:
                 self._worker.timers.hurry()
@@ -415,7 +428,11 @@ class Writer:
 
     async def _borrow_consumer(self, calls: list[_Call]) -> None:
         try:
-            await adapters.borrow_consumer(self._storage)
+            # Only through a mailbox can others tell a temporary lock from a consumer.
+            has_mailbox = self._storage.consumer_mailbox is not None
+            await (
+                adapters.borrow_consumer(self._storage) if has_mailbox else self._storage.acquire_consumer()
+            )
             self.has_consumer = self._is_borrowing = True
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:

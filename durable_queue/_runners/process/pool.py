@@ -25,7 +25,6 @@ from typing import Any
 
 import attrs
 
-from durable_queue._compat.adapters import identity_of
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
 from durable_queue._engine.registry import TaskType
@@ -80,8 +79,7 @@ class _Call:
 class ProcessRunner(Runner):
     """Gives each attempt an idle process or a new one; the queue's slots bound their number."""
 
-    def __init__(self, host: RunnerHost) -> None:
-        self._host = host
+    def __init__(self) -> None:
         # While a spawned process imports the main module, it has only the second name.
         self.main_module = _describe_main("__main__") or _describe_main("__mp_main__")
         self.first_directory = _current_directory()
@@ -90,7 +88,7 @@ class ProcessRunner(Runner):
         self.idle: list[_Child] = []
         self._grace_ends: float | None = None
 
-    def accept(self, host: RunnerHost, task_type: TaskType) -> None:  # noqa: ARG002 - as in the base class
+    def check(self, host: RunnerHost, task_type: TaskType) -> None:  # noqa: ARG002 - as in the base class
         if getattr(sys, "frozen", False):
             raise TypeError('run_in="process" needs a Python interpreter; use "thread" in a frozen program')
         for what, value in ("handler", task_type.handler), ("task class", task_type.codec.task_class):
@@ -104,9 +102,9 @@ class ProcessRunner(Runner):
             return "it is defined in an interactive session or a __main__.py; define it at the top level of a module"
         return import_problem(value)
 
-    def start(self) -> None:
+    def start(self, host: RunnerHost) -> None:
         """Forget the last stop; processes start on demand."""
-        if self._host.run_state is not RunState.STOPPING:
+        if host.run_state is not RunState.STOPPING:
             self._grace_ends = None
 
     async def run(
@@ -122,8 +120,9 @@ class ProcessRunner(Runner):
             dependencies = dict(await backend.read_dependencies())
         except Exception as error:  # noqa: BLE001 - raised only in a handler that asks for them
             dependencies = RemoteError(error)
-        # Tests that run side by side have the same ids and times, in stores of their own.
-        lock_name = f"{identity_of(self._host.storage)} {record.id} {record.created_at.timestamp()}"
+        # Tests that run side by side have the same ids and times. Earlier releases take the same name.
+        scope = os.getpid() if backend.services.clock.is_simulated else ""
+        lock_name = f"{scope} {record.id} {record.created_at.timestamp()}"
         message = (importable(task_type.handler), task, record, dependencies, lock_name, _current_directory())
         try:
             value = await self._call(message, backend, on_start)

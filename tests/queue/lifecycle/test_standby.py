@@ -10,7 +10,7 @@ from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure,
 from durable_queue.testing import crash
 from tests.platforms import removes_open_files
 from tests.queue.common import HOUR, assert_task, in_process, settle, started
-from tests.queue.handlers import Threaded, succeed
+from tests.queue.handlers import Handler, Threaded, succeed
 from tests.queue.two_programs import POLL
 from tests.support import Work
 from tests.waiting import eventually
@@ -138,11 +138,14 @@ async def test_what_a_standby_was_told_counts_after_its_take_over(queue, standby
 
 
 @removes_open_files
-async def test_no_take_over_while_a_thread_from_before_the_lost_lock_runs(programs, clock, monkeypatch):
+@pytest.mark.parametrize("make_handler", [Threaded, lambda: Handler(swallows=1)], ids=["thread", "coroutine"])
+async def test_no_take_over_while_a_handler_from_before_the_lost_lock_runs(
+    programs, clock, monkeypatch, make_handler
+):
     """S19.2: its task would run twice at once."""
     monkeypatch.setattr("durable_queue_sqlite._file.folder_lock.FolderLock.is_locked", lambda _: False)
     first, second = await programs.open(standby=True), await programs.open(rerun_interrupted=True)
-    handler = Threaded()
+    handler = make_handler()
     task_id = await started(first, handler, rerun_interrupted=True)
     await settle()
     await asyncio.to_thread(Path(f"{programs.path}.lock").unlink)
