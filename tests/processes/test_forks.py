@@ -118,9 +118,9 @@ _OUTSIDE = """
 
 _WHILE_IT_LOOKS = """
     from datetime import timedelta
-    from durable_queue._engine import wakeups
+    from durable_queue._engine.loop import timers
 
-    wakeups.POLL_EVERY = timedelta(milliseconds=1)
+    timers.POLL_EVERY = timedelta(milliseconds=1)
 """
 
 

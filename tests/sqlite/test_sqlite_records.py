@@ -19,6 +19,8 @@ FULL = full_task(
     next_attempt_at=datetime.min.replace(tzinfo=UTC),
     started_at=datetime(1970, 1, 1, tzinfo=UTC),
     deduplication_key="0",
+    name="ü",
+    attempts_reset=True,
     last_failure=_FAILURE,
     priority=-(2**31),
     depends_on=("z", "a", "ü", 'quo"te', "0"),
@@ -34,6 +36,7 @@ async def test_every_field_comes_back(path, name):
     alias = next(field.alias for field in attrs.fields(StoredTask) if field.name == name)
     plain = task("full")
     changed = plain if name == "id" else attrs.evolve(plain, **{alias: getattr(FULL, name)})
+    assert name == "id" or getattr(changed, name) != getattr(plain, name), "give it a value in FULL"
     async with SqliteQueueStorage(path, synchronous="NORMAL") as storage:
         await storage.save(changed)
         assert attrs.astuple(await storage.get("full")) == attrs.astuple(changed)
