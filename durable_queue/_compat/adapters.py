@@ -222,8 +222,8 @@ async def apply(storage: Any, changes: Sequence[Any]) -> Any:
 
 
 async def borrow_consumer(storage: Any) -> None:
-    """Call `borrow_consumer`."""
-    if not _needs_translation(storage, "acquire_consumer"):
+    """Call `borrow_consumer`; or `acquire_consumer` without a mailbox, since nobody could tell the two apart."""
+    if storage.consumer_mailbox is not None and not _needs_translation(storage, "acquire_consumer"):
         await storage.borrow_consumer()
         return
     token = is_borrowing.set(True)

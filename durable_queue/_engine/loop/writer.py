@@ -428,11 +428,7 @@ class Writer:
 
     async def _borrow_consumer(self, calls: list[_Call]) -> None:
         try:
-            # Only through a mailbox can others tell a temporary lock from a consumer.
-            has_mailbox = self._storage.consumer_mailbox is not None
-            await (
-                adapters.borrow_consumer(self._storage) if has_mailbox else self._storage.acquire_consumer()
-            )
+            await adapters.borrow_consumer(self._storage)
             self.has_consumer = self._is_borrowing = True
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:
