@@ -110,6 +110,23 @@ class ClusterCall(NamedTuple):
     topic: str
 
 
+def pack_call(call: ClusterCall) -> bytes:
+    """Return a pickle that runs the call when it is loaded.
+
+    The function that Dask gets is then `pickle.loads`. Any of ours would have to be imported by the scheduler, which
+    outlives upgrades, and a worker exits if it cannot import one.
+    """
+    return pickle.dumps(_RunOnLoad(pack(call)))
+
+
+class _RunOnLoad:
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return run_call, (self._data,)
+
+
 def run_call(data: bytes) -> tuple[bytes, Progress | None]:
     """Run a packed `ClusterCall`; return its packed outcome and its last progress."""
     try:

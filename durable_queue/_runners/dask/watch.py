@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import pickle
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
@@ -29,8 +30,7 @@ from durable_queue._runners.dask.call import (
     ClusterCall,
     digest,
     owner_of,
-    pack,
-    run_call,
+    pack_call,
     sendable,
     timeout_error,
     unpack_outcome,
@@ -422,7 +422,7 @@ class Watch:
             dependencies = {task_id: stored[task_id] for task_id in record.depends_on if task_id in stored}
             try:
                 handler, task = sendable(kind.handler), kind.decode(record)
-                packed[call] = pack(
+                packed[call] = pack_call(
                     ClusterCall(handler, task, record, dependencies, kind.timeout, call.reference.topic)
                 )
             except Exception as error:  # noqa: BLE001 - the application's objects may raise anything
@@ -433,7 +433,7 @@ class Watch:
         for priority in sorted({call.record.priority for call in packed}, reverse=True):
             alike = [call for call in packed if call.record.priority == priority]
             keys, data = [call.key for call in alike], [packed[call] for call in alike]
-            futures = client.map(run_call, data, key=keys, priority=priority)
+            futures = client.map(pickle.loads, data, key=keys, priority=priority)
             for call, future in zip(alike, futures, strict=True):
                 call.is_new, call.future = False, future
                 self._spawn(self._collect(call, future))
