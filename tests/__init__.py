@@ -1,1 +1,1 @@
-"""The tests of the queue; they mirror the rooms of the house."""
+"""The tests of the queue, in folders that follow those of the source."""
