@@ -137,8 +137,8 @@ class Mailbox(ABC):
         if not answer:
             raise QueueInUseError(
                 f"{await self.consumer() or 'the consumer'} has not taken up the request to {verb} within "
-                f"{REQUEST_TIMEOUT:.0f} s, so nothing was changed; it is blocked or stopped, cannot write, or is "
-                "too old to know requests"
+                f"{REQUEST_TIMEOUT:.0f} s, so nothing was changed; it is blocked or stopped, cannot write, or "
+                "takes no requests because it is too old or its storage has no mailbox"
             )
         if "error" in answer:
             raise error_from_json(answer["error"])

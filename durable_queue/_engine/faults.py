@@ -13,7 +13,7 @@ from typing import TypeVar
 from durable_queue._core.failures import trace_of
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
 from durable_queue.clock import QueueClock, within
-from durable_queue.errors import CorruptRecordError, StorageError
+from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
@@ -92,6 +92,22 @@ class Faults:
         """Publish and log why the queue no longer consumes."""
         self.announce("consume", error, is_final=is_final)
         logger.warning("%s", error)
+
+    async def release_lock(self, storage: QueueStorage) -> None:
+        """Release the consumer lock, or report why that failed.
+
+        It is not tried again: if only the answer was lost, another queue may hold the lock of this object by then.
+        """
+        try:
+            # Closing has released it.
+            with suppress(StorageClosedError):
+                await storage.release_consumer()
+        except Exception as error:  # noqa: BLE001 - the caller's own work has succeeded
+            self.announce("release_consumer", error)
+            logger.warning(
+                "the consumer lock could not be released (%s); no queue can start until the storage is closed",
+                type(error).__name__,
+            )
 
     def announce(
         self, operation: str, error: BaseException, consecutive: int = 1, *, is_final: bool = False

@@ -383,9 +383,7 @@ class Lifecycle:
         if self._writer.has_consumer:
             self._writer.has_consumer = False
             self._storage.consumer_listener = None
-            # The lock ends with the process anyway, so a stop does not fail over it.
-            with suppress(Exception):
-                await self._storage.release_consumer()
+            await self._faults.release_lock(self._storage)
 
     async def _release_unused_lock(self) -> None:
         self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]

@@ -438,9 +438,7 @@ class Writer:
     async def _return_consumer(self) -> None:
         self.has_consumer = False
         try:
-            await self._storage.release_consumer()
-        except Exception as error:  # noqa: BLE001 - the lock ends with the process, and the calls have their answers
-            self._faults.report("release_consumer", error)
+            await self._faults.release_lock(self._storage)
         finally:
             self._is_borrowing = False
 

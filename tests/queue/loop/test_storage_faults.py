@@ -248,6 +248,24 @@ async def test_an_idle_queue_survives_a_failing_claim_of_the_storage(make_queue,
     assert (await queue.wait(answers[1])).status is TaskStatus.COMPLETED
 
 
+@pytest.mark.parametrize("is_started", [False, True])
+async def test_a_lock_that_cannot_be_released_is_reported(make_queue, flaky, caplog, is_started):
+    """S7.13: nobody tries again, so the log has to say what ends the lock."""
+    queue = make_queue(storage=flaky, work=Counting())
+    task_id = await queue.enqueue(Work(1), delay=SECOND)
+    flaky.fail("release_consumer")
+    with queue.subscribe(QueueStorageFailure) as failures:
+        if is_started:
+            await queue.start()
+            await queue.stop()
+        else:
+            await queue.cancel(task_id)
+        assert caplog.messages == [
+            "the consumer lock could not be released (StorageError); no queue can start until the storage is closed"
+        ]
+        assert (await anext(failures)).operation == "release_consumer"
+
+
 @in_process
 @pytest.mark.slow
 async def test_an_outage_of_an_hour_neither_floods_the_log_nor_the_storage(
