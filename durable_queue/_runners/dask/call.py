@@ -110,12 +110,13 @@ class ClusterCall(NamedTuple):
     topic: str
 
 
-def pack_call(call: ClusterCall) -> bytes:
-    """Return a pickle that runs the call when it is loaded.
+run_packed = pickle.loads
+"""The function that Dask calls. One of ours would have to be imported by the scheduler, which outlives upgrades, and a
+worker exits if it cannot import one."""
 
-    The function that Dask gets is then `pickle.loads`. Any of ours would have to be imported by the scheduler, which
-    outlives upgrades, and a worker exits if it cannot import one.
-    """
+
+def pack_call(call: ClusterCall) -> bytes:
+    """Return the argument of `run_packed`: a pickle that runs the call when it is loaded."""
     return pickle.dumps(_RunOnLoad(pack(call)))
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import pickle
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
@@ -31,6 +30,7 @@ from durable_queue._runners.dask.call import (
     digest,
     owner_of,
     pack_call,
+    run_packed,
     sendable,
     timeout_error,
     unpack_outcome,
@@ -433,7 +433,7 @@ class Watch:
         for priority in sorted({call.record.priority for call in packed}, reverse=True):
             alike = [call for call in packed if call.record.priority == priority]
             keys, data = [call.key for call in alike], [packed[call] for call in alike]
-            futures = client.map(pickle.loads, data, key=keys, priority=priority)
+            futures = client.map(run_packed, data, key=keys, priority=priority)
             for call, future in zip(alike, futures, strict=True):
                 call.is_new, call.future = False, future
                 self._spawn(self._collect(call, future))
