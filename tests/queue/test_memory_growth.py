@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import tracemalloc
+from itertools import pairwise
 
 import pytest
 
@@ -85,7 +86,9 @@ async def test_ten_rounds_of_tasks_take_no_more_memory_than_two(make_queue, peak
             await queue.wait(task_id)
         gc.collect()
         sizes.append(tracemalloc.get_traced_memory()[0])
-    assert sizes[-1] - sizes[1] < 50_000
+    # Without the largest step: a table that was made before the tracing counts whole when it is resized.
+    steps = sorted(after - before for before, after in pairwise(sizes[1:]))
+    assert sum(steps[:-1]) < 35_000
 
 
 @memory_only
