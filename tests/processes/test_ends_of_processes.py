@@ -124,7 +124,8 @@ async def test_a_program_that_ends_with_handlers_running(bench, scenario):
 
 async def test_handlers_that_swallow_the_end_of_the_program(bench):
     """S5.11: whether their results are stored in time or not, the process exits and nothing is lost."""
-    assert bench.start("unclosed and stubborn").end() == Ended(0, "")
+    # Not always in silence: their write begins after `asyncio.run` has cancelled all tasks, and may outlast the loop.
+    assert bench.start("unclosed and stubborn").end().status == 0
     assert {task.status for task in await records(bench)} <= {RUNNING, COMPLETED}
 
     assert {task.status for task in await run_on(bench)} == {COMPLETED}
