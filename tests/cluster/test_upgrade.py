@@ -7,6 +7,7 @@ import pytest
 
 from durable_queue._runners.dask.call import unpack_outcome
 from durable_queue._runners.remote import RemoteError
+from tests.cluster.conftest import connect
 from tests.cluster.jobs import Job
 
 
@@ -27,7 +28,7 @@ def test_the_function_of_an_earlier_call_is_found_and_fails_that_call():
         run_call(b"")
 
 
-async def test_the_scheduler_imports_nothing_of_the_queue(make, client, tmp_path):
+async def test_the_scheduler_imports_nothing_of_the_queue(make, cluster, tmp_path):
     def imported():
         return [name for name in sys.modules if name.startswith("durable_queue")]
 
@@ -35,4 +36,5 @@ async def test_the_scheduler_imports_nothing_of_the_queue(make, client, tmp_path
     await queue.start()
     await queue.result(await queue.enqueue(Job(str(tmp_path))))
 
-    assert await client.run_on_scheduler(imported) == []
+    async with connect(cluster) as client:
+        assert await client.run_on_scheduler(imported) == []
