@@ -83,12 +83,12 @@ build: $(DEV_READY) ## Build the wheel and the source archive
 torture: $(TEST_READY) ## Kill processes at every write and look for what was lost (minutes)
 	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))
 
-# For ten minutes, and into docs/explanation/performance.md: `make soak SECONDS=600 WRITE=1`.
+# For ten minutes, and into build/soak.md: `make soak SECONDS=600 WRITE=1`.
 soak: $(TEST_READY) ## Run everything at once for a minute and look for growth
 	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(WRITE),--write) $(if $(FOLDER),--folder "$(FOLDER)")
 
-# Some of it: `make bench ONLY="throughput latency"`. A trial of a few seconds: `make bench QUICK=1`.
-# On another disk: `make bench FOLDER=/mnt/disk`. Into docs/explanation/performance.md: `make bench WRITE=1`.
+# Some of it: `make bench ONLY="everyday latency"`. A trial of two minutes: `make bench QUICK=1`.
+# On another disk: `make bench FOLDER=/mnt/disk`. All of it into docs/explanation/performance.md: `make bench WRITE=1`.
 bench: $(BENCH_READY) ## Measure speed and scale beside other queues
 	@$(BENCH_VENV)/bin/python -m tests.benchmarks $(ONLY) $(if $(QUICK),--quick) $(if $(WRITE),--write) \
 		$(if $(FOLDER),--folder "$(FOLDER)")

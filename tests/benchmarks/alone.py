@@ -36,7 +36,7 @@ def run(name: str, *arguments: object) -> dict[str, float]:
         Its figures.
     """
     command = [sys.executable, "-m", "tests.benchmarks.alone", name, *map(str, arguments)]
-    found = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True)
+    found = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
     figures: dict[str, float] = json.loads(found.stdout)
     return figures
 
@@ -45,8 +45,8 @@ async def start(path: str) -> dict[str, float]:
     """Start a queue over a file, run one task of it, and stop.
 
     Returns:
-        ``start``: how long `start` took. ``first``: how long until a handler was called. ``peak``: the largest amount
-        of memory up to then, in bytes.
+        ``start``: how long `start` took. ``first``: how long from opening the file until a handler was called.
+        ``peak``: the largest amount of memory up to then, in bytes.
     """
     called = asyncio.Event()
 
@@ -54,6 +54,7 @@ async def start(path: str) -> dict[str, float]:
         called.set()
         await asyncio.Event().wait()
 
+    opened = time.perf_counter()
     async with SqliteQueueStorage(Path(path)) as storage:
         queue = DurableQueue(storage)
         queue.register(Job, handler)
@@ -61,7 +62,7 @@ async def start(path: str) -> dict[str, float]:
         await queue.start()
         started = time.perf_counter() - began
         await called.wait()
-        first = time.perf_counter() - began
+        first = time.perf_counter() - opened
         peak = largest_memory()
         # Its task is put back, so that the file can be measured again.
         await queue.stop(grace=timedelta(0))

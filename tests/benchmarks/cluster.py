@@ -2,12 +2,14 @@
 
 import asyncio
 import time
+from contextlib import contextmanager
+from functools import partial
 
 from durable_queue import DurableQueue, TaskStatus
 from durable_queue.dask import DaskRunner
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.benchmarks.filling import Job
-from tests.benchmarks.measuring import Row, Table, fresh_folder, median, per_second
+from tests.benchmarks.measuring import Table, alternate, fresh_folder, rate_row, rounds
 from tests.cluster.servers import Cluster
 
 
@@ -21,46 +23,47 @@ def compute(task, context):
         sum(range(1000))
 
 
-KINDS = (("empty tasks", nothing, 2_000), ("tasks of 0.1 s of processor time", compute, 60))
+KINDS = (("empty tasks", nothing, 1_000), ("tasks of 0.1 s of processor time", compute, 40))
 
 
 def tables(quick):
-    rates = {}
-    with fresh_folder() as folder, Cluster(folder, threads=1) as cluster:
-        for workers in (1, 2):
-            cluster.start(workers)
-            for name, handler, count in KINDS:
-                sizes = [count // 10] if quick else [count] * 3
-                rates[name, workers] = median([asyncio.run(_rate(cluster, handler, size)) for size in sizes])
+    rows = []
+    with _cluster(workers=1) as one, _cluster(workers=2) as two:
+        for name, handler, count in KINDS:
+            rate = partial(_rate, handler=handler, count=count // 10 if quick else count)
+            rates = alternate(rounds(quick), one=partial(rate, one), two=partial(rate, two))
+            measure = f"{name} on two Dask workers"
+            rows.append(rate_row(measure, rates["two"], "one worker", rates["one"], section="features"))
     yield Table(
         title="A Dask cluster on the same machine, one thread a worker, 16 slots, FULL",
-        rows=[
-            Row(
-                measure=f"{name}, two workers",
-                ours=per_second(rates[name, 2]),
-                against=f"one worker: {per_second(rates[name, 1])}",
-                ratio=rates[name, 2] / rates[name, 1],
-                wanted="",
-                met=True,
-            )
-            for name, _, _ in KINDS
-        ],
+        rows=rows,
         notes=(
             "Medians, from the enqueue to the last stored result. Queue, scheduler and workers share the cores.",
         ),
     )
 
 
-async def _rate(cluster, handler, count):
+@contextmanager
+def _cluster(workers):
+    with fresh_folder() as folder, Cluster(folder, threads=1) as cluster:
+        cluster.start(workers)
+        yield cluster
+
+
+def _rate(cluster, handler, count):
     with fresh_folder() as folder:
-        async with (
-            SqliteQueueStorage(folder / "queue.db") as storage,
-            DurableQueue(storage, max_concurrent_tasks=16) as queue,
-        ):
-            queue.register(Job, handler, run_in=DaskRunner(cluster.address))
-            # The connection and the workers' imports are not measured.
-            await queue.wait_all(await queue.enqueue_all([Job()] * 4))
-            began = time.perf_counter()
-            tasks = await queue.wait_all(await queue.enqueue_all([Job()] * count))
-            assert all(task.status is TaskStatus.COMPLETED for task in tasks)
-            return count / (time.perf_counter() - began)
+        return count / asyncio.run(_run(folder, cluster, handler, count))
+
+
+async def _run(folder, cluster, handler, count):
+    async with (
+        SqliteQueueStorage(folder / "queue.db") as storage,
+        DurableQueue(storage, max_concurrent_tasks=16) as queue,
+    ):
+        queue.register(Job, handler, run_in=DaskRunner(cluster.address))
+        # The connection and the workers' imports are not measured.
+        await queue.wait_all(await queue.enqueue_all([Job()] * 4))
+        began = time.perf_counter()
+        tasks = await queue.wait_all(await queue.enqueue_all([Job()] * count))
+        assert all(task.status is TaskStatus.COMPLETED for task in tasks)
+        return time.perf_counter() - began

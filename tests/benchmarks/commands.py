@@ -4,12 +4,13 @@ import asyncio
 import subprocess
 import sys
 import time
+from collections import defaultdict
 from contextlib import contextmanager
 
-from durable_queue import TaskFailure, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.benchmarks.filling import LATER, NOW, Job, finished, id_of, make_file, queue_over, ready
-from tests.benchmarks.measuring import Row, Table, duration, fresh_folder, median
+from tests.benchmarks.filling import Job, history, id_of, queue_over
+from tests.benchmarks.measuring import Row, Table, duration, median, rounds
+from tests.benchmarks.stock import stored
 
 COMMANDS = (
     ("list",),
@@ -23,22 +24,10 @@ COMMANDS = (
 )
 
 
-def history(count):
-    """Make the tasks of a service: 1 % failed, 9 % due later, and the rest completed."""
-    part = count // 100
-    failure = TaskFailure(error="refused", error_type="ConnectionError", failed_at=NOW, attempt=1)
-    yield from ready(
-        part, status=TaskStatus.FAILED, attempts=1, last_failure=failure, group="mail", type="other"
-    )
-    yield from ready(9 * part, first=part + 1, next_attempt_at=LATER)
-    yield from finished(90 * part, first=10 * part + 1)
-
-
 def tables(quick):
     count = 10_000 if quick else 1_000_000
-    with fresh_folder() as folder:
-        path = asyncio.run(make_file(folder / "queue.db", history(count)))
-        rows = asyncio.run(_rows(path, 1 if quick else 5))
+    with stored(history, count) as path:
+        rows = [*_time_rows(path, count, rounds(quick)), *asyncio.run(_service_rows(path, rounds(quick)))]
     yield Table(
         title=f"Commands on a file of {count:,} tasks",
         rows=rows,
@@ -46,25 +35,38 @@ def tables(quick):
     )
 
 
-async def _rows(path, rounds):
-    alone = [median([_time(path, *command) for _ in range(rounds)]) for command in COMMANDS]
+def _time_rows(path, count, times):
+    alone, beside = defaultdict(list), defaultdict(list)
+
+    def time_all(taken):
+        for command in COMMANDS:
+            taken[command].append(_time(path, *command))
+
+    async def time_beside_a_service():
+        async with SqliteQueueStorage(path) as storage, queue_over(storage, slots=16):
+            await asyncio.to_thread(time_all, beside)
+
+    for _ in range(times):
+        time_all(alone)
+        asyncio.run(time_beside_a_service())
+    for command in COMMANDS:
+        unused, live = median(alone[command]), median(beside[command])
+        yield Row(
+            measure=f"the command `{' '.join(command)}`, {count:,} stored",
+            ours=duration(unused),
+            against=f"beside an idle service: {duration(live)}",
+            wanted="at most 1 s",
+            met=max(unused, live) <= 1,
+            section="million" if command == ("list",) else "",
+        )
+
+
+async def _service_rows(path, times):
     rows = []
     async with SqliteQueueStorage(path) as storage, queue_over(storage, slots=16) as queue:
-        for command, unused in zip(COMMANDS, alone, strict=True):
-            live = median([await asyncio.to_thread(_time, path, *command) for _ in range(rounds)])
-            rows.append(
-                Row(
-                    measure=f"`{' '.join(command)}`",
-                    ours=duration(unused),
-                    against=f"{duration(live)} beside an idle service",
-                    ratio=None,
-                    wanted="at most 1 s",
-                    met=max(unused, live) <= 1,
-                )
-            )
         for name in ("watch", "export"):
             ratios = []
-            for _ in range(rounds):
+            for _ in range(times):
                 before = await _throughput(queue)
                 with _running(path, name, stdout=subprocess.DEVNULL):
                     ratios.append(await _throughput(queue) / before)
@@ -73,7 +75,6 @@ async def _rows(path, rounds):
                     measure=f"throughput of a service in 16 slots during `{name}`",
                     ours=f"{median(ratios):.0%}",
                     against=f"{min(ratios):.0%} to {max(ratios):.0%}",
-                    ratio=None,
                     wanted="at least 95%",
                     met=median(ratios) >= 0.95,
                 )

@@ -198,8 +198,6 @@ def _rows(name: str, few: list[Cost], many: list[Cost]) -> Iterator[Row]:
         yield Row(
             measure=f"{name}: longest hold to {verb} them",
             ours=duration(longest),
-            against="",
-            ratio=None,
             wanted=f"under {duration(LONGEST_HOLD)}",
             met=longest < LONGEST_HOLD,
         )

@@ -13,7 +13,15 @@ from typing import Any, Final
 
 import attrs
 
-from durable_queue import DurableQueue, MemoryQueueStorage, QueueStorage, Save, StoredTask, TaskStatus
+from durable_queue import (
+    DurableQueue,
+    MemoryQueueStorage,
+    QueueStorage,
+    Save,
+    StoredTask,
+    TaskFailure,
+    TaskStatus,
+)
 from durable_queue_sqlite import SqliteQueueStorage
 
 TEXT: Final = "x" * 89
@@ -51,8 +59,8 @@ class Other:
 
 
 def id_of(number: int) -> str:
-    """Return the id of a task by its number; spread over the index as random ones are."""
-    return hashlib.blake2b(number.to_bytes(8), digest_size=16).hexdigest()
+    """Return the id of a task by its number. As in those of a queue, the beginning grows and the end is random."""
+    return f"{number:012x}{hashlib.blake2b(number.to_bytes(8), digest_size=10).hexdigest()}"
 
 
 def record(number: int, **fields: Any) -> StoredTask:
@@ -72,9 +80,17 @@ def ready(count: int, *, first: int = 1, **fields: Any) -> Iterable[StoredTask]:
     return (record(number, **fields) for number in range(first, first + count))
 
 
-def finished(count: int, *, first: int = 1) -> Iterable[StoredTask]:
-    """Make tasks that have completed."""
-    return ready(count, first=first, status=TaskStatus.COMPLETED, attempts=1, result="done", updated_at=NOW)
+def history(count: int) -> Iterable[StoredTask]:
+    """Make the tasks of a service: 1 % failed, 9 % due later, and the rest completed."""
+    part = count // 100
+    failure = TaskFailure(error="refused", error_type="ConnectionError", failed_at=NOW, attempt=1)
+    yield from ready(
+        part, status=TaskStatus.FAILED, attempts=1, last_failure=failure, group="mail", type="other"
+    )
+    yield from ready(9 * part, first=part + 1, next_attempt_at=LATER)
+    yield from ready(
+        90 * part, first=10 * part + 1, status=TaskStatus.COMPLETED, attempts=1, result="done", updated_at=NOW
+    )
 
 
 async def put(storage: QueueStorage, tasks: Iterable[StoredTask]) -> None:
@@ -85,7 +101,7 @@ async def put(storage: QueueStorage, tasks: Iterable[StoredTask]) -> None:
 
 
 async def make_file(path: Path, tasks: Iterable[StoredTask]) -> Path:
-    """Store tasks in a new file and close it."""
+    """Store tasks in a file, new or not, and close it."""
     # What is acknowledged need not be on the disk: nothing is measured yet.
     async with SqliteQueueStorage(path, synchronous="NORMAL") as storage:
         await put(storage, tasks)
@@ -93,18 +109,11 @@ async def make_file(path: Path, tasks: Iterable[StoredTask]) -> Path:
     return path
 
 
-def copy(path: Path, name: str) -> Path:
-    """Copy a closed file beside itself, so that a measurement may change it."""
-    copied = path.with_name(name)
-    shutil.copyfile(path, copied)
-    _bring_to_disk(copied)
-    return copied
-
-
-def remove(path: Path) -> None:
-    """Remove a closed file and what belongs to it."""
-    for file in path.parent.glob(f"{path.name}*"):
-        file.unlink()
+def copy(path: Path, target: Path) -> Path:
+    """Copy a closed file, and return the copy when it is on the disk."""
+    shutil.copyfile(path, target)
+    _bring_to_disk(target)
+    return target
 
 
 def _bring_to_disk(path: Path) -> None:

@@ -17,26 +17,29 @@ from tests.benchmarks.measuring import (
     Row,
     Table,
     alternate,
-    at_least,
     at_most,
     duration,
     fresh_folder,
     median,
-    per_second,
+    rate_row,
     rounds,
 )
 
 FEW: Final = 1_000
 MANY: Final = 100_000
-DEPTH: Final = 10_000
 MOST_MEMORY: Final = 500e6
 _SLOTS: Final = 8
 _TASKS: Final = 2_000
-_AS_OFTEN: Final = 3
-"""A tenth more is within the noise of five rounds, so functions and classes get this many times the rounds."""
+_ROUNDS: Final = 15
+"""For functions beside classes: a tenth more would be within the noise of fewer rounds."""
 
 _SHAPES: Final = {"summed": "all complete", "half_failing": "half fail under `output_or`"}
-_WAYS_OF_DBOS: Final = {"started": "child workflows", "queued": "its queue"}
+_WAYS_OF_DBOS: Final = {
+    "started": ("child workflows", 10),
+    "queued": ("its queue", 10),
+    "steps": ("concurrent steps", 0),
+}
+"""The name of each way to fan out, and the ratio to it that is asked."""
 
 
 @task
@@ -72,7 +75,7 @@ def _cost_of_task(kind: str, make: Callable[[str], object], count: int) -> float
 
 
 def _beside_classes(quick: bool) -> Iterator[Table]:
-    count, times = (100, 1) if quick else (_TASKS, rounds(quick) * _AS_OFTEN)
+    count, times = (100, 1) if quick else (_TASKS, _ROUNDS)
     for kind, title in (("sqlite", "SqliteQueueStorage, FULL"), ("memory", "MemoryQueueStorage")):
         costs = alternate(
             times,
@@ -100,7 +103,7 @@ def _tree(shape: str, count: int) -> dict[str, float]:
 
 
 def _children(quick: bool) -> Table:
-    few, many, depth = (50, 500, 50) if quick else (FEW, MANY, DEPTH)
+    few, many = (50, 500) if quick else (FEW, MANY)
     rows: list[Row] = []
     for shape, outcome in _SHAPES.items():
         # Before and after, because the speed of a machine drifts within the minute that a large tree takes.
@@ -108,6 +111,7 @@ def _children(quick: bool) -> Table:
         after = [_tree(shape, few) for _ in before]
         small = median([found["time"] for found in before + after]) / few
         name = f"{many:,} children, {outcome}"
+        section = "features" if shape == "summed" else ""
         rows += [
             at_most(
                 1.5,
@@ -115,18 +119,16 @@ def _children(quick: bool) -> Table:
                 ours=duration(large["time"] / many),
                 against=f"among {few:,}: {duration(small)}",
                 ratio=large["time"] / many / small,
+                section=section,
             ),
             Row(
                 measure=f"{name}: peak memory of the process",
                 ours=f"{large['peak'] / 1e6:.0f} MB",
-                against="",
-                ratio=None,
                 wanted=f"at most {MOST_MEMORY / 1e6:.0f} MB",
                 met=large["peak"] <= MOST_MEMORY,
+                section=section,
             ),
-            _fact(f"{name}: longest hold of the event loop", duration(large["hold"])),
         ]
-    rows.append(_fact(f"a recursion {depth:,} deep", duration(_tree("recursion", depth)["time"])))
     return Table(
         title=f"Children, SqliteQueueStorage, FULL, {_SLOTS} slots",
         rows=rows,
@@ -137,37 +139,23 @@ def _children(quick: bool) -> Table:
     )
 
 
-def _fact(measure: str, ours: str, against: str = "", ratio: float | None = None) -> Row:
-    return Row(measure=measure, ours=ours, against=against, ratio=ratio, wanted="", met=True)
-
-
 def _dbos(way: str, count: int) -> float:
     with fresh_folder() as folder:
-        return alone.run("dbos", way, count, folder)["time"]
+        return count / alone.run("dbos", way, count, folder)["time"]
 
 
 def _beside_dbos(quick: bool) -> Table:
-    count, times = (20, 1) if quick else (FEW, 3)
-    found = alternate(
+    count, times = 20 if quick else FEW, rounds(quick)
+    rates = alternate(
         times,
-        ours=lambda: _tree("summed", count)["time"],
-        **{way: partial(_dbos, way, count) for way in (*_WAYS_OF_DBOS, "steps")},
+        ours=lambda: count / _tree("summed", count)["time"],
+        **{way: partial(_dbos, way, count) for way in _WAYS_OF_DBOS},
     )
-    rates = {name: count / median(seconds) for name, seconds in found.items()}
-
-    def beside(way: str, words: str) -> dict[str, object]:
-        return {
-            "measure": f"a fan-out of {count:,} and its sum",
-            "ours": per_second(rates["ours"]),
-            "against": f"DBOS, {words}: {per_second(rates[way])}",
-            "ratio": rates["ours"] / rates[way],
-        }
-
+    row = partial(rate_row, f"a fan-out of {count:,} and its sum", rates["ours"], section="features")
     return Table(
         title=f"A fan-out beside DBOS {version('dbos')}, both on SQLite with a write-ahead log and FULL",
         rows=[
-            *(at_least(10, **beside(way, words)) for way, words in _WAYS_OF_DBOS.items()),
-            _fact(**beside("steps", "concurrent steps")),
+            row(f"DBOS, {words}", rates[way], bound=bound) for way, (words, bound) in _WAYS_OF_DBOS.items()
         ],
         notes=(
             f"Medians of {times}. DBOS polls every 10 ms and has no limit; this queue has {_SLOTS} slots.",

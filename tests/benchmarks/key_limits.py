@@ -27,10 +27,14 @@ def tables(quick):
     many, timed = (2_000, 200) if quick else (100_000, 5_000)
     one_key, a_key_each = ["free"] * timed, [f"host {number}" for number in range(many)]
     backlog = [BLOCKED] * many
+    published = f"`limit_by`: CPU time for a task behind {many:,} of a blocked key"
     cases = {
-        f"another key, behind {many:,} of one key": (backlog + one_key, one_key),
-        f"a key each, behind {many:,} of one key": (backlog + a_key_each[:timed], a_key_each[:timed]),
-        f"{many:,} tasks of 1,000 keys": (
+        published: (backlog + one_key, one_key),
+        f"`limit_by`: a key each, behind {many:,} of one key": (
+            backlog + a_key_each[:timed],
+            a_key_each[:timed],
+        ),
+        f"`limit_by`: {many:,} tasks of 1,000 keys": (
             (thousand := a_key_each[:1000] * (many // 1000)),
             thousand[: max(1000, 2 * timed)],
         ),
@@ -41,8 +45,16 @@ def tables(quick):
             runs = {"ours": partial(_measure, name, hosts, timed), "few": partial(_measure, name, few, timed)}
             ours, other = map(median, alternate(rounds(quick), **runs).values())
             against = f"{len(few):,} tasks alone: {duration(other)}"
+            section = "features" if (name, measure) == ("SQLite", published) else ""
             rows.append(
-                at_most(1.2, measure=measure, ours=duration(ours), against=against, ratio=ours / other)
+                at_most(
+                    1.2,
+                    measure=measure,
+                    ours=duration(ours),
+                    against=against,
+                    ratio=ours / other,
+                    section=section,
+                )
             )
         yield Table(
             title=f"A limit for each key, {name}",

@@ -58,8 +58,6 @@ def _commit_rows(folder: Path, count: int) -> Iterator[Row]:
         yield Row(
             measure=f"commits for each task run, {slots} slot{'s' * (slots > 1)}",
             ours=f"{each:.3f} ({found.commits:,} for {count:,})",
-            against="",
-            ratio=None,
             wanted="at most 1, and one for the first claim" if slots == 1 else "at most 1/8",
             met=each <= bound,
         )
@@ -109,9 +107,9 @@ def _idle_row(folder: Path, count: int) -> Row:
         measure="idle queue: from the call of enqueue to the start of the handler, p50",
         ours=f"{duration(ours)} (p99 {duration(percentile(starts, 99))})",
         against=f"commit of a row by sqlite3: {duration(commit)}",
-        ratio=None,
         wanted=f"two commits and 2 ms: {duration(bound)}",
         met=ours <= bound,
+        section="latency",
     )
 
 
@@ -144,7 +142,7 @@ async def _idle(folder: Path, count: int) -> tuple[list[float], list[float]]:
 
 
 def _busy_rows(folder: Path, quick: bool) -> Iterator[Row]:
-    most, limit = (200, 10.0) if quick else (1_000, 60.0)
+    most, limit = (200, 10.0) if quick else (500, 60.0)
     taken: list[float] = []
     for turn in range(rounds(quick)):
         taken += asyncio.run(_busy(folder / f"busy-{turn}.db", most, limit / rounds(quick)))
@@ -153,9 +151,9 @@ def _busy_rows(folder: Path, quick: bool) -> Iterator[Row]:
         measure=f"loop kept busy by callbacks of {duration(BUSY)}: one durable enqueue, p99",
         ours=duration(ninety_nine),
         against=f"p50 {duration(median(taken))}, longest {duration(max(taken))} of {len(taken):,}",
-        ratio=None,
         wanted="under 100.0 ms",
         met=ninety_nine < 0.1,
+        section="latency",
     )
 
 

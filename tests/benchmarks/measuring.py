@@ -14,12 +14,14 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 
+T = TypeVar("T")
+
 ROOT: Final = Path(__file__).parents[2]
-ROUNDS: Final = 5
+ROUNDS: Final = 3
 """How often a thing is measured, so that a median of it means something."""
 
 _place = ROOT / "build"  # git ignores it and `make clean` removes it
@@ -36,14 +38,16 @@ class Row:
         ratio: ours/other in the direction of `wanted`; None where a bound is absolute or none is asked.
         wanted: the bound in words; empty where none is asked.
         met: whether the figure is within the bound.
+        section: the table of the page that shows it, one of `page.SECTIONS`; empty if it is only printed.
     """
 
     measure: str
     ours: str
-    against: str
-    ratio: float | None
-    wanted: str
-    met: bool
+    against: str = ""
+    ratio: float | None = None
+    wanted: str = ""
+    met: bool = True
+    section: str = ""
 
 
 @attrs.frozen(kw_only=True)
@@ -84,7 +88,7 @@ def seconds(run: Callable[[], object]) -> float:
     return time.perf_counter() - began
 
 
-def alternate(rounds: int, **runs: Callable[[], float]) -> dict[str, list[float]]:
+def alternate(rounds: int, **runs: Callable[[], T]) -> dict[str, list[T]]:
     """Measure several things in turn, round by round, so that a slow moment of the machine meets them all.
 
     Args:
@@ -94,7 +98,7 @@ def alternate(rounds: int, **runs: Callable[[], float]) -> dict[str, list[float]
     Returns:
         The figures of each, by the same names.
     """
-    figures: dict[str, list[float]] = {name: [] for name in runs}
+    figures: dict[str, list[T]] = {name: [] for name in runs}
     names = list(runs)
     for turn in range(rounds):
         first = turn % len(names)
@@ -155,19 +159,32 @@ def resident_memory() -> int:
     return int(Path("/proc/self/statm").read_text("ascii").split()[1]) * mmap.PAGESIZE
 
 
-def at_least(bound: float, *, measure: str, ours: str, against: str, ratio: float) -> Row:
-    """Return a row whose ratio must reach a bound."""
+def rate_row(
+    measure: str,
+    ours: Sequence[float],
+    name: str,
+    other: Sequence[float],
+    *,
+    bound: float = 0,
+    section: str = "",
+) -> Row:
+    """Return a row of two rates that were measured in turns, whose ratio must reach the bound.
+
+    The ratio is the median of those of the rounds, which a drifting machine changes less than the rates.
+    """
+    ratio = median([one / another for one, another in zip(ours, other, strict=True)])
     return Row(
         measure=measure,
-        ours=ours,
-        against=against,
+        ours=per_second(median(ours)),
+        against=f"{name}: {per_second(median(other))}",
         ratio=ratio,
-        wanted=f"at least {bound:g} x",
+        wanted=f"at least {bound:g} x" if bound else "",
         met=ratio >= bound,
+        section=section,
     )
 
 
-def at_most(bound: float, *, measure: str, ours: str, against: str, ratio: float) -> Row:
+def at_most(bound: float, *, measure: str, ours: str, against: str, ratio: float, section: str = "") -> Row:
     """Return a row whose ratio must not exceed a bound."""
     return Row(
         measure=measure,
@@ -176,6 +193,7 @@ def at_most(bound: float, *, measure: str, ours: str, against: str, ratio: float
         ratio=ratio,
         wanted=f"at most {bound:g} x",
         met=ratio <= bound,
+        section=section,
     )
 
 

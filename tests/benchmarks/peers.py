@@ -1,4 +1,4 @@
-"""The others: huey, persist-queue, litequeue, and plain `sqlite3` that makes the same writes as this queue.
+"""The others: huey, persist-queue, litequeue, and plain `sqlite3` that inserts the same rows as this queue.
 
 Each in its fastest form of the durability that is asked for: a write-ahead log and ``synchronous`` as given, set on the
 peer's own connections and read back from them.
@@ -11,16 +11,14 @@ import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any, Final, Self
 
-import attrs
 from huey import SqliteHuey
 from litequeue import LiteQueue
 from persistqueue import SQLiteAckQueue
 
-from tests.benchmarks.measuring import fresh_folder, seconds
+from tests.benchmarks.measuring import seconds
 
 LEVELS: Final = {"NORMAL": 1, "FULL": 2}
 """What ``PRAGMA synchronous`` answers for the names that it takes."""
@@ -141,29 +139,6 @@ def settings(connection: sqlite3.Connection) -> str:
     )
 
 
-def described(synchronous: str) -> str:
-    """Say which versions are compared, and what their connections answer."""
-    told = []
-    for kind, package in ((Huey, "huey"), (PersistQueue, "persist-queue"), (Litequeue, "litequeue")):
-        with fresh_folder() as folder, opened(kind, folder, synchronous) as peer:
-            answers = {settings(connection) for connection in peer.connections}
-            told.append(f"{package} {version(package)} ({' / '.join(answers)})")
-    return ", ".join(told)
-
-
-@attrs.frozen
-class Move:
-    """A write that a task makes on its way, for one table.
-
-    Attributes:
-        statement: its first parameter is the key of the row.
-        values: the other parameters.
-    """
-
-    statement: str
-    values: tuple[Any, ...]
-
-
 def rows_of(file: Path) -> Tables:
     """Return all rows of a database but SQLite's own."""
     with closing(sqlite3.connect(file)) as database:
@@ -177,34 +152,8 @@ def rows_of(file: Path) -> Tables:
         }
 
 
-def moves(file: Path, before: Tables, after: Tables) -> list[Move]:
-    """Return the writes that make of one state of a task another one."""
-    found = []
-    with closing(sqlite3.connect(file)) as database:
-        for table, rows in after.items():
-            columns = [column[0] for column in database.execute(f'SELECT * FROM "{table}"').description]
-            old = {row[0]: row for row in before[table]}
-            for row in rows:
-                known = old.get(row[0])
-                if known is None:
-                    found.append(Move(_insert(table, len(row)), row[1:]))
-                elif known != row:
-                    changed = [at for at, value in enumerate(row) if value != known[at]]
-                    found.append(
-                        Move(
-                            f'UPDATE "{table}" SET '
-                            + ", ".join(
-                                f'"{columns[at]}" = ?{place}' for place, at in enumerate(changed, start=2)
-                            )
-                            + f' WHERE "{columns[0]}" = ?1',
-                            tuple(row[at] for at in changed),
-                        )
-                    )
-    return found
-
-
 class PlainSqlite:
-    """One thread that makes the writes of this queue by ``executemany``, and nothing else: what SQLite can do.
+    """One thread that inserts the rows of this queue by ``executemany``, and nothing else: what SQLite can do.
 
     Args:
         file: a file of this queue's.
@@ -229,18 +178,6 @@ class PlainSqlite:
         count = max(len(stored) for _, stored in filled.values())
         for first in range(0, count, batch):
             self._commit((statement, stored[first : first + batch]) for statement, stored in filled.values())
-
-    def run(self, keys: Sequence[int], claim: Sequence[Move], end: Sequence[Move], batch: int) -> None:
-        """Write claims and ends of tasks, so many a transaction: those that end together with the next claims."""
-        running: Sequence[int] = ()
-        for first in range(0, len(keys) + batch, batch):
-            claimed = keys[first : first + batch]
-            self._commit(
-                (move.statement, [(key, *move.values) for key in part])
-                for which, part in ((end, running), (claim, claimed))
-                for move in which
-            )
-            running = claimed
 
     def _commit(self, writes: Iterable[tuple[str, Sequence[tuple[Any, ...]]]]) -> None:
         self._database.execute("BEGIN IMMEDIATE")

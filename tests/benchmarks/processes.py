@@ -7,7 +7,7 @@ from collections import defaultdict
 
 from durable_queue import DurableQueue
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.benchmarks.measuring import Row, Table, duration, fresh_folder, median
+from tests.benchmarks.measuring import Row, Table, duration, fresh_folder, median, rounds
 from tests.support import Work
 
 
@@ -21,7 +21,7 @@ def compute(task, context):
 def tables(quick):
     millis = 50 if quick else 1000
     taken = {"process": defaultdict(list), "thread": defaultdict(list)}
-    for _ in range(1 if quick else 3):
+    for _ in range(rounds(quick)):
         for run_in, times in taken.items():
             with fresh_folder() as folder:
                 asyncio.run(_measure(folder, run_in, millis, times))
@@ -35,11 +35,11 @@ def tables(quick):
                 ratio=ours / other,
                 wanted=f"at most {bound}" if bound else "",
                 met=bound and ours / other <= bound,
+                section="features",
             )
             for name, measure, bound in (
-                ("heavy", "four CPU-bound tasks of a second, processes in use before", 0.6),
-                ("first", "the first empty task, with the start of its process", None),
-                ("later", "a later empty task", None),
+                ("heavy", "four CPU-bound tasks of a second in two running processes", 0.6),
+                ("first", "an empty task, with the start of its process", None),
             )
         ],
         notes=("Medians, from the enqueue to the last result; processes and threads take turns.",),
@@ -54,7 +54,6 @@ async def _measure(folder, run_in, millis, times):
         queue.register(Work, compute, run_in=run_in)
         for name, sizes in (
             ("first", [0]),
-            *[("later", [0])] * 50,
             ("warm", [millis // 5] * 2),
             ("heavy", [millis] * 4),
         ):

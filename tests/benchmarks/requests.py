@@ -7,8 +7,8 @@ import multiprocessing
 import os
 import random
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from multiprocessing.synchronize import Event
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Final
 
 from durable_queue import DurableQueue
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.benchmarks.background import in_background
 from tests.benchmarks.filling import Job, queue_over
 from tests.benchmarks.measuring import Row, Table, duration, fresh_folder, median, percentile
 
@@ -30,8 +31,8 @@ def tables(quick: bool) -> Iterator[Table]:
     cores = os.cpu_count() or 1
     with ExitStack() as stack:
         for _ in range(cores):
-            stack.enter_context(_process(_spin))
-        rows = [_row(1 if quick else 5, is_working=is_working) for is_working in (False, True)]
+            stack.enter_context(in_background(_spin))
+        rows = [_row(1 if quick else 3, is_working=is_working) for is_working in (False, True)]
     yield Table(
         title=f"A request from another process, {cores} busy cores, FULL",
         rows=rows,
@@ -47,14 +48,13 @@ def _row(tasks: int, *, is_working: bool) -> Row:
     with fresh_folder() as folder, ExitStack() as stack:
         paths = [folder / f"{0 if is_working else number}.db" for number in range(CALLERS)]
         for path in set(paths):
-            stack.enter_context(_process(_consume, path, is_working))
+            stack.enter_context(in_background(_consume, path, is_working))
         taken = asyncio.run(_request(paths, tasks, pause=0 if is_working else QUIET))
     consumer = "consumer that enqueues and runs no-op tasks in 16 slots" if is_working else "idle consumer"
     return Row(
         measure=f"{consumer}: from the call to its answer, p99",
         ours=duration(percentile(taken, 99)),
         against=f"p50 {duration(median(taken))}, longest {duration(max(taken))} of {len(taken):,}",
-        ratio=None,
         wanted=f"at most {duration(BOUND)}",
         met=percentile(taken, 99) <= BOUND,
     )
@@ -78,22 +78,6 @@ async def _request(paths: list[Path], tasks: int, pause: float) -> list[float]:
         storages = [await stack.enter_async_context(SqliteQueueStorage(path)) for path in paths]
         await asyncio.gather(*(call(queue_over(storage)) for storage in storages))
     return taken
-
-
-@contextmanager
-def _process(target: Callable[..., None], *args: object) -> Iterator[None]:
-    context = multiprocessing.get_context("spawn")
-    ready = context.Event()
-    process = context.Process(target=target, args=(ready, *args))
-    process.start()
-    try:
-        assert ready.wait(60), f"{target.__name__} did not start"
-        yield
-        # Without a consumer the callers would have carried out their own requests.
-        assert process.is_alive(), f"{target.__name__} ended during the measurement"
-    finally:
-        process.kill()
-        process.join()
 
 
 def _spin(ready: Event) -> None:

@@ -1,11 +1,12 @@
-"""The same work beside a thousand and beside a million stored tasks."""
+"""The same work beside a thousand and beside a million stored tasks, measured in turns."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from datetime import timedelta
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -30,32 +31,21 @@ from tests.benchmarks.filling import (
     Job,
     Other,
     Shape,
-    copy,
-    finished,
+    history,
     id_of,
     make_file,
     nothing,
     queue_over,
     ready,
     record,
-    remove,
 )
-from tests.benchmarks.measuring import (
-    Row,
-    Table,
-    at_least,
-    at_most,
-    duration,
-    fresh_folder,
-    median,
-    per_second,
-    rounds,
-)
+from tests.benchmarks.measuring import Row, Table, alternate, at_most, duration, median, rate_row, rounds
+from tests.benchmarks.stock import prepare, stored
 
 FEW: Final = 1_000
 MANY: Final = 1_000_000
 READY: Final = 1_000
-"""How many tasks are ready beside those that are not."""
+"""How many tasks of another type follow those of a shape, so that there is always one to claim."""
 
 _MIB: Final = 1024 * 1024
 _CALLERS: Final = 100
@@ -65,38 +55,31 @@ _SLOTS: Final = 16
 def tables(quick: bool) -> Iterator[Table]:
     """Measure."""
     many = 20_000 if quick else MANY
-    with fresh_folder() as folder:
-        yield Table(
-            title=f"A claim with {many:,} stored, SqliteQueueStorage, FULL",
-            rows=list(_claim_rows(folder, many, quick)),
-            notes=(
-                "A claim is `get_ready(now, 1)` and the `apply` of the claimed record.",
-                "Claims in the large and in the small file are taken in turn.",
-            ),
-        )
-    with fresh_folder() as folder:
-        yield Table(
-            title=f"A queue over {many:,} stored tasks, SqliteQueueStorage, FULL",
-            rows=[
-                *_start_rows(folder, many, quick),
-                *_recovery_rows(folder, many // 10, quick),
-                *_throughput_rows(folder, many, quick),
-            ],
-        )
+    prepare(many, *SHAPES.values())
+    yield Table(
+        title=f"A queue over {many:,} tasks, SqliteQueueStorage, FULL",
+        rows=[
+            *_throughput_rows(history, "stored", many, quick),
+            *_throughput_rows(ready, "pending", many, quick),
+            *_start_rows(many, quick),
+            _recovery_row(many // 10, quick),
+        ],
+        notes=("Of the stored tasks, 90 % have completed, 9 % are due later and 1 % have failed.",),
+    )
+    yield Table(
+        title=f"A claim with {many:,} stored, SqliteQueueStorage, FULL",
+        rows=list(_claim_rows(many, 50 if quick else 500)),
+        notes=(
+            "A claim is `get_ready(now, 1)` and the `apply` of the claimed record.",
+            f"Each file also has {READY:,} ready tasks of another type.",
+        ),
+    )
     yield Table(title="MemoryQueueStorage", rows=list(_memory_rows(many)))
 
 
-def all_ready(count: int) -> Iterable[StoredTask]:
-    """Nothing stands in the way."""
-    return ready(count)
-
-
 def not_due(count: int) -> Iterable[StoredTask]:
-    """Tasks of higher priority that are not due, and some that are ready."""
-    return chain(
-        ready(count, priority=10, next_attempt_at=LATER),
-        ready(READY, first=count + 1),
-    )
+    """Tasks of higher priority that are not due."""
+    return ready(count, priority=10, next_attempt_at=LATER)
 
 
 def half_now_due(count: int) -> Iterable[StoredTask]:
@@ -106,29 +89,18 @@ def half_now_due(count: int) -> Iterable[StoredTask]:
 
 
 def all_waiting(count: int) -> Iterable[StoredTask]:
-    """Tasks that wait for some that are ready."""
-    parents = [id_of(number) for number in range(1, READY + 1)]
+    """Tasks that wait for a few that are ready."""
+    parents = [id_of(number) for number in range(1, FEW + 1)]
     waiting = (
         record(
             number,
             status=TaskStatus.WAITING,
-            depends_on=[parents[number % READY]],
+            depends_on=[parents[number % FEW]],
             on_dependency_failure=DependencyFailurePolicy.CANCEL,
         )
-        for number in range(READY + 1, READY + count + 1)
+        for number in range(FEW + 1, FEW + count + 1)
     )
-    return chain(ready(READY), waiting)
-
-
-def all_finished(count: int) -> Iterable[StoredTask]:
-    """Tasks that have completed, and some that are ready."""
-    return chain(finished(count), ready(READY, first=count + 1))
-
-
-def half_finished(count: int) -> Iterable[StoredTask]:
-    """As many that have completed as are ready."""
-    half = count // 2
-    return chain(finished(half), ready(count - half, first=half + 1))
+    return chain(ready(FEW), waiting)
 
 
 def interrupted(count: int) -> Iterable[StoredTask]:
@@ -138,228 +110,40 @@ def interrupted(count: int) -> Iterable[StoredTask]:
 
 
 SHAPES: Final[dict[str, Shape]] = {
-    "all ready": all_ready,
-    "all of higher priority and not due, 1,000 more ready": not_due,
+    "all waiting": all_waiting,
+    "all ready": ready,
+    "all of higher priority and not due": not_due,
     "half delayed, now due": half_now_due,
-    "all waiting, 1,000 more ready": all_waiting,
-    "all finished, 1,000 more ready": all_finished,
+    "nearly all finished": history,
 }
 
 
-def _claim_rows(folder: Path, many: int, quick: bool) -> Iterator[Row]:
-    claims = 50 if quick else 500
-    for name, shape in SHAPES.items():
-        files = [asyncio.run(make_file(folder / f"{count}.db", shape(count))) for count in (FEW, many)]
-        small, large = asyncio.run(_claim_both(files[0], files[1], claims))
-        yield at_most(
-            2,
-            measure=f"{name}: claim, p50",
-            ours=duration(median(large.claims)),
-            against=f"with {FEW:,}: {duration(median(small.claims))}",
-            ratio=median(large.claims) / median(small.claims),
+def _throughput_rows(shape: Shape, state: str, many: int, quick: bool) -> Iterator[Row]:
+    tasks, times = (500, 1) if quick else (5_000, 5)
+
+    def on_a_copy(count: int) -> tuple[float, float]:
+        with stored(shape, count) as path:
+            return asyncio.run(_work(path, tasks))
+
+    # One copy serves all rounds: some thousand tasks more make no difference to a million.
+    with stored(shape, many) as large:
+        found = alternate(
+            times,
+            few=partial(on_a_copy, FEW),
+            tenth=partial(on_a_copy, many // 10),
+            many=lambda: asyncio.run(_work(large, tasks)),
         )
-        yield Row(
-            measure=f"{name}: get_ready alone, p50",
-            ours=duration(median(large.reads)),
-            against=f"with {FEW:,}: {duration(median(small.reads))}",
-            ratio=median(large.reads) / median(small.reads),
-            wanted="",
-            met=True,
-        )
-        if shape is half_now_due:
-            yield Row(
-                measure=f"{name}: the first get_ready, which makes them eligible",
-                ours=duration(large.first),
-                against=f"with {FEW:,}: {duration(small.first)}",
-                ratio=None,
-                wanted="",
-                met=True,
+    for at, work in enumerate((f"enqueue, {_CALLERS} async callers", f"run coroutines, {_SLOTS} slots")):
+        rates = {name: [pair[at] for pair in pairs] for name, pairs in found.items()}
+        for name, count, bound in (("tenth", many // 10, 0.8), ("many", many, 0.5)):
+            yield rate_row(
+                f"{work}, {count:,} {state}",
+                rates[name],
+                f"with {FEW:,}",
+                rates["few"],
+                bound=bound,
+                section="million" if count == many and shape is history else "",
             )
-        if shape is all_ready:
-            yield asyncio.run(_types_row(folder, files[1], claims))
-        for file in files:
-            remove(file)
-
-
-@attrs.define
-class Claims:
-    """What the claims of one file have taken, in seconds.
-
-    Attributes:
-        first: the first `get_ready`.
-        reads: each further `get_ready`.
-        claims: each `get_ready` with its `apply`.
-    """
-
-    first: float = 0.0
-    reads: list[float] = attrs.field(factory=list)
-    claims: list[float] = attrs.field(factory=list)
-
-    async def take(self, storage: QueueStorage) -> None:
-        """Claim a task."""
-        began = time.perf_counter()
-        [task] = await storage.get_ready(NOW, 1)
-        read = time.perf_counter()
-        claimed = attrs.evolve(
-            task, status=TaskStatus.RUNNING, attempts=1, updated_at=NOW, next_attempt_at=None
-        )
-        await storage.apply([Update(claimed)])
-        self.reads.append(read - began)
-        self.claims.append(time.perf_counter() - began)
-
-
-async def _claim_both(small: Path, large: Path, count: int) -> tuple[Claims, Claims]:
-    """Claim from two files in turn."""
-    few, many = Claims(), Claims()
-    async with SqliteQueueStorage(small) as first, SqliteQueueStorage(large) as second:
-        pairs = [(few, first), (many, second)]
-        for claims, storage in pairs:
-            began = time.perf_counter()
-            await storage.get_ready(NOW, 1)
-            claims.first = time.perf_counter() - began
-        for _ in range(count):
-            for claims, storage in pairs:
-                await claims.take(storage)
-            pairs.reverse()
-    return few, many
-
-
-async def _types_row(folder: Path, large: Path, count: int) -> Row:
-    """Ask for one type behind a backlog of another, and with no backlog."""
-    number = 10 * MANY
-    wanted = list(ready(READY, first=number, type=Other.task_type))
-    small = await make_file(folder / "types.db", wanted)
-    await make_file(large, wanted)
-    times: dict[Path, list[float]] = {small: [], large: []}
-    async with SqliteQueueStorage(small) as first, SqliteQueueStorage(large) as second:
-        pairs = [(small, first), (large, second)]
-        for _ in range(count):
-            for path, storage in pairs:
-                began = time.perf_counter()
-                [task] = await storage.get_ready(NOW, 1, types=[Other.task_type])
-                times[path].append(time.perf_counter() - began)
-                if task.id != id_of(number):
-                    raise RuntimeError("the first task of the type was not the answer")
-            pairs.reverse()
-    remove(small)
-    ours, other = median(times[large]), median(times[small])
-    return at_most(
-        2,
-        measure="all ready, of another type: get_ready(types=...), p50",
-        ours=duration(ours),
-        against=f"without a backlog: {duration(other)}",
-        ratio=ours / other,
-    )
-
-
-def _start_rows(folder: Path, many: int, quick: bool) -> Iterator[Row]:
-    files = {
-        count: asyncio.run(make_file(folder / f"start-{count}.db", all_ready(count))) for count in (FEW, many)
-    }
-    found: dict[int, list[dict[str, float]]] = {FEW: [], many: []}
-    for _ in range(rounds(quick)):
-        for count, file in files.items():
-            found[count].append(alone.run("start", file))
-    small, large = (
-        {name: median([figures[name] for figures in found[count]]) for name in ("start", "first", "peak")}
-        for count in (FEW, many)
-    )
-    yield Row(
-        measure=f"start() with {many:,} pending",
-        ours=duration(large["start"]),
-        against=f"with {FEW:,}: {duration(small['start'])}",
-        ratio=None,
-        wanted="under 2.00 s",
-        met=large["start"] < 2,
-    )
-    yield Row(
-        measure=f"start() with {many:,} pending, until a handler is called",
-        ours=duration(large["first"]),
-        against=f"with {FEW:,}: {duration(small['first'])}",
-        ratio=None,
-        wanted="",
-        met=True,
-    )
-    more = large["peak"] - small["peak"]
-    yield Row(
-        measure=f"largest memory of the process that starts with {many:,} pending",
-        ours=f"{large['peak'] / _MIB:.1f} MiB",
-        against=f"with {FEW:,}: {small['peak'] / _MIB:.1f} MiB",
-        ratio=None,
-        wanted="less than 50 MB more",
-        met=more < 50_000_000,
-    )
-    for file in files.values():
-        remove(file)
-
-
-def _recovery_rows(folder: Path, many: int, quick: bool) -> Iterator[Row]:
-    files = {
-        count: asyncio.run(make_file(folder / f"interrupted-{count}.db", interrupted(count)))
-        for count in (FEW, many)
-    }
-    each: dict[int, list[float]] = {FEW: [], many: []}
-    for _ in range(rounds(quick)):
-        for count, file in files.items():
-            for _ in range(3 if count == FEW else 1):
-                copied = copy(file, "recovered.db")
-                each[count].append(asyncio.run(_recover(copied)) / count)
-                remove(copied)
-    small, large = median(each[FEW]), median(each[many])
-    yield at_most(
-        1.5,
-        measure=f"recovery of {many:,} interrupted tasks, each",
-        ours=duration(large),
-        against=f"of {FEW:,}: {duration(small)}",
-        ratio=large / small,
-    )
-    for file in files.values():
-        remove(file)
-
-
-async def _recover(path: Path) -> float:
-    async with SqliteQueueStorage(path) as storage:
-        queue = queue_over(storage)
-        began = time.perf_counter()
-        await queue.start(paused=True)
-        taken = time.perf_counter() - began
-        left = (await queue.counts())[TaskStatus.RUNNING]
-        await queue.close()
-    if left:
-        raise RuntimeError(f"{left} tasks were not recovered")
-    return taken
-
-
-def _throughput_rows(folder: Path, many: int, quick: bool) -> Iterator[Row]:
-    bounds = {FEW: 1.0, many // 10: 0.8, many: 0.5}
-    files = {
-        count: asyncio.run(make_file(folder / f"stored-{count}.db", half_finished(count))) for count in bounds
-    }
-    tasks = 500 if quick else 5_000
-    enqueued: dict[int, list[float]] = {count: [] for count in bounds}
-    ran: dict[int, list[float]] = {count: [] for count in bounds}
-    for _ in range(rounds(quick)):
-        for count, file in files.items():
-            # A million more or less by some thousand is the same; the others begin with as many each time.
-            path = file if count == many else copy(file, "working.db")
-            rates = asyncio.run(_work(path, tasks))
-            enqueued[count].append(rates[0])
-            ran[count].append(rates[1])
-            if path is not file:
-                remove(path)
-    for verb, rates_of in (("enqueue, 100 callers", enqueued), (f"run, {_SLOTS} slots", ran)):
-        base = median(rates_of[FEW])
-        for count in (many // 10, many):
-            rate = median(rates_of[count])
-            yield at_least(
-                bounds[count],
-                measure=f"{verb}, {count:,} stored",
-                ours=per_second(rate),
-                against=f"with {FEW:,}: {per_second(base)}",
-                ratio=rate / base,
-            )
-    for file in files.values():
-        remove(file)
 
 
 async def _work(path: Path, count: int) -> tuple[float, float]:
@@ -394,21 +178,130 @@ async def _caller(queue: DurableQueue, jobs: Iterator[object]) -> None:
         await queue.enqueue(job, priority=1)
 
 
+def _start_rows(many: int, quick: bool) -> Iterator[Row]:
+    with stored(ready, FEW) as small_file, stored(ready, many) as large_file:
+        found = alternate(
+            1 if quick else 5,
+            few=partial(alone.run, "start", small_file),
+            many=partial(alone.run, "start", large_file),
+        )
+    small, large = (
+        {name: median([figures[name] for figures in runs]) for name in ("start", "first", "peak")}
+        for runs in found.values()
+    )
+    yield Row(
+        measure=f"start() with {many:,} pending",
+        ours=duration(large["start"]),
+        against=f"with {FEW:,}: {duration(small['start'])}",
+        wanted="under 2.00 s",
+        met=large["start"] < 2,
+    )
+    yield Row(
+        measure=f"from opening the file to the first handler, {many:,} pending",
+        ours=duration(large["first"]),
+        against=f"with {FEW:,}: {duration(small['first'])}",
+        ratio=large["first"] / small["first"],
+        section="million",
+    )
+    yield Row(
+        measure=f"largest memory of the process that starts with {many:,} pending",
+        ours=f"{large['peak'] / _MIB:.1f} MiB",
+        against=f"with {FEW:,}: {small['peak'] / _MIB:.1f} MiB",
+        wanted="less than 50 MB more",
+        met=large["peak"] - small["peak"] < 50_000_000,
+    )
+
+
+def _recovery_row(many: int, quick: bool) -> Row:
+    def each(count: int) -> float:
+        with stored(interrupted, count) as path:
+            return asyncio.run(_recover(path)) / count
+
+    # The large one is too slow for rounds, so it stands between the small ones.
+    before = [each(FEW) for _ in range(rounds(quick))]
+    large = each(many)
+    small = median(before + [each(FEW) for _ in before])
+    return at_most(
+        1.5,
+        measure=f"recovery of {many:,} interrupted tasks, each",
+        ours=duration(large),
+        against=f"of {FEW:,}: {duration(small)}",
+        ratio=large / small,
+    )
+
+
+async def _recover(path: Path) -> float:
+    async with SqliteQueueStorage(path) as storage:
+        queue = queue_over(storage)
+        began = time.perf_counter()
+        await queue.start(paused=True)
+        taken = time.perf_counter() - began
+        left = (await queue.counts())[TaskStatus.RUNNING]
+        await queue.close()
+    if left:
+        raise RuntimeError(f"{left} tasks were not recovered")
+    return taken
+
+
+def _claim_rows(many: int, times: int) -> Iterator[Row]:
+    for name, shape in SHAPES.items():
+        calls = {"claim": _claim}
+        if shape is ready:
+            calls["get_ready(types=...) for the other type"] = _find_other
+        with stored(shape, FEW) as small_file, stored(shape, many) as large_file:
+            for file in (small_file, large_file):
+                asyncio.run(make_file(file, ready(READY, first=2 * MANY, type=Other.task_type)))
+            for words, call in calls.items():
+                small, large = asyncio.run(_in_turns(call, small_file, large_file, times))
+                yield at_most(
+                    2,
+                    measure=f"{name}: {words}, p50",
+                    ours=duration(large),
+                    against=f"with {FEW:,}: {duration(small)}",
+                    ratio=large / small,
+                )
+
+
+async def _in_turns(
+    call: Callable[[QueueStorage], Awaitable[None]], small_file: Path, large_file: Path, times: int
+) -> tuple[float, float]:
+    """Return the median seconds of a call on each of two files."""
+    small: list[float] = []
+    large: list[float] = []
+    async with SqliteQueueStorage(small_file) as first, SqliteQueueStorage(large_file) as second:
+        pairs = [(small, first), (large, second)]
+        for _ in range(times):
+            for taken, storage in pairs:
+                began = time.perf_counter()
+                await call(storage)
+                taken.append(time.perf_counter() - began)
+            pairs.reverse()
+    return median(small), median(large)
+
+
+async def _claim(storage: QueueStorage) -> None:
+    [task] = await storage.get_ready(NOW, 1)
+    claimed = attrs.evolve(task, status=TaskStatus.RUNNING, attempts=1, updated_at=NOW, next_attempt_at=None)
+    await storage.apply([Update(claimed)])
+
+
+async def _find_other(storage: QueueStorage) -> None:
+    [task] = await storage.get_ready(NOW, 1, types=[Other.task_type])
+    if task.type != Other.task_type:
+        raise RuntimeError(f"a task of the type {task.type} was the answer")
+
+
 def _memory_rows(many: int) -> Iterator[Row]:
     found = alone.run("memory", many)
     yield Row(
         measure=f"memory for each of {many:,} tasks",
         ours=f"{found['bytes']:,.0f} B",
-        against="",
-        ratio=None,
         wanted="under 1,500 B",
         met=found["bytes"] < 1_500,
     )
     yield Row(
         measure=f"claim with {many:,} stored, p50",
         ours=duration(found["claim"]),
-        against="",
-        ratio=None,
         wanted="under 50 us",
         met=found["claim"] < 50e-6,
     )

@@ -1,4 +1,4 @@
-"""Parents and children in several shapes, each run from the enqueue to the result."""
+"""Parents and children in two shapes, each run from the enqueue to the result."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from durable_queue import Call, DurableQueue, task
 from tests.benchmarks.filling import storage_of
-from tests.benchmarks.holds import Hold
 
 
 @task
@@ -31,7 +30,7 @@ async def total(numbers: list[int]) -> int:
     return sum(numbers)
 
 
-# The parents are plain functions: in the event loop, their own loops would count as a hold.
+# The parents are plain functions, so that their long loops do not hold the event loop.
 @task
 def summed(count: int) -> int:
     return total.bind([child.bind(number).output for number in range(count)]).output
@@ -40,26 +39,6 @@ def summed(count: int) -> int:
 @task
 def half_failing(count: int) -> int:
     return total.bind([odd_child.bind(number).output_or(0) for number in range(count)]).output
-
-
-@task
-def listed(count: int) -> list[int]:
-    return [child.bind(number).output for number in range(count)]
-
-
-@task
-async def middle(number: int) -> int:
-    return child.bind(number).output
-
-
-@task
-def nested(count: int) -> int:
-    return total.bind([middle.bind(number).output for number in range(count)]).output
-
-
-@task
-async def recursion(depth: int) -> int:
-    return recursion.bind(depth - 1).output if depth else -1
 
 
 class Shape(NamedTuple):
@@ -72,11 +51,8 @@ class Shape(NamedTuple):
 SHAPES: Final = {
     "summed": Shape(summed.bind, lambda count: sum(range(count))),
     "half_failing": Shape(half_failing.bind, lambda count: sum(range(1, count, 2))),
-    "listed": Shape(listed.bind, lambda count: list(range(count))),
-    "nested": Shape(nested.bind, lambda count: sum(range(count))),
-    "recursion": Shape(recursion.bind, lambda _: -1),
 }
-FUNCTIONS: Final = (child, odd_child, total, summed, half_failing, listed, middle, nested, recursion)
+FUNCTIONS: Final = (child, odd_child, total, summed, half_failing)
 _WARM_UP: Final = 10
 
 
@@ -84,7 +60,7 @@ async def run(shape: str, count: str, slots: str, kind: str, folder: str) -> dic
     """Run a small tree, so that no first use is measured, and then one of this size.
 
     Returns:
-        ``time``: the seconds from the enqueue to the result. ``hold``: the longest hold of the event loop.
+        ``time``: the seconds from the enqueue to the result.
     """
     # Failures are formatted and written, as in a program, but not kept in a pipe.
     logging.basicConfig(filename=os.devnull)
@@ -94,10 +70,9 @@ async def run(shape: str, count: str, slots: str, kind: str, folder: str) -> dic
         DurableQueue(storage, tasks=FUNCTIONS, max_concurrent_tasks=int(slots)) as queue,
     ):
         await queue.result(await queue.enqueue(root(_WARM_UP)))
-        with Hold() as hold:
-            began = time.perf_counter()
-            result = await queue.result(await queue.enqueue(root(int(count))))
-            took = time.perf_counter() - began
+        began = time.perf_counter()
+        result = await queue.result(await queue.enqueue(root(int(count))))
+        took = time.perf_counter() - began
     if result != expected(int(count)):
         raise RuntimeError(f"the result of {shape} is wrong")
-    return {"time": took, "hold": hold.longest}
+    return {"time": took}

@@ -19,6 +19,8 @@ SESSIONS: Final = 12
 LONG: Final = 600
 """Seconds from which a run is worth being written down."""
 
+RECORD: Final = measuring.ROOT / "build" / "soak.md"
+
 
 async def soak(seconds: float, sessions: int = SESSIONS) -> Table:
     """Run for so many seconds and say what has grown."""
@@ -43,7 +45,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     parser.add_argument("--seconds", type=float, default=60, help="for how long; %(default)s by default")
     parser.add_argument("--folder", type=Path, help="where the file goes; the checkout by default")
-    parser.add_argument("--write", action="store_true", help=f"put the table into {report.PAGE.name}")
+    parser.add_argument("--write", action="store_true", help=f"save the table and the machine in {RECORD}")
     options = parser.parse_args(arguments)
     if options.write and options.seconds < LONG:
         parser.error(f"less than {LONG} seconds are too few to be written down")
@@ -52,7 +54,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     table = asyncio.run(soak(options.seconds))
     print(report.markdown(table), end="\n\n")
     if options.write:
-        report.write("soak", measuring.machine(), [table])
+        RECORD.parent.mkdir(exist_ok=True)
+        RECORD.write_text(f"{report.origin(measuring.machine())}\n\n{report.markdown(table)}\n", "utf-8")
     grown = [row for row in table.rows if not row.met]
     for row in grown:
         print(f"GROWN: {row.measure}: {row.ours}, {row.against}; allowed is {row.wanted}")
