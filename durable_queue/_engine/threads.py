@@ -12,12 +12,14 @@ import contextvars
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from itertools import groupby
 from queue import SimpleQueue
 from typing import Any
 
 from durable_queue._util.fork import Process
+from durable_queue._util.loops import call_in
 
 IDLE_SECONDS = 10.0
 """How long a thread without work is kept."""
@@ -40,58 +42,90 @@ class ThreadedExit(Exception):  # noqa: N818  # a wrapper, not an error
         self.error = error
 
 
+class Job:
+    """One call of a function for the running event loop, in a copy of the current context.
+
+    Attributes:
+        done: gets what the function returns or raises, once the job has been passed to `deliver`.
+    """
+
+    def __init__(
+        self, function: Callable[[], Any], on_start: Callable[[], object] | None, unfinished: set[Job]
+    ) -> None:
+        self.done: asyncio.Future[Returned] = asyncio.get_running_loop().create_future()
+        self._function, self._on_start, self._unfinished = function, on_start, unfinished
+        self._context, self._process = contextvars.copy_context(), Process.current
+        self._outcome: Returned | BaseException
+
+    def run(self) -> None:
+        """Call the function in this thread."""
+        if self._on_start is not None:
+            call_in(self.done.get_loop(), self._on_start)
+        try:
+            self._outcome = Returned(self._context.run(self._function))
+        except BaseException as error:  # noqa: BLE001 - raised again in the event loop
+            self._process.exit_child(error)
+            self._outcome = error
+        else:
+            self._process.exit_child()
+        self._unfinished.discard(self)
+
+    def finish(self) -> None:
+        """Complete `done`; for the event loop."""
+        outcome = self._outcome
+        # The traceback of an error leads back to this job.
+        del self._outcome
+        if self.done.cancelled():
+            return
+        if isinstance(outcome, Returned):
+            self.done.set_result(outcome)
+        elif isinstance(outcome, (StopIteration, asyncio.CancelledError)):
+            # A future rejects StopIteration, and CancelledError would look like its own cancellation.
+            self.done.set_exception(ThreadedExit(outcome))
+        else:
+            self.done.set_exception(outcome)
+
+
+def deliver(jobs: Sequence[Job]) -> None:
+    """Hand jobs that have run to their event loop, all in one of its turns; a loop that was closed gets nothing."""
+    for loop, of_loop in groupby(jobs, lambda job: job.done.get_loop()):
+        call_in(loop, _finish, list(of_loop))
+
+
+def _finish(jobs: list[Job]) -> None:
+    for job in jobs:
+        job.finish()
+
+
 class Threads(ABC):
     """Runs plain functions outside the event loop."""
 
     def __init__(self) -> None:
-        self._calls: set[object] = set()
+        self._unfinished: set[Job] = set()
 
     @property
     def is_busy(self) -> bool:
         """Whether a function has not returned yet; true beyond the end of its event loop, and safe in any thread."""
-        return bool(self._calls)
+        return bool(self._unfinished)
 
-    async def run(self, function: Callable[[], Any], on_start: Callable[[], object]) -> Any:
+    async def run(self, function: Callable[[], Any], on_start: Callable[[], object] | None = None) -> Any:
         """Call a function in a thread, in a copy of the current context, and return what it returns.
 
         Args:
             function: what to call.
             on_start: called in the event loop when the function's first line is about to run.
         """
-        loop = asyncio.get_running_loop()
-        done: asyncio.Future[Returned] = loop.create_future()
-        context, process = contextvars.copy_context(), Process.current
-
-        def post(callback: Callable[..., object], *arguments: object) -> None:
-            try:
-                loop.call_soon_threadsafe(callback, *arguments)
-            except RuntimeError:
-                # The loop was closed while the handler was still running.
-                return
-
-        def job() -> None:
-            post(on_start)
-            try:
-                value = context.run(function)
-            except BaseException as error:  # noqa: BLE001 - raised again in the event loop
-                process.exit_child(error)
-                self._calls.discard(done)
-                post(_set_exception, done, error)
-            else:
-                process.exit_child()
-                self._calls.discard(done)
-                post(_set_result, done, Returned(value))
-
-        self._calls.add(done)
+        job = Job(function, on_start, self._unfinished)
+        self._unfinished.add(job)
         try:
             self._submit(job)
         except RuntimeError:
-            self._calls.discard(done)
+            self._unfinished.discard(job)
             raise
-        return (await done).value
+        return (await job.done).value
 
     @abstractmethod
-    def _submit(self, job: Callable[[], None]) -> None: ...
+    def _submit(self, job: Job) -> None: ...
 
 
 class WaitingThread(Threads):
@@ -99,69 +133,81 @@ class WaitingThread(Threads):
 
     def __init__(self) -> None:
         super().__init__()
-        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[Job | None] = SimpleQueue()
 
     def serve_until(self, answer: Future[Returned]) -> Returned:
         """Run in the calling thread what is submitted before a future is done, and return its result."""
         answer.add_done_callback(lambda _: self._jobs.put(None))
         while job := self._jobs.get():
-            job()
+            job.run()
+            deliver([job])
         return answer.result()
 
-    def _submit(self, job: Callable[[], None]) -> None:
+    def _submit(self, job: Job) -> None:
         self._jobs.put(job)
 
 
 class HandlerThreads(Threads):
     """Runs functions in daemon threads; the caller bounds how many at once.
 
-    Idle threads are reused, and exit after `IDLE_SECONDS`.
+    Each waiting job has an idle thread, but only one of those is woken at a time. A thread that takes a job wakes the
+    next for the jobs and outcomes that it leaves behind, and that one runs as soon as the job blocks or has used up its
+    turn at the GIL. So no job waits for another, while short ones run back to back, and their outcomes reach the event
+    loop together and share a commit. Threads exit after `IDLE_SECONDS` without work.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        self._condition = threading.Condition()
-        self._jobs: deque[Callable[[], None]] = deque()
+        self._condition = threading.Condition(threading.Lock())
+        self._jobs: deque[Job] = deque()
+        self._ended: list[Job] = []
         self._idle = 0
+        self._is_waking = False
 
-    def _submit(self, job: Callable[[], None]) -> None:
+    async def catch_up(self) -> None:
+        """Return once every function so far has begun, and the outcomes of those that ended at once are delivered."""
+        with contextlib.suppress(RuntimeError):
+            await self.run(lambda: None)
+
+    def _submit(self, job: Job) -> None:
         with self._condition:
-            self._jobs.append(job)
-            if self._idle >= len(self._jobs):
-                self._condition.notify()
+            if self._idle > len(self._jobs):
+                self._jobs.append(job)
+                self._wake_one()
                 return
-        try:
-            threading.Thread(target=self._serve, name="durable_queue handler", daemon=True).start()
-        except RuntimeError:
-            # No thread can be started: the attempt fails, and the job must not run later beside its retry.
-            with self._condition, contextlib.suppress(ValueError):
-                self._jobs.remove(job)
-            raise
+        # If no thread can be started, the attempt fails.
+        threading.Thread(target=self._serve, args=([job],), name="durable_queue handler", daemon=True).start()
 
-    def _serve(self) -> None:
-        while True:
-            with self._condition:
-                while not self._jobs:
-                    self._idle += 1
-                    woken = self._condition.wait(IDLE_SECONDS)
-                    self._idle -= 1
-                    if not woken and not self._jobs:
-                        return
-                job = self._jobs.popleft()
-            job()
-            # A finished job holds the handler's arguments; drop them before waiting.
-            del job
+    def _wake_one(self) -> None:
+        if not self._is_waking:
+            self._is_waking = True
+            self._condition.notify()
 
+    def _serve(self, held: list[Job]) -> None:
+        # In a list, so that no name refers to a finished job, which holds the handler's arguments.
+        while held:
+            held[0].run()
+            self._exchange(held)
 
-def _set_exception(done: asyncio.Future[Any], error: BaseException) -> None:
-    if done.cancelled():
-        return
-    if isinstance(error, (StopIteration, asyncio.CancelledError)):
-        # A future rejects StopIteration, and CancelledError would look like its own cancellation.
-        error = ThreadedExit(error)
-    done.set_exception(error)
+    def _exchange(self, held: list[Job]) -> None:
+        """Replace a job that has run by the next one, or by none if the thread is to exit."""
+        with self._condition:
+            self._ended.append(held.pop())
+            is_needed = True
+            if not self._jobs:
+                self._idle += 1
+                while is_needed and not self._jobs:
+                    self._deliver()
+                    is_needed = self._condition.wait(IDLE_SECONDS)
+                    self._is_waking = False
+                self._idle -= 1
+                self._deliver()
+            if self._jobs:
+                held.append(self._jobs.popleft())
+                if self._jobs or self._ended:
+                    # There is one: this job had its own.
+                    self._wake_one()
 
-
-def _set_result(done: asyncio.Future[Returned], returned: Returned) -> None:
-    if not done.cancelled():
-        done.set_result(returned)
+    def _deliver(self) -> None:
+        ended, self._ended = self._ended, []
+        deliver(ended)

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
 from concurrent.futures import Future
 
-from durable_queue._engine.threads import HandlerThreads
+from durable_queue._engine.threads import HandlerThreads, Job, deliver
 
 
 class SingleUseThreads(HandlerThreads):
@@ -17,11 +16,12 @@ class SingleUseThreads(HandlerThreads):
         super().__init__()
         self._started: list[tuple[threading.Thread, Future[None]]] = []
 
-    def _submit(self, job: Callable[[], None]) -> None:
+    def _submit(self, job: Job) -> None:
         done = uncancellable_future()
 
         def run() -> None:
-            job()
+            job.run()
+            deliver([job])
             done.set_result(None)
 
         thread = threading.Thread(target=run, name="durable_queue handler", daemon=True)

@@ -198,7 +198,9 @@ class Attempt:
         elif task_type.is_plain:
             self.is_in_thread = True
             call = partial(call_handler, handler, instance, self._backend)
-            value = await self._services.threads.run(call, self._on_handler_start)
+            # Being told costs a switch to the loop's thread and back.
+            is_timed = self._start is not None or task_type.timeout is not None
+            value = await self._services.threads.run(call, self._on_handler_start if is_timed else None)
             self.is_in_thread = False
         else:
             self._on_handler_start()

@@ -107,7 +107,7 @@ class Steps:
         """Return the stored result, or the awaitable that a wrapper such as a lambda has returned."""
         self.threads += 1
         try:
-            value = await self._value_of(running, partial(threads.run, call, lambda: None))
+            value = await self._value_of(running, partial(threads.run, call))
         finally:
             self.threads -= 1
         return Returned(value if inspect.isawaitable(value) else await self._remember(running, value))

@@ -14,7 +14,7 @@ from durable_queue._core.children import conclude_with
 from durable_queue._core.claims import ReadyCache, claim, claim_next
 from durable_queue._core.dependencies import settle
 from durable_queue._core.scheduling import plan_next_runs
-from durable_queue._core.transaction import Transaction
+from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.progress import ProgressBoard
@@ -324,6 +324,20 @@ class Worker:
                 self.tuner.started(len(self.attempts))
             if self.is_grace_over:
                 attempt.stop(Stopped.GRACE)
+
+    @property
+    def has_outcomes(self) -> bool:
+        """Whether an attempt has ended that no batch has taken."""
+        return bool(self._ended)
+
+    async def let_begin(self, claimed: Iterable[StoredTask]) -> None:
+        """Let the handlers of claims begin, so that those which end at once join the outcomes that wait already.
+
+        Otherwise two groups of slots would take turns for good, with a commit for each.
+        """
+        await checkpoint()
+        if any(attempt.is_in_thread for task in claimed if (attempt := self.attempts.get(task.id))):
+            await self.threads.catch_up()
 
     def _attempt_ended(self, attempt: Attempt) -> None:
         if self.attempts.get(attempt.task.id) is not attempt:

@@ -178,9 +178,11 @@ class Writer:
                     # One at a time, so that constant readers do not starve the transactions.
                     await self._run_exclusive(*self._exclusive.popleft())
                     is_refreshed = False
-                self.batch = worker.take_batch()
-                if self.batch is not None or self._calls:
+                batch = self.batch = worker.take_batch()
+                if batch is not None or self._calls:
                     await self._transact()
+                    if batch is not None and batch.claimed and worker.has_outcomes and not self._calls:
+                        await worker.let_begin(batch.claimed)
                     has_yielded = is_refreshed = False
                     if worker.is_started and self._clock.monotonic() >= worker.refresh_at:
                         await worker.refresh()
