@@ -15,9 +15,11 @@ from threading import RLock
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from durable_queue._blocking.events import BlockingSubscription as BlockingSubscription
+from durable_queue._blocking.inline import Deadline, Fallback, InlineCalls
 from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.calls.register import RegisterOptions, handler_decorator
+from durable_queue._engine.calls.waits import MIN_READ_TIMEOUT
 from durable_queue._options import EnqueueOptions, SharedOptions
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.fork import Process
@@ -66,6 +68,28 @@ def _blocking_form(method: Callable[..., Any]) -> Callable[..., Any]:
     blocking.__qualname__ = f"BlockingQueue.{method.__name__}"
     blocking.__module__ = __name__
     return blocking
+
+
+def _waiting_form(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], at_least: timedelta = timedelta(0)
+) -> Callable[Concatenate[BlockingQueue, P], T]:
+    """Return the blocking form of a method whose `timeout` has to hold while the storage stalls the loop (S13.13)."""
+
+    @wraps(_blocking_form(method))
+    def waiting(self: BlockingQueue, *args: Any, **options: Any) -> Any:
+        queue, fallback = self.asynchronous, None
+        timeout = check_optional_delay(options.pop("timeout", None), "timeout")
+        deadline = Deadline(self._clock, timeout)
+
+        def time_out() -> None:
+            raise TimeoutError(f"the storage did not answer within {timeout}")
+
+        if timeout is not None:
+            fallback = Fallback(time_out, max(timeout, at_least).total_seconds())
+        call: Callable[..., object] = partial(method, queue, *args, **options)
+        return self._open().call(lambda: call(timeout=deadline.left()), fallback=fallback)
+
+    return cast("Callable[..., T]", waiting)
 
 
 def _constructor(
@@ -126,7 +150,7 @@ class BlockingQueue:
     def concurrency_decisions(self) -> list[ConcurrencyDecision]:
         """See `DurableQueue.concurrency_decisions`."""
         queue = self.asynchronous
-        return self._call_sync(lambda: queue.concurrency_decisions)
+        return self._read(lambda: queue.concurrency_decisions)
 
     def start(self, *, paused: bool = False) -> None:
         """Open the storage, recover what was interrupted, then run tasks; see `DurableQueue.start`.
@@ -156,12 +180,12 @@ class BlockingQueue:
         Returns:
             The ids of tasks that were interrupted.
         """
-        grace = check_optional_delay(grace, "grace")
+        deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
         queue, thread = self.asynchronous, self._thread
         if thread is None or not thread.is_open:
             return []
         try:
-            return cast("list[str]", thread.call(lambda: queue.stop(grace=grace)))
+            return cast("list[str]", thread.call(lambda: queue.stop(grace=deadline.left())))
         except QueueClosedError:
             return []
 
@@ -177,7 +201,7 @@ class BlockingQueue:
             QueueStateError: called from inside a handler of this queue.
             Exception: the storage could not be closed.
         """
-        grace = check_optional_delay(grace, "grace")
+        deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
         with self._lock:
             if self._thread is not None:
                 # Completes an opening that was interrupted. If it fails, there is nothing to close.
@@ -189,7 +213,7 @@ class BlockingQueue:
             return
         # The loop may have ended already.
         with suppress(QueueClosedError):
-            thread.call(lambda: self.asynchronous.close(grace=grace))
+            thread.call(lambda: self.asynchronous.close(grace=deadline.left()))
         thread.end()
         _unclosed.pop(thread, None)
 
@@ -203,7 +227,7 @@ class BlockingQueue:
             QueueClosedError: the queue is closed.
         """
         try:
-            return cast(T, self._open().call(lambda: coroutine))
+            return cast(T, self._open().run(coroutine))
         except BaseException:
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
                 # Refused, or interrupted before it began.
@@ -240,7 +264,7 @@ class BlockingQueue:
             and not is_in_loop
         ):
             return self.progress().get(check_name(task_id, "task_id"))
-        return self._call_sync(lambda: queue.progress_of(task_id))
+        return self._read(lambda: queue.progress_of(task_id))
 
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
@@ -264,7 +288,7 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         events = self._call_sync(lambda: queue.subscribe(*event_types, buffer=buffer))
-        return BlockingSubscription(events, self._clock, self._open, self._call_sync)
+        return BlockingSubscription(events, self._clock, self._open, self._call_sync, self._read)
 
     add_concurrency_limit = _blocking_form(DurableQueue.add_concurrency_limit)
     add_gate = _blocking_form(DurableQueue.add_gate)
@@ -278,7 +302,7 @@ class BlockingQueue:
     dead_letters = _blocking_form(DurableQueue.dead_letters)
     delete = _blocking_form(DurableQueue.delete)
     dependents = _blocking_form(DurableQueue.dependents)
-    drain = _blocking_form(DurableQueue.drain)
+    drain = _waiting_form(DurableQueue.drain)
     enqueue_chain = _blocking_form(DurableQueue.enqueue_chain)
     enqueue_graph = _blocking_form(DurableQueue.enqueue_graph)
     explain = _blocking_form(DurableQueue.explain)
@@ -304,9 +328,9 @@ class BlockingQueue:
     schedule = _blocking_form(DurableQueue.schedule)
     schedules = _blocking_form(DurableQueue.schedules)
     unschedule = _blocking_form(DurableQueue.unschedule)
-    wait = _blocking_form(DurableQueue.wait)
-    wait_all = _blocking_form(DurableQueue.wait_all)
-    wait_group = _blocking_form(DurableQueue.wait_group)
+    wait = _waiting_form(DurableQueue.wait, MIN_READ_TIMEOUT)
+    wait_all = _waiting_form(DurableQueue.wait_all, MIN_READ_TIMEOUT)
+    wait_group = _waiting_form(DurableQueue.wait_group, MIN_READ_TIMEOUT)
 
     if TYPE_CHECKING:
         # A ParamSpec keeps only one signature of a method with several.
@@ -340,7 +364,7 @@ class BlockingQueue:
     else:
         enqueue = _blocking_form(DurableQueue.enqueue)
         enqueue_all = _blocking_form(DurableQueue.enqueue_all)
-        result = _blocking_form(DurableQueue.result)
+        result = _waiting_form(DurableQueue.result, MIN_READ_TIMEOUT)
 
     def __enter__(self) -> Self:
         self._variables = contextvars.copy_context()
@@ -368,7 +392,7 @@ class BlockingQueue:
             thread = self._thread
             self._is_shared = thread is not None
             if thread is None:
-                thread = LoopThread(self._storage)
+                thread = LoopThread(self._storage, self._inline_calls())
                 _unclosed[thread] = self.asynchronous
                 # Set before it is opened: if this caller is interrupted, the next one continues with the same thread.
                 self._thread = thread
@@ -380,6 +404,12 @@ class BlockingQueue:
                     self._forget_if_ended(thread)
                     raise
             return thread
+
+    def _inline_calls(self) -> InlineCalls | None:
+        if not isinstance(self._clock, SystemQueueClock):
+            # A blocked caller can only watch a deadline in real time.
+            return None
+        return InlineCalls(self._clock, self.asynchronous._lifecycle.can_block)  # noqa: SLF001 - the two are one queue
 
     def _undo_open(self, thread: LoopThread) -> None:
         """End the thread after a failed start, unless another call has used it."""
@@ -399,14 +429,18 @@ class BlockingQueue:
             self._thread = None
             _unclosed.pop(thread, None)
 
-    def _call_sync(self, function: Callable[[], T]) -> T:
+    def _read(self, function: Callable[[], T]) -> T:
+        """Call a function that any thread may repeat, without waiting for a stalled loop: a GUI polls these."""
+        return self._call_sync(function, Fallback(function))
+
+    def _call_sync(self, function: Callable[[], T], fallback: Fallback | None = None) -> T:
         """Call a plain function in the loop, or directly if no loop has been started."""
         if self._thread is not None and self._thread.is_current:
             return function()
         with self._lock:
             if self._thread is None and not self._is_closed:
                 return function()
-        return cast(T, self._open().call(function, is_async=False))
+        return cast(T, self._open().call(function, is_async=False, fallback=fallback))
 
 
 _unclosed: dict[LoopThread, DurableQueue] = {}

@@ -2,7 +2,7 @@
 
 Each await of aiosqlite costs a thread switch, and a cancellation between two of them would leave a transaction open.
 So an operation is one function that runs to its end in the thread, and its caller waits for that even when cancelled
-(S2.7).
+(S2.7). An event loop that has nothing else to do may run a short operation itself.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from threading import Thread
 from typing import Any, Final, Generic, TypeVar, cast
 from weakref import WeakSet
@@ -19,6 +20,8 @@ from weakref import WeakSet
 import aiosqlite
 
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
+from durable_queue.storage import run_inline
+from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for
 from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._session import Session
@@ -29,6 +32,9 @@ _made: WeakSet[Connection] = WeakSet()
 _opened: WeakSet[Connection] = WeakSet()
 _inherited: list[Connection] = []
 _inherited_paths: set[str] = set()
+
+FAST_COMMIT: Final = 0.002
+"""The seconds of a commit beyond which the switch to the thread and back, about 0.1 ms, is not worth saving."""
 
 SLOW_CALL: Final = 0.005
 """How many seconds an operation may take before the event loop's load is checked."""
@@ -69,13 +75,18 @@ class _Call(Generic[_Result]):
     def __repr__(self) -> str:
         return f"<{self._name}>"
 
-    def __call__(self, session: Session) -> None:
-        session.is_cancelled = lambda: self.is_cancelled
+    def __call__(self, session: Session, may_wait: bool = True) -> None:
+        session.is_cancelled, self._error = lambda: self.is_cancelled, None
         try:
-            self._value = session.perform(self._operation, self._arguments)
+            self._value = session.perform(self._operation, self._arguments, may_wait)
         except BaseException as error:  # noqa: BLE001 - `outcome` raises it in the caller
             self._error = error_for(session.path, self._name, error)
         session.is_cancelled = None
+
+    @property
+    def was_locked(self) -> bool:
+        """Whether it has failed because another connection holds a lock."""
+        return isinstance(self._error, StorageError) and self._error.kind == "locked"
 
     def outcome(self) -> _Result:
         """Return the value, or raise the error."""
@@ -140,14 +151,19 @@ class Connection:
                 await asyncio.shield(self._start_closing())
             raise
 
-    def run(self, name: str, operation: Callable[..., _Result], *arguments: Any) -> Awaitable[_Result]:
+    def run(
+        self, name: str, operation: Callable[..., _Result], *arguments: Any, is_short: bool = False
+    ) -> Awaitable[_Result]:
         """Run ``operation(session, *arguments)`` in the connection's thread; await the result at once.
+
+        One that `is_short` may run in the event loop instead, and is repeated in the thread if it meets a lock.
 
         Raises:
             StorageError: the storage cannot be used from here, or the database has refused.
         """
         self.check_usable()
-        return self._submit(_Call(name, operation, arguments))
+        call = _Call(name, operation, arguments)
+        return self._try_inline(call) if is_short else self._submit(call)
 
     def is_quiet(self, also: Callable[[], bool]) -> bool:
         """Whether the thread is idle and the file unchanged; answered without waking the thread.
@@ -159,6 +175,11 @@ class Connection:
         with suppress(OSError):
             return self._yielding.is_idle and also() and self._session.is_unchanged()
         return False
+
+    def cached_dependents(self, ids: Collection[str]) -> list[StoredTask] | None:
+        """See `Session.cached_dependents`; None while the thread works."""
+        self.check_usable()
+        return self._session.cached_dependents(ids) if self._yielding.is_idle else None
 
     def release_lost_lock(self, is_needed: Callable[[], bool] | None) -> None:
         """See `ConsumerLock.release_lost`."""
@@ -209,6 +230,15 @@ class Connection:
     def _is_alive(self) -> bool:
         thread = self._session.thread
         return thread is not None and thread.is_alive()
+
+    async def _try_inline(self, call: _Call[_Result]) -> _Result:
+        is_free = self._session.commit_seconds < FAST_COMMIT and self._yielding.is_idle
+        if is_free and await run_inline(partial(call, self._session, may_wait=False)):
+            if not call.was_locked:
+                return call.outcome()
+            # The loop may have had a turn.
+            self.check_usable()
+        return await self._submit(call)
 
     async def _submit(self, call: _Call[_Result]) -> _Result:
         """Return the outcome of a call; a cancellation takes effect only when the call has ended.

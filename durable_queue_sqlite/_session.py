@@ -7,7 +7,7 @@ import math
 import secrets
 import sqlite3
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from threading import Event, Thread, current_thread
 from typing import Any, Final, TypeAlias, TypeVar
@@ -29,6 +29,7 @@ from durable_queue_sqlite._file.opening import (
 )
 from durable_queue_sqlite._sql import row_format
 from durable_queue_sqlite._sql import statements as sql
+from durable_queue_sqlite._sql.links import Links
 from durable_queue_sqlite._sql.row_cache import RowCache
 
 _Result = TypeVar("_Result")
@@ -50,6 +51,7 @@ class Session:
         is_new_consumer: whether `changes_elsewhere` has not run since the lock was acquired.
         last_own_row: the last row number given out as of the last own write.
         cache: the rows that can be updated without a SELECT.
+        links: the links of chains that were read ahead.
         has_markers: whether any effect is marked as done, as of the last own write.
         has_steps: whether any step may be stored, likewise.
         consumer_lock: the right to consume, held or not.
@@ -59,6 +61,7 @@ class Session:
         is_repeating: whether the write under way may be stored already.
         announce: reports what others have stored while this session consumes.
         announced: the last row number that `announce` has covered.
+        commit_seconds: how long a commit may take, going by the last ones; a slow one is forgotten gradually.
     """
 
     def __init__(self, path: str, synchronous: str, shared: bool | None) -> None:
@@ -71,6 +74,7 @@ class Session:
         self.is_new_consumer = False
         self.last_own_row = 0
         self.cache = RowCache()
+        self.links = Links()
         self.has_markers = self.has_steps = False
         self.consumer_lock = ConsumerLock(path)
         self.is_lock_needed: Callable[[], bool] = lambda: False
@@ -79,6 +83,8 @@ class Session:
         self.is_cancelled: Callable[[], bool] | None = None
         self.announce: Callable[[ExternalChanges], None] | None = None
         self.announced = 0
+        self.commit_seconds = 0.1
+        self._lock_seconds = BUSY_SECONDS
         self._has_thread = Event()
         self._synchronous = synchronous
         self._shared = shared
@@ -220,7 +226,7 @@ class Session:
         if self.path != MEMORY:
             check_log(self.path)
         database = self._database = open_database(self.path, self._synchronous, self._shared)
-        self._identity = identity(self.path)
+        self._identity, self._lock_seconds = identity(self.path), BUSY_SECONDS
         self._caught_up_with = -1
         self._version = None
         self.seen = (-1, self.seen[1])
@@ -269,7 +275,9 @@ class Session:
             self.check_file()
             if as_consumer:
                 self.consumer_lock.renew()
+            began = time.perf_counter()
             database.execute(sql.COMMIT)
+            self.commit_seconds = max(time.perf_counter() - began, self.commit_seconds / 2)
         except BaseException:
             # Even a COMMIT that raises may have been stored, so the next write reads everything again.
             self._caught_up_with = -1
@@ -280,32 +288,33 @@ class Session:
             raise
         return result
 
-    def perform(self, operation: Callable[..., _Result], arguments: Sequence[Any]) -> _Result:
-        """Run an operation, waiting for a lock no longer than the time since the last busy timeout.
+    def perform(self, operation: Callable[..., _Result], arguments: Sequence[Any], may_wait: bool) -> _Result:
+        """Run an operation, waiting for a lock not at all, or no longer than the time since the last busy timeout.
 
         Otherwise each queued call would wait the full timeout in turn. Without a log, reads and commits wait too.
         """
-        since_timeout = time.monotonic() - self._timed_out_at
+        self._set_lock_seconds(min(time.monotonic() - self._timed_out_at, BUSY_SECONDS) if may_wait else 0)
         try:
-            if since_timeout >= BUSY_SECONDS:
-                return operation(self, *arguments)
-            with self.busy_timeout(since_timeout):
-                return operation(self, *arguments)
+            return operation(self, *arguments)
         except sqlite3.OperationalError as error:
-            if kind_of(error, self.path) == "locked":
+            if may_wait and kind_of(error, self.path) == "locked":
                 self._timed_out_at = time.monotonic()
             raise
 
     @contextmanager
     def busy_timeout(self, seconds: float) -> Iterator[None]:
-        """Wait less than usual for the locks of others; the connection may be closed or replaced meanwhile."""
+        """Wait for the locks of others this long in a block; the connection may be closed or replaced meanwhile."""
+        before = self._lock_seconds
         try:
-            if self._database is not None:
-                set_busy_timeout(self._database, seconds)
+            self._set_lock_seconds(seconds)
             yield
         finally:
-            if self._database is not None:
-                set_busy_timeout(self._database, BUSY_SECONDS)
+            self._set_lock_seconds(before)
+
+    def _set_lock_seconds(self, seconds: float) -> None:
+        if seconds != self._lock_seconds and self._database is not None:
+            set_busy_timeout(self._database, seconds)
+            self._lock_seconds = seconds
 
     def ensure_log(self) -> bool:
         """Ensure that the next write goes to the log beside the file; reconnect if that was deleted or replaced.
@@ -357,6 +366,15 @@ class Session:
                     return self.data_version() == self.seen[0]
         return False
 
+    def cached_dependents(self, ids: Collection[str]) -> list[StoredTask] | None:
+        """Return all dependents of some tasks if `links` has them and is current; the event loop may ask, as above."""
+        if self._database is not None and (found := self.links.after(ids)) is not None:
+            with suppress(sqlite3.Error):
+                self._set_lock_seconds(0)
+                if self.data_version() == self._caught_up_with:
+                    return found
+        return None
+
     def check_file(self) -> None:
         """Check that the path still leads to the open file.
 
@@ -392,6 +410,7 @@ class Session:
         version = self.data_version()
         if version != self._caught_up_with:
             self.cache.clear()
+            self.links = Links()
             self.last_own_row = self.announce_external()
             self.refresh_markers()
             self._caught_up_with = version

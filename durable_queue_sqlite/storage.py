@@ -41,6 +41,9 @@ from durable_queue_sqlite._sql import queries, row_format
 _Result = TypeVar("_Result")
 _Ts = TypeVarTuple("_Ts")
 
+_SHORT_IDS = 16
+"""The most records of a read for `run_inline`."""
+
 _CAPABILITIES = (
     Capability.ATOMIC
     | Capability.READ_AHEAD
@@ -226,7 +229,7 @@ class SqliteQueueStorage(QueueStorage):
 
     async def get(self, task_id: str) -> StoredTask | None:
         """Return the current record, or None."""
-        return await self._run("get", reading.get, task_id)
+        return await self._run("get", reading.get, task_id, is_short=True)
 
     async def update(self, task: StoredTask) -> None:
         """Replace the record of an existing id."""
@@ -238,7 +241,9 @@ class SqliteQueueStorage(QueueStorage):
 
     async def apply(self, changes: Sequence[Change]) -> None:
         """Carry out all changes in their order in one transaction, or none."""
-        await self._consume("apply", writing.apply, [*changes, *_compat.answers()])
+        await self._consume(
+            "apply", writing.apply, [*changes, *_compat.answers()], is_short=writing.is_short(changes)
+        )
 
     async def get_pending(self) -> list[StoredTask]:
         """Return every pending record, in order."""
@@ -327,7 +332,9 @@ class SqliteQueueStorage(QueueStorage):
 
     async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
         """Return the first active record, in order, with this key."""
-        found = await self._records("find_active_by_deduplication_key", queries.GET_ACTIVE_BY_KEY, key)
+        found = await self._records(
+            "find_active_by_deduplication_key", queries.GET_ACTIVE_BY_KEY, key, is_short=True
+        )
         return found[0] if found else None
 
     async def get_waiting_dependents(self, task_id: str) -> list[StoredTask]:
@@ -345,7 +352,7 @@ class SqliteQueueStorage(QueueStorage):
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         """Return the stored records among these ids, by id."""
         wanted = frozenset(ids)
-        return await self._run("get_many", reading.get_many, wanted)
+        return await self._run("get_many", reading.get_many, wanted, is_short=len(wanted) <= _SHORT_IDS)
 
     async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
         """Return the waiting records that depend on any of these ids, each once, in order."""
@@ -355,7 +362,10 @@ class SqliteQueueStorage(QueueStorage):
 
     async def get_judgeable(self, ids: Collection[str]) -> list[StoredTask]:
         """Return exactly the waiting dependents of these ids that can be decided now."""
-        return await self._records("get_judgeable", queries.GET_JUDGEABLE, reading.as_json(frozenset(ids)))
+        ended = frozenset(ids)
+        if (found := self._open_connection().cached_dependents(ended)) is not None:
+            return sorted(found, key=reading.place_of)
+        return await self._run("get_judgeable", reading.get_judgeable, ended)
 
     async def get_blocked_by(self, ids: Collection[str]) -> list[StoredTask]:
         """Return exactly the waiting dependents that do not tolerate the failure of one of these ids."""
@@ -460,8 +470,8 @@ class SqliteQueueStorage(QueueStorage):
 
     async def changes_elsewhere(self) -> list[str] | None:
         """Return the ids of waiting tasks that other connections inserted; None if none of them has written."""
-        log = self._log
-        if self._open_connection().is_quiet(log.skip_poll):
+        log, connection = self._log, self._open_connection()
+        if connection.is_quiet(log.skip_poll):
             # Yield, so that a caller that polls in a loop does not starve other tasks.
             await asyncio.sleep(0)
             return None
@@ -471,7 +481,7 @@ class SqliteQueueStorage(QueueStorage):
             session.ensure_log()
             session.consumer_lock.renew()
             # The queue asks twice a second, also when it has nothing to write.
-            log.poll(session.database)
+            log.poll(session)
             return reading.changes_elsewhere(session)
 
         return await self._consume("changes_elsewhere", poll)
@@ -502,8 +512,12 @@ class SqliteQueueStorage(QueueStorage):
 
         return announce
 
-    async def _records(self, name: str, statement: str, *parameters: Any) -> list[StoredTask]:
-        return await self._run(name, lambda session: session.records(session.fetch(statement, parameters)))
+    async def _records(
+        self, name: str, statement: str, *parameters: Any, is_short: bool = False
+    ) -> list[StoredTask]:
+        return await self._run(
+            name, lambda session: session.records(session.fetch(statement, parameters)), is_short=is_short
+        )
 
     async def _until_staged(
         self, name: str, query: Callable[[Session, *_Ts], _Result | None], *arguments: *_Ts
@@ -514,11 +528,15 @@ class SqliteQueueStorage(QueueStorage):
         return found
 
     async def _consume(
-        self, name: str, operation: Callable[[Session, *_Ts], _Result], *arguments: *_Ts
+        self,
+        name: str,
+        operation: Callable[[Session, *_Ts], _Result],
+        *arguments: *_Ts,
+        is_short: bool = False,
     ) -> _Result:
         """Run an operation that is for the consumer, and tell the queue when another one has taken its place."""
         try:
-            return await self._run(name, operation, *arguments)
+            return await self._run(name, operation, *arguments, is_short=is_short)
         except QueueInUseError:
             is_working = _compat.notify_lock_lost(self)(stays_open=True)
             if self._connection is not None:
@@ -526,9 +544,13 @@ class SqliteQueueStorage(QueueStorage):
             raise
 
     def _run(
-        self, name: str, operation: Callable[[Session, *_Ts], _Result], *arguments: *_Ts
+        self,
+        name: str,
+        operation: Callable[[Session, *_Ts], _Result],
+        *arguments: *_Ts,
+        is_short: bool = False,
     ) -> Awaitable[_Result]:
-        return self._open_connection().run(name, operation, *arguments)
+        return self._open_connection().run(name, operation, *arguments, is_short=is_short)
 
     def _open_connection(self) -> Connection:
         if self._connection is None:

@@ -6,8 +6,10 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import Generic, Self
 
+from durable_queue._blocking.inline import Deadline, Fallback
 from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.subscriptions import Event_co, Subscription
 from durable_queue._util.checks import check_optional_delay
@@ -29,9 +31,10 @@ class BlockingSubscription(Generic[Event_co]):
         clock: QueueClock,
         open_thread: Callable[[], LoopThread],
         call_sync: Callable[[Callable[[], None]], None],
+        read: Callable[[Callable[[], None]], None],
     ) -> None:
         self._events = events
-        self._clock, self._open, self._call_sync = clock, open_thread, call_sync
+        self._clock, self._open, self._call_sync, self._read = clock, open_thread, call_sync, read
         # Filled in the loop, so that no event is lost when the reader is interrupted before it has the reply.
         self._taken: deque[Event_co | EventsMissed] = deque()
 
@@ -64,11 +67,17 @@ class BlockingSubscription(Generic[Event_co]):
             QueueClosedError: the queue is closed, or this subscription has ended, and nothing is buffered.
         """
         timeout = check_optional_delay(timeout, "timeout")
+        deadline = Deadline(self._clock, timeout)
+        fallback = (
+            None
+            if timeout is None
+            else Fallback(partial(self._fill_or_time_out, timeout), timeout.total_seconds())
+        )
         while True:
             with suppress(IndexError):
                 return self._taken.popleft()
             try:
-                self._open().call(lambda: self._fill(timeout))
+                self._open().call(lambda: self._fill(deadline.left()), fallback=fallback)
             except QueueClosedError:
                 self._collect()
                 if not self._taken:
@@ -77,14 +86,19 @@ class BlockingSubscription(Generic[Event_co]):
     def take(self) -> list[Event_co | EventsMissed]:
         """Return the buffered events without waiting."""
         try:
-            self._call_sync(self._collect)
+            self._read(self._collect)
         except QueueClosedError:
             self._collect()
         return [self._taken.popleft() for _ in range(len(self._taken))]
 
     def _collect(self) -> None:
-        # Runs in the loop, or in any thread once no more events are delivered.
+        # Runs in the loop, or in any thread while no events are delivered.
         self._taken.extend(self._events.take())
+
+    def _fill_or_time_out(self, timeout: timedelta) -> None:
+        self._collect()
+        if not self._taken:
+            raise TimeoutError(f"no event came within {timeout}")
 
     async def _fill(self, timeout: timedelta | None) -> None:
         try:

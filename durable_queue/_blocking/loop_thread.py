@@ -12,8 +12,10 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, MutableS
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
+from durable_queue._blocking.inline import STALL, Fallback, InlineCalls
 from durable_queue._util.fork import Process
 from durable_queue.clock import SystemQueueClock, within
 from durable_queue.errors import QueueClosedError, QueueStateError
@@ -48,15 +50,20 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 class LoopThread:
     """Runs an event loop in a daemon thread, and keeps a storage open in it until the loop ends.
 
+    Args:
+        storage: not open yet.
+        inline: lets the storage block the loop; None if it never may.
+
     Attributes:
         process: the process that has the thread.
         is_open: whether the storage was opened; stays true after the end.
     """
 
-    def __init__(self, storage: QueueStorage) -> None:
+    def __init__(self, storage: QueueStorage, inline: InlineCalls | None = None) -> None:
         self.process = Process.current
         self.is_open = False
         self._storage = storage
+        self._inline = inline
         self._loop = _new_loop()
         self._thread: threading.Thread | None = None
         self._run_once = threading.Lock()
@@ -98,10 +105,17 @@ class LoopThread:
             if self.has_ended:
                 self.join()
 
-    def call(self, function: Callable[[], Any], *, is_async: bool = True) -> Any:
+    def call(
+        self, function: Callable[[], Any], *, is_async: bool = True, fallback: Fallback | None = None
+    ) -> Any:
         """Call a function in the loop, with the caller's context variables, and return its result.
 
         If the caller is interrupted, as by Ctrl+C, the call is cancelled (S13.4).
+
+        Args:
+            function: what to call.
+            is_async: whether it returns an awaitable of the result.
+            fallback: what answers in its place if the storage stalls the loop.
 
         Raises:
             QueueStateError: called from the loop itself (S13.3) or from a forked process (S13.8).
@@ -118,6 +132,8 @@ class LoopThread:
             self._pending.add(reply)
             if not self._post(self._begin, function, is_async, reply):
                 raise self._closed_error()
+            if fallback is not None and self._inline is not None:
+                reply.watch(self._inline, fallback)
             return reply.wait()
         finally:
             if not reply.is_set:
@@ -126,11 +142,15 @@ class LoopThread:
             # Breaks the cycle from an exception through this frame to itself.
             del reply
 
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        """Return the result of a coroutine of the application; see `call`."""
+        return self.call(partial(self._admit, coroutine))
+
     def begin(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
-        """Start a coroutine in the loop, and return a future that ends at the latest with the loop."""
+        """Start a coroutine of the application, and return a future that ends at the latest with the loop."""
         self.process.check()
         reply = _FutureReply(coroutine, self._pending)
-        if not self._post(self._begin, lambda: coroutine, True, reply):
+        if not self._post(self._begin, partial(self._admit, coroutine), True, reply):
             self._pending.discard(reply)
             raise self._closed_error()
         reply.future.add_done_callback(lambda future: future.cancelled() and self._post(reply.cancel))
@@ -205,6 +225,11 @@ class LoopThread:
             reply.set(error=error)
             del reply  # the cycle, as in `call`
 
+    def _admit(self, coroutine: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
+        if self._inline is not None and (task := asyncio.current_task()) is not None:
+            self._inline.track(task)
+        return coroutine
+
     def _cancelled_early(self, task: asyncio.Task[None]) -> None:
         for reply in self._pending.copy():
             if reply.task is task:
@@ -222,6 +247,8 @@ class LoopThread:
             return
         self._thread = threading.current_thread()
         main = self._loop.create_task(self._keep_storage_open(), name="durable_queue storage")
+        if self._inline is not None:
+            self._inline.offer_in(self._loop)
         try:
             self._loop.run_until_complete(main)
         except BaseException as error:  # noqa: BLE001 - reported to the callers
@@ -285,6 +312,19 @@ class _Reply:
         """Cancel the task of the call, if it has one."""
         if self.task is not None:
             self.task.cancel()
+
+    def watch(self, inline: InlineCalls, fallback: Fallback) -> None:
+        """Block until the reply is set, by the loop or by the fallback."""
+
+        def fall_back() -> None:
+            if not self.is_set:
+                self.set(fallback.function())
+
+        left = fallback.after
+        while not self.is_set:
+            seconds = min(left, _WAKE_SECONDS) if left > 0 else STALL
+            if not self._unset.acquire(timeout=seconds) and (left := left - seconds) <= 0:
+                inline.if_stalled(fall_back)
 
     def wait(self) -> Any:
         """Block until the reply is set, then return its result or raise its exception."""

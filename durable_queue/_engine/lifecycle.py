@@ -89,6 +89,11 @@ class Lifecycle:
         """Whether this is a forked child's copy of a queue that its parent uses."""
         return self.loop is not None and self.process.in_forked_child
 
+    def can_block(self) -> bool:
+        """Whether no handler and no grace needs the event loop."""
+        attempts = (*self._worker.attempts.values(), *self._abandoned)
+        return self._stopping is None and not any(attempt.is_running for attempt in attempts)
+
     def bind(self) -> None:
         """Bind the queue to the running event loop; QueueStateError if it belongs to another loop or process (S2.8)."""
         if self.is_forked:
@@ -240,6 +245,8 @@ class Lifecycle:
             if grace is not None:
                 self._grace_timers.append(self._clock.call_later(grace, self._end_grace))
                 self._tell_runners(grace)
+                # At once, because a claim may be published before the timer fires.
+                self._worker.is_grace_over |= not grace
             # Shielded: the stop goes on when a caller is cancelled.
             interrupted = list(await asyncio.shield(self._stopping))
         # Another caller of the same stop may have started the queue again by now.

@@ -23,6 +23,7 @@ from durable_queue.changes import (
 )
 from durable_queue.health import Survey
 from durable_queue.storage._forwarding import ForwardingStorage
+from durable_queue.storage._inline import run_inline
 from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
 from durable_queue.storage._values import KeyHeads, ReadyHead, StoredStep, TaskFilter
 from durable_queue.tasks import Children
@@ -52,6 +53,7 @@ __all__ = [
     "WriteConflictError",
     "check_limit",
     "pages",
+    "run_inline",
 ]
 
 set_module(__name__, ForwardingStorage, KeyHeads, QueueStorage, ReadyHead, StoredStep, TaskFilter)

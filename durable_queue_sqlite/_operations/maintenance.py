@@ -19,7 +19,7 @@ from durable_queue.errors import StorageError
 from durable_queue_sqlite._errors import kind_of
 from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._file.integrity import find_damage
-from durable_queue_sqlite._session import Session, set_busy_timeout
+from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.schema import has_prefix
 
@@ -211,7 +211,7 @@ class Checkpointer:
         self._quiet += 1
         return True
 
-    def poll(self, database: sqlite3.Connection) -> None:
+    def poll(self, session: Session) -> None:
         """Checkpoint the log if it is too long or has been unchanged for `QUIET_POLLS` polls."""
         log = opening.fingerprint(self._path)
         if log is None or log.size == 0:
@@ -222,10 +222,10 @@ class Checkpointer:
             self._quiet += 1
         if log.size > opening.WAL_LIMIT:
             # A reader prevented truncation, and may have finished since.
-            _checkpoint(database, sql.EMPTY_LOG)
+            _checkpoint(session, sql.EMPTY_LOG)
         elif not self._is_settled and self._quiet and self._quiet % QUIET_POLLS == 0:
             statement = sql.EMPTY_LOG if log.size > SMALL_LOG else sql.SETTLE_LOG
-            self._is_settled = _checkpoint(database, statement)
+            self._is_settled = _checkpoint(session, statement)
 
 
 def compact(session: Session) -> int:
@@ -259,7 +259,7 @@ def compact(session: Session) -> int:
             ) from error
         finally:
             database.execute(sql.TEMPORARY_IN_MEMORY)
-        _checkpoint(database, sql.EMPTY_LOG)
+        _checkpoint(session, sql.EMPTY_LOG)
         return before - _size(session)
 
 
@@ -268,15 +268,12 @@ def _size(session: Session) -> int:
     return pages * page_size
 
 
-def _checkpoint(database: sqlite3.Connection, statement: str) -> bool:
+def _checkpoint(session: Session, statement: str) -> bool:
     """Checkpoint without waiting for other connections; return whether the whole log was copied."""
-    set_busy_timeout(database, 0)
     try:
-        busy, length, done = database.execute(statement).fetchall()[0]
+        with session.busy_timeout(0):
+            busy, length, done = session.database.execute(statement).fetchall()[0]
     except sqlite3.OperationalError:
         # The disk may be full. Committed data is safe in the log, so the queue can go on.
         return False
-    else:
-        return not busy and length == done
-    finally:
-        set_busy_timeout(database, opening.BUSY_SECONDS)
+    return not busy and length == done

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from durable_queue.errors import CorruptRecordError
 from durable_queue.storage import KeyHeads, ReadyHead, Survey, TaskFilter
 from durable_queue.tasks import StoredTask, from_micros, to_micros
 from durable_queue_sqlite._file.opening import sizes, warning
@@ -22,11 +24,14 @@ STAGING_BATCH: Final = 1000
 MAX_AHEAD_TEXT: Final = 4 * 1024 * 1024
 """Reading ahead stops after this many characters of payload."""
 
+LINKS_AHEAD: Final = 128
+"""How many links of chains are read ahead, of all of them together."""
+
 FIRST: Final = -(2**63)
 BEGINNING: Final = (FIRST, FIRST, FIRST, "")
 """The place before the head of the ready order."""
 _NO_LIMIT: Final = -1
-_PAYLOAD: Final = -3
+_PAYLOAD: Final = 23
 _INSTANTS: Final = range(
     to_micros(datetime.min.replace(tzinfo=UTC)), to_micros(datetime.max.replace(tzinfo=UTC)) + 1
 )
@@ -199,23 +204,12 @@ def read_ahead(session: Session, now: int, limit: int) -> ReadyHead | None:
     """
     if not _has_staged(session, now):
         return None
-    text = 0
-
-    def is_enough(row: Row) -> bool:
-        # Large payloads: the memory that the head takes is bounded, whatever is in it.
-        nonlocal text
-        text += len(row[_PAYLOAD] or "")
-        return text > MAX_AHEAD_TEXT
-
-    rows = session.fetch(queries.READ_AHEAD, (*BEGINNING, limit), until=is_enough)
+    rows, is_cut = _fetch_ahead(session, queries.READ_AHEAD, (*BEGINNING, limit))
     tasks = session.records(rows)
-    is_all = len(rows) < limit and text <= MAX_AHEAD_TEXT
+    is_all = len(rows) < limit and not is_cut
     with_dependents = {row[1] for row in rows if row[-1]}
     if len(tasks) == len(rows):
-        for row, task in zip(rows, tasks, strict=True):
-            has_result = task.result_text is not None
-            known = Known(row[0], True, bool(row[-1]), has_result, fixed_fields(task), task.payload_text)
-            session.cache.put(task.id, known)
+        _cache_rows(session, rows, tasks)
     else:
         # More records may follow the unreadable ones. This is rare and may be slow.
         tasks = _page(session, queries.GET_READY, (), BEGINNING, limit, place_of=_ready_place)
@@ -228,6 +222,48 @@ def read_ahead(session: Session, now: int, limit: int) -> ReadyHead | None:
         until=None if until is None else from_micros(until),
         with_dependents=with_dependents,
     )
+
+
+def get_judgeable(session: Session, ids: Collection[str]) -> list[StoredTask]:
+    """Return the waiting dependents that can be decided, and read on along those that may be links of chains."""
+    found = session.records(session.fetch(queries.GET_JUDGEABLE, (as_json(ids),)))
+    heads = [task.id for task in found if len(task.depends_on) == 1]
+    if 0 < len(heads) <= LINKS_AHEAD // 2 and session.links.after(heads) is None:
+        rows, _ = _fetch_ahead(session, queries.READ_CHAINS, (as_json(heads), LINKS_AHEAD))
+        # An unreadable link is reported when its turn comes.
+        with suppress(CorruptRecordError):
+            tasks = list(map(read, rows))
+            _cache_rows(session, rows, tasks)
+            session.links.replace(
+                [
+                    task
+                    for row, task in zip(rows, tasks, strict=True)
+                    if row[-2] and len(task.depends_on) == 1
+                ],
+                [row[1] for row in rows if not row[-1]],
+            )
+    return found
+
+
+def _fetch_ahead(session: Session, statement: str, parameters: Sequence[Any]) -> tuple[list[Row], bool]:
+    """Return rows within `MAX_AHEAD_TEXT`, and whether that has cut them short."""
+    text = 0
+
+    def is_enough(row: Row) -> bool:
+        nonlocal text
+        text += len(row[_PAYLOAD] or "")
+        return text > MAX_AHEAD_TEXT
+
+    return session.fetch(statement, parameters, until=is_enough), text > MAX_AHEAD_TEXT
+
+
+def _cache_rows(session: Session, rows: Sequence[Row], tasks: Sequence[StoredTask]) -> None:
+    """Put active tasks into the row cache; the last column of each row says whether it has dependents."""
+    for row, task in zip(rows, tasks, strict=True):
+        has_result = task.result_text is not None
+        session.cache.put(
+            task.id, Known(row[0], True, bool(row[-1]), has_result, fixed_fields(task), task.payload_text)
+        )
 
 
 def _ready_place(row: Row) -> tuple[Any, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from itertools import chain
+from typing import Final
 
 from durable_queue.changes import Change, Delete, ForgetSteps, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, StorageError, TaskAlreadyExistsError, TaskNotFoundError
@@ -21,6 +22,19 @@ from durable_queue_sqlite._sql.row_format import (
     needs_outputs,
     state_columns,
 )
+
+SHORT_CHANGES: Final = 64
+SHORT_TEXT: Final = 256 * 1024
+"""The most changes, and characters of payloads and results, of a write that takes about a millisecond."""
+
+
+def is_short(changes: Sequence[Change]) -> bool:
+    """Whether a write is small enough for `run_inline`."""
+    text = 0
+    for change in changes[:SHORT_CHANGES]:
+        if isinstance(change, (Save, Update)):
+            text += len(change.task.payload_text) + len(change.task.result_text or "")
+    return len(changes) <= SHORT_CHANGES and text <= SHORT_TEXT
 
 
 def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = True) -> None:
@@ -91,6 +105,8 @@ class _Writer:
         final = self._fold(changes, known, equal_is_saved)
         if self._session.has_steps:
             self._delete_steps(final)
+        if self._session.links:
+            self._session.links.follow(final)
         for task_id, task in final.items():
             old = known[task_id]
             if task is not None:

@@ -106,6 +106,8 @@ GET_READY: Final = _records(
     """,
 )
 
+_HAS_DEPENDENTS: Final = ", EXISTS (SELECT 1 FROM edges AS edge WHERE edge.dependency_id = task.id)"
+
 READ_AHEAD: Final = _records(
     "FROM tasks AS task INDEXED BY by_readiness",
     """
@@ -113,7 +115,7 @@ READ_AHEAD: Final = _records(
     ORDER BY task.rank, task.created_at, task.sequence, task.id
     LIMIT ?
     """,
-    more=", EXISTS (SELECT 1 FROM edges AS edge WHERE edge.dependency_id = task.id)",
+    more=_HAS_DEPENDENTS,
 )
 
 GET_READY_OF_TYPES: Final = _records(
@@ -333,6 +335,28 @@ GET_JUDGEABLE: Final = _records(
     )
     """,
 )
+
+READ_CHAINS: Final = _records(
+    'FROM link CROSS JOIN tasks AS task ON task."row" = link."row"',
+    first="""
+    WITH RECURSIVE link (id, "row", is_next) AS (
+        SELECT task.id, task."row", 0 FROM json_each(?) AS given CROSS JOIN tasks AS task ON task.id = given.value
+        UNION ALL
+        SELECT task.id, task."row", 1
+        FROM link
+        CROSS JOIN tasks AS task ON task."row" = (SELECT min(task) FROM edges WHERE dependency_id = link.id)
+        WHERE task.status = 1
+            AND task."row" = (SELECT max(task) FROM edges WHERE dependency_id = link.id)
+            AND NOT EXISTS (
+                SELECT 1 FROM edges AS edge INDEXED BY by_dependent
+                WHERE edge.task = task."row" AND edge.dependency_id <> link.id
+            )
+        LIMIT ?
+    )
+    """,
+    more=f", link.is_next{_HAS_DEPENDENTS}",
+)
+"""Some tasks, and breadth first what follows each in single file. It walks neither a fan-out nor a join."""
 
 STRANDED: Final = """
 SELECT task.id FROM tasks AS task INDEXED BY by_status

@@ -76,9 +76,9 @@ def test_ctrl_c_loses_no_event(queue, monkeypatch):
     events = queue.subscribe(TaskEnqueued)
     task_id = queue.enqueue(Work())
 
-    def call_and_interrupt(thread, function):
+    def call_and_interrupt(thread, function, **options):
         monkeypatch.undo()
-        thread.call(function)
+        thread.call(function, **options)
         raise KeyboardInterrupt
 
     monkeypatch.setattr("durable_queue.blocking.LoopThread.call", call_and_interrupt)

@@ -282,7 +282,7 @@ async def test_calls_at_once_are_all_carried_out(storage, other):
 
 async def test_queued_calls_do_not_each_wait_for_a_lock(storage, path, monkeypatch):
     """S10.6: while another program locks the file, four writes raise after one busy timeout, not after four."""
-    monkeypatch.setattr("durable_queue_sqlite._session.time", SimpleNamespace(monotonic=lambda: 0))
+    monkeypatch.setattr("durable_queue_sqlite._session.time", SimpleNamespace(monotonic=int, perf_counter=int))
     await query(storage, "PRAGMA busy_timeout = 1")
     seen = []
     await on_connection(storage, lambda database: database.set_trace_callback(seen.append))
@@ -293,5 +293,5 @@ async def test_queued_calls_do_not_each_wait_for_a_lock(storage, path, monkeypat
         )
 
     assert [answer.kind for answer in answers] == ["locked"] * 4
-    assert seen[1:] == ["PRAGMA busy_timeout = 0", "BEGIN IMMEDIATE", "PRAGMA busy_timeout = 5000"] * 3
+    assert seen[1:] == ["PRAGMA busy_timeout = 0", *["BEGIN IMMEDIATE"] * 3]
     await storage.save(task("a"))

@@ -1,10 +1,11 @@
-"""Waiting for tasks to end. The consumer learns it from its own transactions; other queues poll (S19.8)."""
+"""Waiting for tasks to end. The consumer learns it from its own transactions; other queues read (S19.8)."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Coroutine, Iterator, Sequence
 from datetime import timedelta
+from typing import Any, TypeVar
 
 from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
@@ -20,6 +21,11 @@ from durable_queue.health import DrainResult, RunState
 from durable_queue.mailbox import REQUEST_TIMEOUT, Stopwatch
 from durable_queue.storage import QueueStorage, TaskFilter, pages
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
+
+T = TypeVar("T")
+
+MIN_READ_TIMEOUT = timedelta(seconds=0.5)
+"""How long the storage has for a read however short a wait's timeout is: one of zero still finds an ended task."""
 
 _NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
 
@@ -116,12 +122,25 @@ class Waits:
     def _left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:
         return timeout and max(timedelta(0), timeout - timedelta(seconds=self._clock.monotonic() - began))
 
+    async def _read(self, read: Coroutine[Any, Any, T], left: timedelta | None) -> T:
+        """Return the answer of a read, or raise TimeoutError: it may have to wait for a lock or a slow disk."""
+        if left is None:
+            return await read
+        # In a task of its own, because a storage may finish a call before it lets the caller be cancelled.
+        reading, limit = asyncio.Task(read, name="durable_queue read"), max(left, MIN_READ_TIMEOUT)
+        try:
+            return await within(
+                self._clock, limit, asyncio.shield(reading), "the storage did not answer in time"
+            )
+        finally:
+            reading.cancel()
+
     async def wait_for_caller(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
         """Return `wait_all`, unless the caller is a handler of this store, which could wait for its own slot (S7.7)."""
         if (backend := calling_backend()) is not None:
             # Another process has its own queue and storage objects, so only the record tells.
             task = backend.task
-            stored = await self._storage.get_many({task.id, *ids})
+            stored = await self._read(self._storage.get_many({task.id, *ids}), timeout)
             own = stored.get(task.id)
             is_own_store = own is not None and (own.type, own.created_at) == (task.type, task.created_at)
             if is_own_store and any(not stored[one].status.is_terminal for one in ids if one in stored):
@@ -134,9 +153,13 @@ class Waits:
     async def wait_group(self, group: str, timeout: timedelta | None) -> dict[TaskStatus, int]:
         """Return the counts of a group at a moment when no member is active."""
         active, began = TaskFilter(ACTIVE_STATUSES, group=group), self._clock.monotonic()
+
+        def read(answer: Coroutine[Any, Any, T]) -> Awaitable[T]:
+            return self._read(answer, self._left_of(timeout, began))
+
         while True:
             # The newest is likely to end last, which saves rounds.
-            if members := await self._storage.get_matching(active, newest_first=True, limit=1):
+            if members := await read(self._storage.get_matching(active, newest_first=True, limit=1)):
                 try:
                     await self.wait_for_caller([members[0].id], self._left_of(timeout, began))
                 except TaskNotFoundError:
@@ -144,10 +167,10 @@ class Waits:
                 except TimeoutError:
                     raise TimeoutError(f"the group still had active members after {timeout}") from None
                 continue
-            counts = await self._storage.count_group(group)
+            counts = await read(self._storage.count_group(group))
             # Unless one was added meanwhile; an unreadable one is counted, and not found.
-            if not any(counts[status] for status in ACTIVE_STATUSES) or not await self._storage.get_matching(
-                active, limit=1
+            if not any(counts[status] for status in ACTIVE_STATUSES) or not await read(
+                self._storage.get_matching(active, limit=1)
             ):
                 return counts
 
@@ -163,7 +186,8 @@ class Waits:
             if waiter.needs_consumer:
                 # Before the read too: this queue may take over during it.
                 self.poll_if_needed()
-            await self._look(ids)
+            for batch in _batches(ids):
+                await self._read(self._look(batch), self._left_of(timeout, began))
             if not waiter.done.done():
                 self._check_can_end()
                 try:
@@ -205,17 +229,15 @@ class Waits:
             )
 
     async def _look(self, ids: Sequence[str]) -> None:
-        for start in range(0, len(ids), READ_BATCH):
-            batch = ids[start : start + READ_BATCH]
-            found = await self._storage.get_many(batch) if len(batch) > 1 else {}
-            for task_id in batch:
-                try:
-                    task = found.get(task_id) or await self._storage.get(task_id)
-                except CorruptRecordError as error:
-                    self._notifier.end_waits(task_id, error)
-                else:
-                    if task is None or task.status.is_terminal:
-                        self._notifier.end_waits(task_id, task or TaskNotFoundError(task_id))
+        found = await self._storage.get_many(ids) if len(ids) > 1 else {}
+        for task_id in ids:
+            try:
+                task = found.get(task_id) or await self._storage.get(task_id)
+            except CorruptRecordError as error:
+                self._notifier.end_waits(task_id, error)
+            else:
+                if task is None or task.status.is_terminal:
+                    self._notifier.end_waits(task_id, task or TaskNotFoundError(task_id))
 
     async def _poll(self) -> None:
         waits, mailbox, unconsumed = (
@@ -229,7 +251,8 @@ class Waits:
             # After a take-over one more look finds what the former consumer has ended.
             is_last = not self._relies_on_others
             try:
-                await self._look(list(waits))
+                for batch in _batches(list(waits)):
+                    await self._look(batch)
                 if (
                     is_last
                     or mailbox is None
@@ -246,3 +269,7 @@ class Waits:
                 for waiter in set().union(*waits.values()):
                     if waiter.needs_consumer and not is_locked(error):
                         waiter.finish(error)
+
+
+def _batches(ids: Sequence[str]) -> Iterator[Sequence[str]]:
+    return (ids[start : start + READ_BATCH] for start in range(0, len(ids), READ_BATCH))

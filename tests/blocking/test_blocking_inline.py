@@ -1,0 +1,310 @@
+"""A `BlockingQueue` commits in its own loop while that has nothing else to do, and outlasts a stall there (S13.13)."""
+
+import asyncio
+import sqlite3
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from signal import SIGINT
+
+import pytest
+
+from durable_queue import (
+    DurableQueue,
+    FakeQueueClock,
+    RunState,
+    TaskCompleted,
+    TaskEnqueued,
+    TaskStatus,
+)
+from durable_queue.storage import run_inline
+from durable_queue_sqlite import SqliteQueueStorage, _connection
+from durable_queue_sqlite._operations.writing import SHORT_CHANGES, SHORT_TEXT
+from tests.platforms import signal_main_thread
+from tests.sqlite.support import on_connection
+from tests.support import Anything, Other, Work
+from tests.waiting import DEADLINE, until
+
+
+class Disk:
+    """Notes for each commit whether it is made in an event loop, and can make one stall."""
+
+    def __init__(self):
+        self.inline = []
+        self._stalls = []
+
+    def trace(self, statement):
+        if statement == "COMMIT":
+            self.inline.append(asyncio._get_running_loop() is not None)
+            if self._stalls:
+                began, ended = self._stalls.pop()
+                began.set()
+                assert ended.wait(DEADLINE)
+
+    def is_inline(self, call):
+        """Whether the commit of a call is made in the loop."""
+        call()
+        return self.inline[-1]
+
+    @contextmanager
+    def stalled(self, begin):
+        """Call a function, and hold the next commit, which must be in the loop, during a block."""
+        began, ended = threading.Event(), threading.Event()
+        self._stalls.append((began, ended))
+        with ThreadPoolExecutor() as pool:
+            beginning = pool.submit(begin)
+            try:
+                assert began.wait(DEADLINE)
+                assert self.inline[-1]
+                yield pool
+            finally:
+                ended.set()
+            beginning.result()
+
+
+@pytest.fixture
+def disk(monkeypatch):
+    # Whatever the real disk and the load of the machine.
+    monkeypatch.setattr(_connection, "FAST_COMMIT", DEADLINE)
+    return Disk()
+
+
+@pytest.fixture
+def calls():
+    return []
+
+
+@pytest.fixture
+def open_queue(make_queue, file, disk, calls):
+    def open_queue(clock=None, **options):
+        storage = SqliteQueueStorage(file, synchronous="NORMAL")
+        queue = make_queue(storage, lambda task, context: calls.append(task.n), clock=clock, **options)
+        queue.call(on_connection(storage, lambda database: database.set_trace_callback(disk.trace)))
+        return queue
+
+    return open_queue
+
+
+@pytest.fixture
+def queue(open_queue):
+    return open_queue()
+
+
+def test_enqueues_claims_and_outcomes_are_committed_in_the_loop(queue, disk):
+    """S13.13: also while a caller waits with a timeout."""
+    task_id = queue.enqueue(Work())
+    queue.start()
+    queue.wait(task_id, timeout=DEADLINE)
+    disk.inline.clear()
+
+    queue.enqueue(Work())
+    queue.drain(timeout=DEADLINE)
+
+    assert disk.inline == [True] * 3
+
+
+async def test_the_loop_of_an_application_never_commits(file, disk):
+    """S13.13"""
+    async with SqliteQueueStorage(file) as storage, DurableQueue(storage) as queue:
+        await on_connection(storage, lambda database: database.set_trace_callback(disk.trace))
+        queue.register(Work, lambda task, context: None)
+        await queue.wait(await queue.enqueue(Work()))
+
+    assert disk.inline == [False] * 3
+
+
+def test_a_handler_with_a_loop_of_its_own_is_offered_nothing(queue):
+    """S13.13: its thread inherits the context variables of the queue's loop."""
+    queue.register(Other, lambda task, context: asyncio.run(run_inline(print)))
+    queue.start()
+
+    assert queue.result(queue.enqueue(Other())) is False
+
+
+@pytest.mark.parametrize("kind", ["coroutine", "plain"])
+def test_not_while_a_handler_runs(queue, disk, kind):
+    """S13.13: its timeout and its cancellation need the loop."""
+    began = threading.Event()
+
+    async def coroutine(task, context):
+        began.set()
+        await context.wait_cancelled()
+
+    def plain(task, context):
+        began.set()
+        until(lambda: context.cancellation_requested)
+
+    queue.register(Other, coroutine if kind == "coroutine" else plain)
+    queue.start()
+    task_id = queue.enqueue(Other())
+    assert began.wait(DEADLINE)
+
+    assert not disk.is_inline(lambda: queue.enqueue(Work(), delay=3600))
+    queue.cancel(task_id)
+    queue.drain()
+    assert disk.is_inline(lambda: queue.enqueue(Work(), delay=3600))
+
+
+@pytest.mark.parametrize("way", ["begin", "left behind"])
+def test_not_while_a_coroutine_of_the_application_is_in_flight(queue, disk, way):
+    """S13.13"""
+    over, tasks = asyncio.Event(), []
+
+    async def wait():
+        tasks.append(asyncio.current_task())
+        await over.wait()
+
+    async def leave_behind():
+        tasks.append(asyncio.create_task(over.wait()))
+
+    async def end():
+        over.set()
+        await tasks[0]
+
+    queue.begin(wait()) if way == "begin" else queue.call(leave_behind())
+
+    assert not disk.is_inline(lambda: queue.enqueue(Work()))
+    queue.call(end())
+    assert disk.is_inline(lambda: queue.enqueue(Work()))
+    assert not disk.is_inline(lambda: queue.call(queue.asynchronous.enqueue(Work())))
+
+
+def test_not_under_a_task_factory_of_the_application(queue, disk):
+    """S13.13: the queue cannot see its tasks."""
+
+    async def set_factory():
+        asyncio.get_running_loop().set_task_factory(lambda loop, coro, **_: asyncio.Task(coro, loop=loop))
+
+    queue.call(set_factory())
+
+    assert not disk.is_inline(lambda: queue.enqueue(Work()))
+
+
+def test_not_with_a_fake_clock(open_queue, disk):
+    """S13.13: a caller could not watch its deadline."""
+    queue = open_queue(FakeQueueClock())
+
+    assert not disk.is_inline(lambda: queue.enqueue(Work()))
+
+
+def test_long_writes_go_to_the_thread(queue, disk):
+    """S13.13"""
+    queue.register(Anything)
+
+    assert disk.is_inline(lambda: queue.enqueue_all([Work()] * SHORT_CHANGES))
+    assert not disk.is_inline(lambda: queue.enqueue_all([Work()] * (SHORT_CHANGES + 1)))
+    assert not disk.is_inline(lambda: queue.enqueue(Anything("x" * SHORT_TEXT)))
+
+
+def test_after_a_slow_commit_the_thread_takes_over_until_the_disk_is_fast_again(queue, disk, monkeypatch):
+    """S13.13"""
+    seconds = [0]
+
+    def perf_counter():
+        seconds.append(seconds[-1] + commit_seconds)
+        return seconds[-1]
+
+    timers = type("Timers", (), {"monotonic": time.monotonic, "perf_counter": perf_counter})
+    monkeypatch.setattr("durable_queue_sqlite._session.time", timers)
+    commit_seconds = 3 * DEADLINE
+    inline = [disk.is_inline(lambda: queue.enqueue(Work())) for _ in range(3)]
+    commit_seconds = 0
+    inline += [disk.is_inline(lambda: queue.enqueue(Work())) for _ in range(3)]
+
+    assert inline == [True, False, False, False, False, True]
+
+
+def test_a_lock_is_waited_for_in_the_thread(queue, disk, file):
+    """S13.13: the loop goes on meanwhile, and the enqueue succeeds once the lock is free."""
+    assert disk.is_inline(lambda: queue.enqueue(Work()))
+    storage = queue.asynchronous._storage
+    with closing(sqlite3.connect(file)) as other, ThreadPoolExecutor() as pool:
+        other.execute("BEGIN IMMEDIATE")
+        enqueueing = pool.submit(queue.enqueue, Work())
+        until(lambda: not storage._connection._yielding.is_idle)
+
+        assert queue.call(asyncio.sleep(0, "free")) == "free"
+        other.commit()
+        assert queue.get_task(enqueueing.result()).status is TaskStatus.PENDING
+    assert disk.inline[-2:] == [True, False]
+
+
+def test_inline_calls_in_a_row_leave_the_loop_its_turns(queue, monkeypatch):
+    """S13.13: otherwise a long purge would keep every other call out."""
+    monkeypatch.setattr("durable_queue._blocking.inline.TURN_EVERY", 0)
+    turns = []
+
+    async def run_until_a_turn():
+        asyncio.get_running_loop().call_soon(turns.append, 1)
+        return await run_inline(list), list(turns)
+
+    assert queue._open().call(run_until_a_turn) == (True, [1])
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        lambda queue, task_id: queue.drain(timeout=0.01),
+        lambda queue, task_id: queue.wait(task_id, timeout=0.01),
+        pytest.param(lambda queue, task_id: queue.result(task_id, timeout=0), marks=pytest.mark.slow),
+        pytest.param(lambda queue, task_id: queue.wait_all([task_id], timeout=0), marks=pytest.mark.slow),
+        pytest.param(lambda queue, task_id: queue.wait_group("group", timeout=0), marks=pytest.mark.slow),
+    ],
+    ids=["drain", "wait", "result", "wait_all", "wait_group"],
+)
+def test_a_wait_times_out_during_a_stall(queue, disk, wait):
+    """S13.13: and the queue goes on afterwards."""
+    task_id = queue.enqueue(Work(), group="group")
+    queue.start(paused=True)
+
+    with disk.stalled(queue.resume), pytest.raises(TimeoutError):
+        wait(queue, task_id)
+
+    assert queue.wait(task_id).status is TaskStatus.COMPLETED
+
+
+def test_a_window_can_poll_during_a_stall(queue, disk):
+    """S13.13, S13.5: what was delivered before is there, once."""
+    events, ends = queue.subscribe(TaskEnqueued), queue.subscribe(TaskCompleted)
+    first, second = queue.enqueue(Work()), queue.enqueue(Work())
+    queue.start(paused=True)
+
+    with disk.stalled(queue.resume):
+        assert events.get(timeout=0).task_id == first
+        assert [event.task_id for event in events.take()] == [second]
+        assert (queue.progress_of(first), queue.concurrency_decisions) == (None, [])
+        with pytest.raises(TimeoutError):
+            ends.get(timeout=0.01)
+
+    assert [ends.get().task_id, ends.get().task_id] == [first, second]
+    assert events.take() == []
+
+
+def test_ctrl_c_ends_a_wait_during_a_stall(queue, disk):
+    """S13.4, S13.13: the write under way is stored whole."""
+    with disk.stalled(lambda: queue.enqueue_all([Work()] * 3)) as pool, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        pool.submit(lambda: (until(lambda: len(queue._thread._pending) == 2), signal_main_thread(SIGINT)))
+        queue.counts()
+
+    assert queue.counts()[TaskStatus.PENDING] == 3
+
+
+@pytest.mark.parametrize("method", ["stop", "close"])
+def test_no_handler_starts_after_a_grace_that_has_ended_during_a_stall(open_queue, disk, calls, method):
+    """S7.11, S13.13: the claim that was being written is put back."""
+    queue = open_queue()
+    task_id = queue.enqueue(Work())
+    queue.start(paused=True)
+
+    with disk.stalled(queue.resume) as pool:
+        waiting = len(queue._thread._loop._ready)
+        stopping = pool.submit(getattr(queue, method), grace=0.05)
+        until(lambda: len(queue._thread._loop._ready) > waiting)
+        with pytest.raises(TimeoutError):
+            queue.drain(timeout=0.1)
+
+    assert stopping.result() == ([task_id] if method == "stop" else None)
+    assert (calls, queue.run_state) == ([], RunState.IDLE)
+    task = open_queue().get_task(task_id)
+    assert (task.status, task.attempts) == (TaskStatus.PENDING, 0)
