@@ -6,18 +6,18 @@ of the consumer lock, *answered* in the transaction of its effect, and deleted b
 
 from __future__ import annotations
 
-import asyncio
 import json
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from os import urandom
 from typing import Any
 
 from durable_queue._compat.adapters import answers as answers
 from durable_queue._compat.adapters import is_borrowing as is_borrowing
 from durable_queue._util.error_json import error_from_json
+from durable_queue._util.pause import Pause
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.capabilities import Request as Request
 from durable_queue.clock import QueueClock, SystemQueueClock
@@ -93,6 +93,14 @@ class Mailbox(ABC):
     async def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:  # noqa: B027 - optional
         """Have `consumer` return these fields, in any process, until the lock that this storage holds ends."""
 
+    def watch(self, wake: Callable[[], None]) -> AbstractContextManager[object]:  # noqa: ARG002 - for overrides
+        """Return a context in which `wake` is called, in any thread, after commits of the consumer. Default: never.
+
+        Callers that wait for an answer or a result then need not wait for their next poll. It must not raise. Wake-ups
+        may be lost or needless; a watch that takes a while to begin should then call `wake` once.
+        """
+        return nullcontext()
+
     async def compact(self) -> int:
         """Return free space to the system, with the lock held, and return the number of bytes saved."""
         return 0
@@ -124,7 +132,9 @@ class Mailbox(ABC):
         try:
             await self.post(request, timeout=timeout)
             is_posted = True
-            answer = json.loads(await self._answer_to(request.id, Stopwatch(clock), meanwhile))
+            pause = Pause()
+            with self.watch(pause.wake):
+                answer = json.loads(await self._answer_to(request.id, Stopwatch(clock), pause, meanwhile))
         except BaseException as error:
             # A post that was cancelled is stored.
             may_stay = is_posted or not isinstance(error, Exception)
@@ -150,9 +160,9 @@ class Mailbox(ABC):
         return False
 
     async def _answer_to(
-        self, request_id: str, waited: Stopwatch, meanwhile: Callable[[], Awaitable[object]]
+        self, request_id: str, waited: Stopwatch, pause: Pause, meanwhile: Callable[[], Awaitable[object]]
     ) -> str:
-        pause = 0.005
+        seconds = 0.005
         while True:
             await meanwhile()
             request = await self.get(request_id)
@@ -165,5 +175,5 @@ class Mailbox(ABC):
             if not request.is_taken and waited.seconds >= REQUEST_TIMEOUT and await self.delete(request_id):
                 return "{}"
             # Many callers look less often, or their looks would take the time that their answers need.
-            await asyncio.sleep(max(pause, min(self._callers / 2000, SHORT_TIMEOUT)))
-            pause = min(2 * pause, 0.05)
+            await pause.wait(seconds, at_least=min((self._callers - 1) / 2000, SHORT_TIMEOUT))
+            seconds = min(2 * seconds, 0.05)

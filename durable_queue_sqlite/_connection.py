@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from threading import Thread
 from typing import Any, Final, Generic, TypeVar, cast
-from weakref import WeakSet
+from weakref import WeakSet, finalize
 
 import aiosqlite
 
@@ -25,6 +25,7 @@ from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for
 from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._session import Session
+from durable_queue_sqlite._wake.wake_ups import WakeUps
 
 _Result = TypeVar("_Result")
 
@@ -105,12 +106,17 @@ class Connection:
     Attributes:
         path: the path of the session's database.
         is_inherited: whether this process is a fork of the one that opened it.
+        wake_ups: those from and to other connections.
         on_closing: called when it is about to be closed; returns what `QueueStorage.notify_lock_lost` does.
     """
 
     def __init__(self, session: Session) -> None:
         self.path = session.path
         self.on_closing: Callable[[], Callable[[], bool] | None] = lambda: None
+        self.wake_ups = WakeUps()
+        session.on_commit = self.wake_ups.committed
+        # The consumer lock of a storage that is dropped without a close ends too.
+        finalize(self, self.wake_ups.release_consumer).atexit = False
         self._session = session
         self.is_inherited = False
         _made.add(self)
@@ -150,6 +156,7 @@ class Connection:
             with suppress(StorageError):
                 await asyncio.shield(self._start_closing())
             raise
+        self.wake_ups.open(opening.identity(self.path))
 
     def run(
         self, name: str, operation: Callable[..., _Result], *arguments: Any, is_short: bool = False
@@ -264,6 +271,7 @@ class Connection:
     def _start_closing(self) -> asyncio.Task[None]:
         if (is_working := self.on_closing()) is not None:
             self._session.is_lock_needed = is_working
+        self.wake_ups.close()
         self._closing = asyncio.Task(self._shut())
         return self._closing
 

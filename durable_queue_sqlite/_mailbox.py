@@ -5,12 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections import defaultdict, deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final
 
 import attrs
 
 from durable_queue.clock import SystemQueueClock
+from durable_queue.errors import StorageClosedError
 from durable_queue.health import Consumer, Outage
 from durable_queue.mailbox import ABANDONED_AFTER, Mailbox, Request
 from durable_queue_sqlite._connection import Connection
@@ -64,6 +65,11 @@ class SqliteMailbox(Mailbox):
         await self._connection().run(
             "publish", lambda session: session.consumer_lock.publish(is_stopped=is_stopped, outage=outage)
         )
+
+    def watch(self, wake: Callable[[], None]) -> AbstractContextManager[None]:
+        with suppress(StorageClosedError):
+            return self._connection().wake_ups.watch(wake)
+        return nullcontext()
 
     async def compact(self) -> int:
         return await self._connection().run("compact", maintenance.compact)

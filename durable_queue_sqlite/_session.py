@@ -61,6 +61,7 @@ class Session:
         is_repeating: whether the write under way may be stored already.
         announce: reports what others have stored while this session consumes.
         announced: the last row number that `announce` has covered.
+        on_commit: called after each commit, with whether this session holds the consumer lock.
         commit_seconds: how long a commit may take, going by the last ones; a slow one is forgotten gradually.
     """
 
@@ -83,6 +84,7 @@ class Session:
         self.is_cancelled: Callable[[], bool] | None = None
         self.announce: Callable[[ExternalChanges], None] | None = None
         self.announced = 0
+        self.on_commit: Callable[[bool], None] = lambda _: None
         self.commit_seconds = 0.1
         self._lock_seconds = BUSY_SECONDS
         self._has_thread = Event()
@@ -198,6 +200,7 @@ class Session:
                 result = self._write(work, as_consumer)
             finally:
                 self.is_repeating = False
+        self.on_commit(self.consumer_lock.is_held)
         return result
 
     def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:

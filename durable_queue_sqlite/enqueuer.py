@@ -22,9 +22,11 @@ from durable_queue.submission import (
     TransactionReader,
 )
 from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
+from durable_queue_sqlite._file.opening import identity
 from durable_queue_sqlite._operations import reading, step_rows, writing
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
+from durable_queue_sqlite._wake.wake_ups import expect_commit
 from durable_queue_sqlite.storage import SqliteQueueStorage
 
 _T = TypeVar("_T")
@@ -156,6 +158,7 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
             tasks, answer = submission.decide(_Lookups(session, submission))
             if tasks:
                 writing.insert(session, tasks)
+                expect_commit(identity(session.path))
             return answer
 
         return self._transaction.run("enqueue", store)

@@ -168,6 +168,7 @@ class _ReadOnlySession(Session):
             # Checkpoints by two connections make SQLite's WAL-reset bug more likely.
             database.execute(sql.NO_CHECKPOINTS).fetchall()
             work(with_prefix(database) if is_shared(database) else database)
+        self.on_commit(False)
 
 
 def _refuse(path: str) -> NoReturn:

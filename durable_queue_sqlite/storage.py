@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, TypeVarTuple
 
@@ -471,6 +472,8 @@ class SqliteQueueStorage(QueueStorage):
     async def changes_elsewhere(self) -> list[str] | None:
         """Return the ids of waiting tasks that other connections inserted; None if none of them has written."""
         log, connection = self._log, self._open_connection()
+        connection.check_usable()
+        connection.wake_ups.listen()
         if connection.is_quiet(log.skip_poll):
             # Yield, so that a caller that polls in a loop does not starve other tasks.
             await asyncio.sleep(0)
@@ -488,17 +491,21 @@ class SqliteQueueStorage(QueueStorage):
 
     async def acquire_consumer(self) -> None:
         """Take the consumer lock of this file, for this object alone among all processes."""
-        await self._run(
-            "acquire_consumer", Session.begin_consuming, self._announcer(), _compat.is_borrowing()
-        )
+        await self._begin_consuming(is_borrowed=_compat.is_borrowing())
 
     async def borrow_consumer(self) -> None:
         """Take the consumer lock for one call."""
-        await self._run("acquire_consumer", Session.begin_consuming, None, True)
+        await self._begin_consuming(is_borrowed=True)
 
     async def release_consumer(self) -> None:
         """Release the consumer lock; a no-op without one."""
+        self._open_connection().wake_ups.release_consumer()
         await self._run("release_consumer", lambda session: session.consumer_lock.release())
+
+    async def _begin_consuming(self, *, is_borrowed: bool) -> None:
+        wake_ups = self._open_connection().wake_ups
+        await self._run("acquire_consumer", Session.begin_consuming, self._announcer(), is_borrowed)
+        wake_ups.acquire_consumer(None if is_borrowed else partial(_wake_consumer, weakref.ref(self)))
 
     def _announcer(self) -> Callable[[ExternalChanges], None] | None:
         """Return what the connection's thread calls; it must not keep a dropped storage alive."""
@@ -540,6 +547,7 @@ class SqliteQueueStorage(QueueStorage):
         except QueueInUseError:
             is_working = _compat.notify_lock_lost(self)(stays_open=True)
             if self._connection is not None:
+                self._connection.wake_ups.release_consumer()
                 self._connection.release_lost_lock(is_working)
             raise
 
@@ -558,6 +566,11 @@ class SqliteQueueStorage(QueueStorage):
                 f"{self._path}: the storage is closed; open it first, as in 'async with storage, queue'"
             )
         return self._connection
+
+
+def _wake_consumer(reference: weakref.ref[SqliteQueueStorage]) -> None:
+    if (storage := reference()) is not None and (listener := storage.consumer_listener) is not None:
+        listener.wake()
 
 
 def _name_of_store(path: str) -> str:

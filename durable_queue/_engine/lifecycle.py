@@ -385,6 +385,7 @@ class Lifecycle:
             self._writer.has_consumer = True
             self._writer.drop_external()
             self._storage.consumer_listener = self._listener
+        self._listener.loop = asyncio.get_running_loop()
 
     async def _release_lock(self) -> None:
         if self._writer.has_consumer:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection
 
 from durable_queue._engine.loop.worker import Worker
@@ -18,7 +19,12 @@ class ConsumerListener(StorageListener):
         worker: is woken.
         on_requests: takes requests while the worker is not started.
         on_lock_lost: stops consuming; its argument is `stays_open`.
+
+    Attributes:
+        loop: the event loop in which the consumer lock was taken.
     """
+
+    loop: asyncio.AbstractEventLoop | None = None
 
     def __init__(
         self,
@@ -34,8 +40,8 @@ class ConsumerListener(StorageListener):
         self._on_lock_lost = on_lock_lost
 
     def wake(self, waiting: Collection[str] = ()) -> None:
-        if self._worker.loop is not None:
-            call_in(self._worker.loop, self._wake, list(waiting))
+        if self.loop is not None:
+            call_in(self.loop, self._wake, list(waiting))
 
     def announce(self, changes: ExternalChanges) -> None:
         # Kept at once, so that the write which has found a task publishes its arrival before its start.
@@ -47,9 +53,9 @@ class ConsumerListener(StorageListener):
         return self._on_lock_lost(stays_open)
 
     def _wake(self, waiting: list[str]) -> None:
-        if self._worker.is_started:
-            self._worker.timers.mark_poll_due()
-            self._worker.invalidate(waiting)
+        # Also during a start, which may be past its own look at the store.
+        self._worker.timers.mark_poll_due()
+        self._worker.invalidate(waiting)
 
     def _publish(self, changes: ExternalChanges) -> None:
         if self._worker.is_started:

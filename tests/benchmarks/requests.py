@@ -38,7 +38,7 @@ def tables(quick: bool) -> Iterator[Table]:
         rows=rows,
         notes=(
             f"{CALLERS} callers hold, cancel, retry and release tasks, with random pauses of up to 0.5 s.",
-            f"With idle consumers, each caller has its own file and pauses {QUIET:g} s longer: the slowest case.",
+            f"With idle consumers, each caller has its own file and pauses {QUIET:g} s longer.",
             "One more process for each core computes without a pause.",
         ),
     )

@@ -13,7 +13,12 @@ POLL = SECOND / 2
 
 
 class Programs:
-    """Opens queues on one file; they share a fake clock, so the consumer polls only when the test says so."""
+    """Opens queues on one file; they share a fake clock, so the consumer polls only when the test says so.
+
+    Unless `has_wake_ups` is set, none wakes another, as in separate containers.
+    """
+
+    has_wake_ups = False
 
     def __init__(self, path, clock, stack):
         self.path, self.clock, self._stack = path, clock, stack
@@ -21,6 +26,8 @@ class Programs:
     async def open(self, **options):
         """Return a new queue; its `flaky` is its storage."""
         file = await self._stack.enter_async_context(SqliteQueueStorage(self.path, synchronous="NORMAL"))
+        if not self.has_wake_ups:
+            file._connection.wake_ups.close()
         storage = FlakyStorage(file)
         queue = DurableQueue(storage, clock=self.clock, **options)
         queue.flaky = storage

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Coroutine, Iterator, Sequence
+from contextlib import nullcontext
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -14,11 +15,12 @@ from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier, Waiter
 from durable_queue._engine.status import Status
+from durable_queue._util.pause import Pause
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
 from durable_queue.explanations import ReasonKind
 from durable_queue.health import DrainResult, RunState
-from durable_queue.mailbox import REQUEST_TIMEOUT, Stopwatch
+from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox, Stopwatch
 from durable_queue.storage import QueueStorage, TaskFilter, pages
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
@@ -240,14 +242,18 @@ class Waits:
                     self._notifier.end_waits(task_id, task or TaskNotFoundError(task_id))
 
     async def _poll(self) -> None:
-        waits, mailbox, unconsumed = (
-            self._notifier.waits,
-            self._storage.consumer_mailbox,
-            Stopwatch(self._clock),
-        )
-        is_last = False
+        mailbox, pause = self._storage.consumer_mailbox, Pause()
+        with nullcontext() if mailbox is None else mailbox.watch(pause.wake):
+            # A task may have ended between its caller's look and the watch.
+            pause.wake()
+            await self._look_after_each(pause, mailbox)
+
+    async def _look_after_each(self, pause: Pause, mailbox: Mailbox | None) -> None:
+        waits, unconsumed, is_last = self._notifier.waits, Stopwatch(self._clock), False
         while not is_last or self._relies_on_others:
-            await asyncio.sleep(min(0.5, 0.1 + len(waits) / 10_000))
+            # Many waits are read less often, or the reads would never end.
+            rest = min(0.4, (len(waits) - 1) / 10_000)
+            await pause.wait(0.1 + rest, at_least=rest)
             # After a take-over one more look finds what the former consumer has ended.
             is_last = not self._relies_on_others
             try:
