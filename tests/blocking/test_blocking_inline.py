@@ -105,7 +105,7 @@ def test_enqueues_claims_and_outcomes_are_committed_in_the_loop(queue, disk):
 
 
 async def test_the_loop_of_an_application_never_commits(file, disk):
-    """S13.13"""
+    """S13.13."""
     async with SqliteQueueStorage(file) as storage, DurableQueue(storage) as queue:
         await on_connection(storage, lambda database: database.set_trace_callback(disk.trace))
         queue.register(Work, lambda task, context: None)
@@ -148,7 +148,7 @@ def test_not_while_a_handler_runs(queue, disk, kind):
 
 @pytest.mark.parametrize("way", ["begin", "left behind"])
 def test_not_while_a_coroutine_of_the_application_is_in_flight(queue, disk, way):
-    """S13.13"""
+    """S13.13."""
     over, tasks = asyncio.Event(), []
 
     async def wait():
@@ -189,7 +189,7 @@ def test_not_with_a_fake_clock(open_queue, disk):
 
 
 def test_long_writes_go_to_the_thread(queue, disk):
-    """S13.13"""
+    """S13.13."""
     queue.register(Anything)
 
     assert disk.is_inline(lambda: queue.enqueue_all([Work()] * SHORT_CHANGES))
@@ -198,7 +198,7 @@ def test_long_writes_go_to_the_thread(queue, disk):
 
 
 def test_after_a_slow_commit_the_thread_takes_over_until_the_disk_is_fast_again(queue, disk, monkeypatch):
-    """S13.13"""
+    """S13.13."""
     seconds = [0]
 
     def perf_counter():

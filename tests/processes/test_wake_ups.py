@@ -62,6 +62,14 @@ def listeners():
     return [thread for thread in threading.enumerate() if thread.name == "durable_queue wake-ups"]
 
 
+def bound_sockets():
+    found = {}
+    for entry in filter(Path.is_socket, Path("/proc/self/fd").iterdir()):
+        with socket.socket(fileno=os.dup(int(entry.name))) as one:
+            found[one.getsockname()] = one.family
+    return found
+
+
 async def use(other):
     """Have a task run, a request answered and a query answered."""
     task = await other.wait(await other.enqueue(Work(7)))
@@ -93,7 +101,7 @@ async def test_within_a_process_the_wake_up_precedes_the_answer(consumer, open_q
 
 @pytest.mark.slow
 async def test_another_process_answers_also_after_the_kill_of_the_first(no_polls, file, open_queue):
-    """S19.12"""
+    """S19.12."""
     other = await open_queue()
     for _ in range(2):
         with start_python(CONSUMER, file) as child:
@@ -103,7 +111,7 @@ async def test_another_process_answers_also_after_the_kill_of_the_first(no_polls
 
 
 async def test_a_reader_wakes_the_consumer_for_its_query(no_polls, consumer, file, clock):
-    """S19.12, S19.11"""
+    """S19.12, S19.11."""
     async with ReadOnlySqliteStorage(file) as storage:
         assert not (await type(consumer)(storage, clock=clock).health()).is_storage_only
 
@@ -140,7 +148,7 @@ async def test_a_temporary_lock_wakes_those_who_wait(no_polls, open_queue):
 
 
 async def test_waiters_beyond_the_names_poll(consumer, open_queue):
-    """S19.12"""
+    """S19.12."""
     await consumer.pause()
     task_id = await consumer.enqueue(Work())
     waits = [asyncio.ensure_future((await open_queue()).wait(task_id)) for _ in range(WAITER_NAMES + 1)]
@@ -179,17 +187,14 @@ async def test_an_idle_queue_is_not_woken(consumer, open_queue, monkeypatch):
 
 
 @needs_linux
-async def test_no_port_is_opened_and_no_file_added(consumer, open_queue, file):
+async def test_no_port_is_opened_and_no_file_added(open_queue, notes, file):
     """S19.12: a socket or a pipe beside the database would fail a copy of its folder."""
+    before = bound_sockets()
+    await (await open_queue(notes)).start()
     await use(await open_queue())
+    await eventually(lambda: len(listeners()) == 1)
 
-    families = set()
-    for entry in Path("/proc/self/fd").iterdir():
-        if entry.is_socket():
-            with socket.socket(fileno=os.dup(int(entry.name))) as found:
-                if found.type == socket.SOCK_DGRAM and found.getsockname():
-                    families.add(found.family)
-    assert families == {socket.AF_UNIX}
+    assert [family for name, family in bound_sockets().items() if name not in before] == [socket.AF_UNIX]
     assert {path.name.removeprefix(file.name) for path in file.parent.iterdir()} == {
         "",
         "-wal",
@@ -200,7 +205,7 @@ async def test_no_port_is_opened_and_no_file_added(consumer, open_queue, file):
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
 async def test_a_dropped_storage_leaves_its_name(file):
-    """S19.12"""
+    """S19.12."""
     storage = await SqliteQueueStorage.open(file)
     await storage.acquire_consumer()
     thread = storage._connection._session.thread
@@ -212,12 +217,12 @@ async def test_a_dropped_storage_leaves_its_name(file):
 
 
 async def test_a_storage_that_is_not_open_can_be_sent_to_another_process(file):
-    async with pickle.loads(pickle.dumps(SqliteQueueStorage(file))) as storage:  # noqa: S301
+    async with pickle.loads(pickle.dumps(SqliteQueueStorage(file))) as storage:
         assert storage.path == str(file.resolve())
 
 
 def test_hints_reach_the_holder_of_a_name(names, name):
-    """S19.12"""
+    """S19.12."""
     with closing(Sender()) as sender:
         assert not sender.send(name, Hint.COMMITTED)
         with closing(Receiver(name)) as receiver:
@@ -233,7 +238,7 @@ def test_hints_reach_the_holder_of_a_name(names, name):
 
 
 def test_a_stopped_receiver_holds_up_neither_the_sender_nor_other_receivers(names, name):
-    """S19.12"""
+    """S19.12."""
     with closing(Sender()) as sender, closing(Receiver(name)), closing(Receiver(f"{name}-2")) as awake:
         for _ in range(2000):
             assert sender.send(name, Hint.COMMITTED)
@@ -244,7 +249,7 @@ def test_a_stopped_receiver_holds_up_neither_the_sender_nor_other_receivers(name
 
 @needs_posix
 def test_the_file_of_a_killed_receiver_is_replaced(name, monkeypatch):
-    """S19.12"""
+    """S19.12."""
     monkeypatch.setattr("durable_queue_sqlite._wake.sockets.HAS_ABSTRACT_NAMES", False)
     Receiver(name).close(is_inherited=True)
 
@@ -289,7 +294,7 @@ def test_a_stream_of_hints_is_passed_on_with_pauses(name, monkeypatch):
 
 
 async def test_a_waiter_beside_a_busy_consumer_rests(monkeypatch):
-    """S19.12"""
+    """S19.12."""
     pause, rests = Pause(), []
 
     async def sleep(seconds):

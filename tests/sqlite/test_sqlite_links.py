@@ -37,7 +37,7 @@ async def chain(storage):
 
 @pytest.mark.parametrize("chains", [1, 4])
 async def test_a_chain_takes_no_trip_for_each_link(storage, queries, chains):
-    """S3.7"""
+    """S3.7."""
     queue = DurableQueue(storage, max_concurrent_tasks=chains)
     queue.register(Work, succeed)
     for _ in range(chains):
@@ -63,21 +63,21 @@ async def test_a_chain_takes_no_trip_for_each_link(storage, queries, chains):
     ids=["held", "cancelled", "another dependency", "deleted", "another dependent"],
 )
 async def test_a_change_is_seen(chain, storage, other, writer, change, expected):
-    """S3.7"""
+    """S3.7."""
     await {"storage": storage, "other": other}[writer].apply([change])
 
     assert await storage.get_judgeable(["t2"]) == expected
 
 
 async def test_a_dependent_of_the_last_link_is_seen(chain, storage):
-    """S3.7"""
+    """S3.7."""
     await storage.save(link(5))
 
     assert ids(await storage.get_judgeable(["t4"])) == ["t5"]
 
 
 async def test_a_failed_write_changes_no_answer(chain, storage):
-    """S3.7"""
+    """S3.7."""
     with pytest.raises(TaskNotFoundError):
         await storage.apply([Delete("t3"), Update(task("missing"))])
 
@@ -85,7 +85,7 @@ async def test_a_failed_write_changes_no_answer(chain, storage):
 
 
 async def test_an_unreadable_link_is_reported_when_its_turn_comes(storage, path):
-    """S3.7, S7.3"""
+    """S3.7, S7.3."""
     await storage.apply([Save(task("t0")), Save(link(1)), Save(link(2))])
     execute(path, "UPDATE tasks SET details = 'x' WHERE id = 't2'")
 
@@ -96,7 +96,7 @@ async def test_an_unreadable_link_is_reported_when_its_turn_comes(storage, path)
 
 
 async def test_large_payloads_are_not_read_far_ahead(storage, queries):
-    """S3.7"""
+    """S3.7."""
     payload = {"text": "x" * (MAX_AHEAD_TEXT // 2)}
     await storage.apply([Save(task("t0")), *(Save(link(number, payload=payload)) for number in range(1, 4))])
 

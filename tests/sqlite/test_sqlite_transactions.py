@@ -282,7 +282,9 @@ async def test_calls_at_once_are_all_carried_out(storage, other):
 
 async def test_queued_calls_do_not_each_wait_for_a_lock(storage, path, monkeypatch):
     """S10.6: while another program locks the file, four writes raise after one busy timeout, not after four."""
-    monkeypatch.setattr("durable_queue_sqlite._session.time", SimpleNamespace(monotonic=int, perf_counter=int))
+    monkeypatch.setattr(
+        "durable_queue_sqlite._session.time", SimpleNamespace(monotonic=int, perf_counter=int)
+    )
     await query(storage, "PRAGMA busy_timeout = 1")
     seen = []
     await on_connection(storage, lambda database: database.set_trace_callback(seen.append))

@@ -44,7 +44,7 @@ async def test_a_read_behind_a_locked_write_times_out(make_queue, storage, clock
 
 
 async def test_a_timeout_of_zero_still_finds_an_ended_task(make_queue, flaky, clock):
-    """S7.16"""
+    """S7.16."""
     queue = make_queue(storage=flaky, work=succeed)
     task_id = await queue.enqueue(Work())
     await run_all(queue)

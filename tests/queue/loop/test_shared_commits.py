@@ -61,7 +61,7 @@ async def test_plain_functions_that_wait_for_each_other_all_begin(make_queue):
 
 
 async def test_an_outcome_does_not_wait_for_the_next_function_of_its_thread(make_queue):
-    """S3.8"""
+    """S3.8."""
     barrier, over = threading.Barrier(2, timeout=DEADLINE), threading.Event()
     steps = [barrier.wait, lambda: None, lambda: over.wait(DEADLINE)]
     queue = make_queue(work=lambda task, context: steps[task.n](), max_concurrent_tasks=2)
