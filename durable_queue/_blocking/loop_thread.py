@@ -133,7 +133,7 @@ class LoopThread:
             if not self._post(self._begin, function, is_async, reply):
                 raise self._closed_error()
             if fallback is not None and self._inline is not None:
-                reply.watch(self._inline, fallback)
+                self._watch(self._inline, reply, fallback)
             return reply.wait()
         finally:
             if not reply.is_set:
@@ -177,6 +177,19 @@ class LoopThread:
         """Wait for the thread to end, if it was started."""
         if self._thread is not None:
             self._thread.join(seconds)
+
+    def _watch(self, inline: InlineCalls, reply: _Reply, fallback: Fallback) -> None:
+        """Block until a reply is set, by the loop or by the fallback."""
+
+        def fall_back() -> None:
+            if not reply.is_set:
+                self._post(reply.cancel)
+                reply.set(fallback.function())
+
+        seconds = max(fallback.after, STALL)
+        while not reply.is_set_within(seconds):
+            inline.if_stalled(fall_back)
+            seconds = STALL
 
     def _post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Schedule a callback; return False if the loop is closed."""
@@ -313,18 +326,12 @@ class _Reply:
         if self.task is not None:
             self.task.cancel()
 
-    def watch(self, inline: InlineCalls, fallback: Fallback) -> None:
-        """Block until the reply is set, by the loop or by the fallback."""
-
-        def fall_back() -> None:
-            if not self.is_set:
-                self.set(fallback.function())
-
-        left = fallback.after
-        while not self.is_set:
-            seconds = min(left, _WAKE_SECONDS) if left > 0 else STALL
-            if not self._unset.acquire(timeout=seconds) and (left := left - seconds) <= 0:
-                inline.if_stalled(fall_back)
+    def is_set_within(self, seconds: float) -> bool:
+        """Block until the reply is set, or for some seconds, and return whether it is."""
+        while not self.is_set and seconds > 0:
+            self._unset.acquire(timeout=min(seconds, _WAKE_SECONDS))
+            seconds -= _WAKE_SECONDS
+        return self.is_set
 
     def wait(self) -> Any:
         """Block until the reply is set, then return its result or raise its exception."""

@@ -53,13 +53,15 @@ class Subscription(Generic[Event_co]):
         while not self._buffer and not self._missed:
             if self._ended:
                 raise StopAsyncIteration
-            if self._waiter is not None:
+            # A reader that was cancelled leaves only in the loop's next turn.
+            if self._waiter is not None and not self._waiter.cancelled():
                 raise RuntimeError("this subscription is being awaited already; subscribe once per reader")
-            self._waiter = asyncio.get_running_loop().create_future()
+            waiter = self._waiter = asyncio.get_running_loop().create_future()
             try:
-                await self._waiter
+                await waiter
             finally:
-                self._waiter = None
+                if self._waiter is waiter:
+                    self._waiter = None
         return self._next()
 
     def take(self) -> list[Event_co | EventsMissed]:

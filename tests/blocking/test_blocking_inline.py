@@ -114,12 +114,12 @@ async def test_the_loop_of_an_application_never_commits(file, disk):
     assert disk.inline == [False] * 3
 
 
-def test_a_handler_with_a_loop_of_its_own_is_offered_nothing(queue):
-    """S13.13: its thread inherits the context variables of the queue's loop."""
-    queue.register(Other, lambda task, context: asyncio.run(run_inline(print)))
-    queue.start()
+def test_each_loop_has_its_own_offer(queue, disk, make_queue):
+    """S13.13."""
+    make_queue(clock=None).counts()
 
-    assert queue.result(queue.enqueue(Other())) is False
+    assert disk.is_inline(lambda: queue.enqueue(Work()))
+    assert asyncio.run(run_inline(list)) is False
 
 
 @pytest.mark.parametrize("kind", ["coroutine", "plain"])
@@ -279,6 +279,21 @@ def test_a_window_can_poll_during_a_stall(queue, disk):
 
     assert [ends.get().task_id, ends.get().task_id] == [first, second]
     assert events.take() == []
+
+
+def test_a_reader_that_has_timed_out_during_a_stall_can_read_again_at_once(queue, disk):
+    """S13.13, S13.5: its first call has not left the loop yet."""
+    ends, task_id = queue.subscribe(TaskCompleted), queue.enqueue(Work())
+    queue.start(paused=True)
+
+    with disk.stalled(queue.resume) as pool:
+        with pytest.raises(TimeoutError):
+            ends.get(timeout=0)
+        waiting = len(queue._thread._loop._ready)
+        reading = pool.submit(ends.get)
+        until(lambda: len(queue._thread._loop._ready) > waiting)
+
+    assert reading.result().task_id == task_id
 
 
 def test_ctrl_c_ends_a_wait_during_a_stall(queue, disk):
