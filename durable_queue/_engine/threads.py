@@ -150,10 +150,10 @@ class WaitingThread(Threads):
 class HandlerThreads(Threads):
     """Runs functions in daemon threads; the caller bounds how many at once.
 
-    Each waiting job has an idle thread, but only one of those is woken at a time. A thread that takes a job wakes the
-    next for the jobs and outcomes that it leaves behind, and that one runs as soon as the job blocks or has used up its
-    turn at the GIL. So no job waits for another, while short ones run back to back, and their outcomes reach the event
-    loop together and share a commit. Threads exit after `IDLE_SECONDS` without work.
+    Each waiting job has an idle thread, but only one of those is being woken at a time. It gets the GIL as soon as the
+    running job blocks or has used up its turn; then it delivers the outcomes so far, takes a job and wakes the next. So
+    no job or outcome waits for another job, while short ones run back to back, and their outcomes reach the event loop
+    together and share a commit. Threads exit after `IDLE_SECONDS` without work.
     """
 
     def __init__(self) -> None:
@@ -204,8 +204,7 @@ class HandlerThreads(Threads):
                 self._deliver()
             if self._jobs:
                 held.append(self._jobs.popleft())
-                if self._jobs or self._ended:
-                    # There is one: this job had its own.
+                if self._jobs:
                     self._wake_one()
 
     def _deliver(self) -> None:
