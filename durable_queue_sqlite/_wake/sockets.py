@@ -32,14 +32,16 @@ class Sender:
 
     def send(self, name: str, hint: Hint) -> bool:
         """Send a hint, and return whether anyone may be listening under the name."""
-        try:
-            self._socket = self._socket or _new_socket()
-            self._socket.sendto(bytes([hint]), _address(name))
-        except (ConnectionRefusedError, FileNotFoundError):
-            return False
-        except OSError:
-            # What a stopped process leaves unread fills this socket's buffer, and would hold up hints to others.
-            self.close()
+        # Twice, because what stopped processes leave unread can fill this socket's buffer; a new one is empty.
+        for _ in range(2):
+            try:
+                self._socket = self._socket or _new_socket()
+                self._socket.sendto(bytes([hint]), _address(name))
+                break
+            except (ConnectionRefusedError, FileNotFoundError):
+                return False
+            except OSError:
+                self.close()
         return True
 
     def close(self) -> None:

@@ -237,14 +237,16 @@ def test_hints_reach_the_holder_of_a_name(names, name):
     assert not Path(tempfile.gettempdir(), name).exists()
 
 
-def test_a_stopped_receiver_holds_up_neither_the_sender_nor_other_receivers(names, name):
-    """S19.12."""
-    with closing(Sender()) as sender, closing(Receiver(name)), closing(Receiver(f"{name}-2")) as awake:
-        for _ in range(2000):
-            assert sender.send(name, Hint.COMMITTED)
-        sender.send(f"{name}-2", Hint.WAITING)
-
-        assert awake.receive(0) == {Hint.WAITING}
+def test_stopped_receivers_hold_up_neither_the_sender_nor_another_receiver(names, name):
+    """S19.12: enough of them to fill the sender's buffer, however few hints the system keeps for each."""
+    with ExitStack() as stack:
+        sender, awake = stack.enter_context(closing(Sender())), stack.enter_context(closing(Receiver(name)))
+        for number in range(40):
+            stack.enter_context(closing(Receiver(f"{name}-{number}")))
+        for number in list(range(40)) * 20:
+            assert sender.send(f"{name}-{number}", Hint.COMMITTED)
+            sender.send(name, Hint.WAITING)
+            assert awake.receive(0) == {Hint.WAITING}
 
 
 @needs_posix
