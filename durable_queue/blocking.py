@@ -19,7 +19,7 @@ from durable_queue._blocking.inline import Deadline, Fallback, InlineCalls
 from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.calls.register import RegisterOptions, handler_decorator
-from durable_queue._engine.calls.waits import MIN_READ_TIMEOUT
+from durable_queue._engine.calls.waits import MIN_READ_SECONDS
 from durable_queue._options import EnqueueOptions, SharedOptions
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.fork import Process
@@ -71,7 +71,7 @@ def _blocking_form(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _waiting_form(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], at_least: timedelta = timedelta(0)
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], at_least: float = 0.0
 ) -> Callable[Concatenate[BlockingQueue, P], T]:
     """Return the blocking form of a method whose `timeout` has to hold while the storage stalls the loop (S13.13)."""
 
@@ -85,7 +85,7 @@ def _waiting_form(
             raise TimeoutError(f"the storage did not answer within {timeout}")
 
         if timeout is not None:
-            fallback = Fallback(time_out, max(timeout, at_least).total_seconds())
+            fallback = Fallback(time_out, max(timeout.total_seconds(), at_least))
         call: Callable[..., object] = partial(method, queue, *args, **options)
         return self._open().call(lambda: call(timeout=deadline.left()), fallback=fallback)
 
@@ -150,7 +150,7 @@ class BlockingQueue:
     def concurrency_decisions(self) -> list[ConcurrencyDecision]:
         """See `DurableQueue.concurrency_decisions`."""
         queue = self.asynchronous
-        return self._read(lambda: queue.concurrency_decisions)
+        return self._call_or_fall_back(lambda: queue.concurrency_decisions)
 
     def start(self, *, paused: bool = False) -> None:
         """Open the storage, recover what was interrupted, then run tasks; see `DurableQueue.start`.
@@ -264,7 +264,7 @@ class BlockingQueue:
             and not is_in_loop
         ):
             return self.progress().get(check_name(task_id, "task_id"))
-        return self._read(lambda: queue.progress_of(task_id))
+        return self._call_or_fall_back(lambda: queue.progress_of(task_id))
 
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
@@ -288,7 +288,7 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         events = self._call_sync(lambda: queue.subscribe(*event_types, buffer=buffer))
-        return BlockingSubscription(events, self._clock, self._open, self._call_sync, self._read)
+        return BlockingSubscription(events, self._clock, self._open, self._call_sync, self._call_or_fall_back)
 
     add_concurrency_limit = _blocking_form(DurableQueue.add_concurrency_limit)
     add_gate = _blocking_form(DurableQueue.add_gate)
@@ -328,9 +328,9 @@ class BlockingQueue:
     schedule = _blocking_form(DurableQueue.schedule)
     schedules = _blocking_form(DurableQueue.schedules)
     unschedule = _blocking_form(DurableQueue.unschedule)
-    wait = _waiting_form(DurableQueue.wait, MIN_READ_TIMEOUT)
-    wait_all = _waiting_form(DurableQueue.wait_all, MIN_READ_TIMEOUT)
-    wait_group = _waiting_form(DurableQueue.wait_group, MIN_READ_TIMEOUT)
+    wait = _waiting_form(DurableQueue.wait, MIN_READ_SECONDS)
+    wait_all = _waiting_form(DurableQueue.wait_all, MIN_READ_SECONDS)
+    wait_group = _waiting_form(DurableQueue.wait_group, MIN_READ_SECONDS)
 
     if TYPE_CHECKING:
         # A ParamSpec keeps only one signature of a method with several.
@@ -364,7 +364,7 @@ class BlockingQueue:
     else:
         enqueue = _blocking_form(DurableQueue.enqueue)
         enqueue_all = _blocking_form(DurableQueue.enqueue_all)
-        result = _waiting_form(DurableQueue.result, MIN_READ_TIMEOUT)
+        result = _waiting_form(DurableQueue.result, MIN_READ_SECONDS)
 
     def __enter__(self) -> Self:
         self._variables = contextvars.copy_context()
@@ -429,7 +429,7 @@ class BlockingQueue:
             self._thread = None
             _unclosed.pop(thread, None)
 
-    def _read(self, function: Callable[[], T]) -> T:
+    def _call_or_fall_back(self, function: Callable[[], T]) -> T:
         """Call a function that any thread may repeat, without waiting for a stalled loop: a GUI polls these."""
         return self._call_sync(function, Fallback(function))
 

@@ -31,10 +31,11 @@ class BlockingSubscription(Generic[Event_co]):
         clock: QueueClock,
         open_thread: Callable[[], LoopThread],
         call_sync: Callable[[Callable[[], None]], None],
-        read: Callable[[Callable[[], None]], None],
+        call_or_fall_back: Callable[[Callable[[], None]], None],
     ) -> None:
         self._events = events
-        self._clock, self._open, self._call_sync, self._read = clock, open_thread, call_sync, read
+        self._clock, self._open = clock, open_thread
+        self._call_sync, self._call_or_fall_back = call_sync, call_or_fall_back
         # Filled in the loop, so that no event is lost when the reader is interrupted before it has the reply.
         self._taken: deque[Event_co | EventsMissed] = deque()
 
@@ -86,7 +87,7 @@ class BlockingSubscription(Generic[Event_co]):
     def take(self) -> list[Event_co | EventsMissed]:
         """Return the buffered events without waiting."""
         try:
-            self._read(self._collect)
+            self._call_or_fall_back(self._collect)
         except QueueClosedError:
             self._collect()
         return [self._taken.popleft() for _ in range(len(self._taken))]

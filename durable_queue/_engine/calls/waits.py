@@ -26,8 +26,10 @@ from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask,
 
 T = TypeVar("T")
 
-MIN_READ_TIMEOUT = timedelta(seconds=0.5)
-"""How long the storage has for a read however short a wait's timeout is: one of zero still finds an ended task."""
+MIN_READ_SECONDS = 0.5
+"""The real time that a read has however short a wait's timeout is: one of zero still finds a task that has ended."""
+
+_SLICES = 10
 
 _NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
 
@@ -124,25 +126,31 @@ class Waits:
     def _left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:
         return timeout and max(timedelta(0), timeout - timedelta(seconds=self._clock.monotonic() - began))
 
-    async def _read(self, read: Coroutine[Any, Any, T], left: timedelta | None) -> T:
+    async def _read(self, read: Coroutine[Any, Any, T], timeout: timedelta | None, began: float) -> T:
         """Return the answer of a read, or raise TimeoutError: it may have to wait for a lock or a slow disk."""
-        if left is None:
+        if timeout is None:
             return await read
         # In a task of its own, because a storage may finish a call before it lets the caller be cancelled.
-        reading, limit = asyncio.Task(read, name="durable_queue read"), max(left, MIN_READ_TIMEOUT)
+        reading = asyncio.Task(read, name="durable_queue read")
         try:
-            return await within(
-                self._clock, limit, asyncio.shield(reading), "the storage did not answer in time"
-            )
+            # In slices, so that a coroutine which blocks the loop does not use up the storage's time.
+            for _ in range(_SLICES):
+                await asyncio.wait([reading], timeout=MIN_READ_SECONDS / _SLICES)
+                if reading.done():
+                    return reading.result()
+            late = f"the storage did not answer within {timeout}"
+            return await within(self._clock, self._left_of(timeout, began), asyncio.shield(reading), late)
         finally:
             reading.cancel()
 
     async def wait_for_caller(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
         """Return `wait_all`, unless the caller is a handler of this store, which could wait for its own slot (S7.7)."""
         if (backend := calling_backend()) is not None:
+            began = self._clock.monotonic()
             # Another process has its own queue and storage objects, so only the record tells.
             task = backend.task
-            stored = await self._read(self._storage.get_many({task.id, *ids}), timeout)
+            stored = await self._read(self._storage.get_many({task.id, *ids}), timeout, began)
+            timeout = self._left_of(timeout, began)
             own = stored.get(task.id)
             is_own_store = own is not None and (own.type, own.created_at) == (task.type, task.created_at)
             if is_own_store and any(not stored[one].status.is_terminal for one in ids if one in stored):
@@ -157,7 +165,7 @@ class Waits:
         active, began = TaskFilter(ACTIVE_STATUSES, group=group), self._clock.monotonic()
 
         def read(answer: Coroutine[Any, Any, T]) -> Awaitable[T]:
-            return self._read(answer, self._left_of(timeout, began))
+            return self._read(answer, timeout, began)
 
         while True:
             # The newest is likely to end last, which saves rounds.
@@ -189,7 +197,7 @@ class Waits:
                 # Before the read too: this queue may take over during it.
                 self.poll_if_needed()
             for batch in _batches(ids):
-                await self._read(self._look(batch), self._left_of(timeout, began))
+                await self._read(self._look(batch), timeout, began)
             if not waiter.done.done():
                 self._check_can_end()
                 try:

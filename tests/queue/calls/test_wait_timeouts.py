@@ -2,12 +2,13 @@
 
 import asyncio
 import sqlite3
+import time
 from contextlib import closing
 
 import pytest
 
 from durable_queue import TaskStatus
-from durable_queue._engine.calls.waits import MIN_READ_TIMEOUT
+from durable_queue._engine.calls import waits
 from tests.queue.common import SECOND, run_all
 from tests.queue.handlers import succeed
 from tests.support import Work
@@ -23,8 +24,9 @@ WAITS = {
 
 @pytest.mark.parametrize("storage", ["sqlite"], indirect=True)
 @pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
-async def test_a_read_behind_a_locked_write_times_out(make_queue, storage, clock, wait):
+async def test_a_read_behind_a_locked_write_times_out(make_queue, storage, clock, wait, monkeypatch):
     """S7.16: the write goes on waiting, and succeeds."""
+    monkeypatch.setattr(waits, "MIN_READ_SECONDS", 0.01)
     queue = make_queue()
     queue.register(Work)
     task_id = await queue.enqueue(Work(), group="group")
@@ -43,16 +45,34 @@ async def test_a_read_behind_a_locked_write_times_out(make_queue, storage, clock
     await enqueueing
 
 
-async def test_a_timeout_of_zero_still_finds_an_ended_task(make_queue, flaky, clock):
+@pytest.mark.parametrize("timeout", [0, 5])
+async def test_a_task_that_has_ended_is_found_however_far_the_clock_moves(make_queue, flaky, clock, timeout):
     """S7.16."""
     queue = make_queue(storage=flaky, work=succeed)
+    task_id = await queue.enqueue(Work())
+    await run_all(queue)
+    reading = flaky.gate("get")
+    waiting = asyncio.ensure_future(queue.wait(task_id, timeout=timeout))
+    await reading.reached()
+
+    clock.advance(10)
+    reading.release()
+
+    assert (await waiting).status is TaskStatus.COMPLETED
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("storage", ["sqlite"], indirect=True)
+async def test_a_blocked_loop_does_not_count_against_the_storage(make_queue, flaky):
+    """S7.16."""
+    queue = make_queue(storage=flaky, work=succeed, clock=None)
     task_id = await queue.enqueue(Work())
     await run_all(queue)
     reading = flaky.gate("get")
     waiting = asyncio.ensure_future(queue.wait(task_id, timeout=0))
     await reading.reached()
 
-    clock.advance(MIN_READ_TIMEOUT * 0.9)
+    time.sleep(waits.MIN_READ_SECONDS * 1.2)  # noqa: ASYNC251 - as an application might
     reading.release()
 
     assert (await waiting).status is TaskStatus.COMPLETED
