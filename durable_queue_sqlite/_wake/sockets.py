@@ -38,9 +38,9 @@ class Sender:
                 self._socket = self._socket or _new_socket()
                 self._socket.sendto(bytes([hint]), _address(name))
                 break
-            except (ConnectionRefusedError, FileNotFoundError):
-                return False
-            except OSError:
+            except Exception as error:  # noqa: BLE001 - such as that of a test tool which forbids sockets
+                if getattr(error, "errno", None) not in (errno.EAGAIN, errno.ENOBUFS):
+                    return False
                 self.close()
         return True
 

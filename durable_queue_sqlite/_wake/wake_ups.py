@@ -131,6 +131,7 @@ def _name_of(file: tuple[int, int]) -> str:
 
 
 def _try_to_listen(name: str, on_hint: Callable[[Hint], None]) -> Listener | None:
-    with suppress(OSError, RuntimeError):
+    # Whatever forbids a socket or a thread, the poll remains.
+    with suppress(Exception):
         return Listener(name, on_hint)
     return None

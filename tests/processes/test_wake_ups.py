@@ -1,6 +1,7 @@
 """Queues on one file wake each other (S19.12). Their clock stands still, and the waits that poll are made endless."""
 
 import asyncio
+import errno
 import gc
 import os
 import pickle
@@ -11,6 +12,8 @@ import tempfile
 import threading
 from contextlib import ExitStack, closing
 from pathlib import Path
+from queue import SimpleQueue
+from types import SimpleNamespace
 
 import pytest
 
@@ -175,6 +178,35 @@ async def test_a_consumer_whose_name_was_taken_polls_and_tries_again(no_polls, o
     await use(other)
 
 
+@needs_posix
+@pytest.mark.parametrize(
+    "error", [RuntimeError("no sockets in tests"), OSError(errno.EAFNOSUPPORT, "sandbox")]
+)
+async def test_without_sockets_the_poll_remains(open_queue, notes, clock, file, monkeypatch, error):
+    """S19.12: no commit fails for it, and the consumer does not keep trying."""
+    tries = []
+
+    def refuse():
+        tries.append(1)
+        raise error
+
+    monkeypatch.setattr("durable_queue_sqlite._wake.sockets._new_socket", refuse)
+    consumer, other = await open_queue(notes), await open_queue()
+    await consumer.start()
+    await run_until_idle(consumer)
+    await other.enqueue(Work(1))
+    with closing(sqlite3.connect(file)) as database, database:
+        last = SqliteEnqueuer(database, other).enqueue(Work(2))
+    clock.advance(0.5)
+    await other.wait(last)
+    await run_until_idle(consumer)
+    tries.clear()
+
+    await consumer.wait(await consumer.enqueue(Work(3)))
+
+    assert (notes.seen, tries) == ([1, 2, 3], [])
+
+
 async def test_an_idle_queue_is_not_woken(consumer, open_queue, monkeypatch):
     """S19.12, S3.4: not by its own commits, nor by a caller that only waits."""
     other, wake_ups = await open_queue(), []
@@ -282,17 +314,22 @@ def test_a_forked_child_does_not_keep_a_name(names, name):
 
 def test_a_stream_of_hints_is_passed_on_with_pauses(name, monkeypatch):
     """S19.12: each one costs the queue some reads."""
-    monkeypatch.setattr(channels, "BURST", 2)
-    monkeypatch.setattr(channels, "PAUSE", DEADLINE)
-    monkeypatch.setattr(channels, "time", type("Still", (), {"monotonic": lambda: 10 * DEADLINE}))
-    passed = threading.Semaphore(0)
-    with closing(Listener(name, lambda hint: passed.release())), closing(Sender()) as sender:
-        for _ in range(3):
-            sender.send(name, Hint.COMMITTED)
-            assert passed.acquire(timeout=DEADLINE)
-        sender.send(name, Hint.COMMITTED)
+    rests = SimpleQueue()
 
-        assert not passed.acquire(timeout=0.05)
+    class Resting(threading.Event):
+        def wait(self, seconds):
+            rests.put(seconds)
+            return self.is_set()
+
+    monkeypatch.setattr(channels, "Event", Resting)
+    monkeypatch.setattr(channels, "time", SimpleNamespace(monotonic=lambda: 100))
+    with closing(Listener(name, lambda hint: None)), closing(Sender()) as sender:
+        assert rests.get(timeout=DEADLINE) == 0
+        for hints in range(1, channels.BURST + 3):
+            sender.send(name, Hint.COMMITTED)
+            assert rests.get(timeout=DEADLINE) == pytest.approx(
+                max(0, hints - channels.BURST) * channels.PAUSE, abs=1e-6
+            )
 
 
 async def test_a_waiter_beside_a_busy_consumer_rests(monkeypatch):
