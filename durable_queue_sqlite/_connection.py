@@ -63,10 +63,13 @@ class _Call(Generic[_Result]):
     """An operation for the connection's thread, and its outcome.
 
     aiosqlite logs the repr of what it runs and the errors that it sees, so this shows it only a name (S1.8).
+
+    Attributes:
+        was_refused: whether it has met another connection's lock before it had committed anything.
     """
 
     def __init__(self, name: str, operation: Callable[..., _Result], arguments: Sequence[Any] = ()) -> None:
-        self.is_cancelled = False
+        self.is_cancelled = self.was_refused = False
         self._name = name
         self._operation = operation
         self._arguments = arguments
@@ -78,16 +81,14 @@ class _Call(Generic[_Result]):
 
     def __call__(self, session: Session, may_wait: bool = True) -> None:
         session.is_cancelled, self._error = lambda: self.is_cancelled, None
+        commits = session.commits
         try:
             self._value = session.perform(self._operation, self._arguments, may_wait)
         except BaseException as error:  # noqa: BLE001 - `outcome` raises it in the caller
             self._error = error_for(session.path, self._name, error)
+            is_locked = isinstance(self._error, StorageError) and self._error.kind == "locked"
+            self.was_refused = is_locked and session.commits == commits
         session.is_cancelled = None
-
-    @property
-    def was_locked(self) -> bool:
-        """Whether it has failed because another connection holds a lock."""
-        return isinstance(self._error, StorageError) and self._error.kind == "locked"
 
     def outcome(self) -> _Result:
         """Return the value, or raise the error."""
@@ -241,7 +242,7 @@ class Connection:
     async def _try_inline(self, call: _Call[_Result]) -> _Result:
         is_free = self._session.commit_seconds < FAST_COMMIT and self._yielding.is_idle
         if is_free and await run_inline(partial(call, self._session, may_wait=False)):
-            if not call.was_locked:
+            if not call.was_refused:
                 return call.outcome()
             # The loop may have had a turn.
             self.check_usable()

@@ -62,6 +62,7 @@ class Session:
         announce: reports what others have stored while this session consumes.
         announced: the last row number that `announce` has covered.
         on_commit: called after each commit, with whether this session holds the consumer lock.
+        commits: how many it has made.
         commit_seconds: how long a commit may take, going by the last ones; a slow one is forgotten gradually.
     """
 
@@ -85,6 +86,7 @@ class Session:
         self.announce: Callable[[ExternalChanges], None] | None = None
         self.announced = 0
         self.on_commit: Callable[[bool], None] = lambda _: None
+        self.commits = 0
         self.commit_seconds = 0.1
         self._lock_seconds = BUSY_SECONDS
         self._has_thread = Event()
@@ -280,6 +282,7 @@ class Session:
                 self.consumer_lock.renew()
             began = time.perf_counter()
             database.execute(sql.COMMIT)
+            self.commits += 1
             self.commit_seconds = max(time.perf_counter() - began, self.commit_seconds / 2)
         except BaseException:
             # Even a COMMIT that raises may have been stored, so the next write reads everything again.

@@ -12,7 +12,9 @@ import threading
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
+from durable_queue._engine.threads import Returned
 from durable_queue.clock import QueueClock
 from durable_queue.storage._inline import offer
 
@@ -24,6 +26,9 @@ TURNS_TO_BEGIN = 3
 
 STALL = 0.05
 """Seconds after which an inline call, or the wait for the loop, counts as a stall."""
+
+FALLBACK_SECONDS = 1.0
+"""How long the loop waits for a fallback to end: a signal handler may have interrupted it, and wait for the loop."""
 
 
 class Fallback(NamedTuple):
@@ -44,10 +49,10 @@ class InlineCalls:
     def __init__(self, clock: QueueClock, can_block: Callable[[], bool]) -> None:
         self._clock = clock
         self._can_block = can_block
-        self._application_tasks: set[asyncio.Task[Any]] = set()
+        self._application_tasks: WeakSet[asyncio.Task[Any]] = WeakSet()
         self._began: float | None = None
         # Reentrant, because a signal handler may use the queue.
-        self._ending = threading.RLock()
+        self._falling_back = threading.RLock()
         self._turn_at = 0.0
 
     def offer_in(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -62,11 +67,12 @@ class InlineCalls:
         self._application_tasks.add(task)
         task.add_done_callback(self._application_tasks.discard)
 
-    def if_stalled(self, function: Callable[[], object]) -> None:
-        """Call a function if an inline call has stalled, in any thread; the loop does not go on meanwhile."""
-        with self._ending:
-            if self._began is not None and self._clock.monotonic() - self._began >= STALL:
-                function()
+    def if_stalled(self, function: Callable[[], object]) -> Returned | None:
+        """Return what a function returns if an inline call has stalled, else None; the loop waits for it."""
+        with self._falling_back:
+            if (began := self._began) is not None and self._clock.monotonic() - began >= STALL:
+                return Returned(function())
+        return None
 
     def _make_task(
         self, loop: asyncio.AbstractEventLoop, coroutine: Any, /, **options: Any
@@ -87,8 +93,9 @@ class InlineCalls:
         try:
             function()
         finally:
-            with self._ending:
-                self._began = None
+            self._began = None
+            if self._falling_back.acquire(timeout=FALLBACK_SECONDS):
+                self._falling_back.release()
         if self._clock.monotonic() >= self._turn_at:
             # Before the queue acts on the answer: a stop that came during a stall must keep a claim from starting.
             for _ in range(TURNS_TO_BEGIN):

@@ -133,7 +133,11 @@ class LoopThread:
             if not self._post(self._begin, function, is_async, reply):
                 raise self._closed_error()
             if fallback is not None and self._inline is not None:
-                self._watch(self._inline, reply, fallback)
+                seconds = max(fallback.after, STALL)
+                while not reply.is_set_within(seconds):
+                    if (returned := self._inline.if_stalled(fallback.function)) is not None:
+                        return returned.value
+                    seconds = STALL
             return reply.wait()
         finally:
             if not reply.is_set:
@@ -177,19 +181,6 @@ class LoopThread:
         """Wait for the thread to end, if it was started."""
         if self._thread is not None:
             self._thread.join(seconds)
-
-    def _watch(self, inline: InlineCalls, reply: _Reply, fallback: Fallback) -> None:
-        """Block until a reply is set, by the loop or by the fallback."""
-
-        def fall_back() -> None:
-            if not reply.is_set:
-                self._post(reply.cancel)
-                reply.set(fallback.function())
-
-        seconds = max(fallback.after, STALL)
-        while not reply.is_set_within(seconds):
-            inline.if_stalled(fall_back)
-            seconds = STALL
 
     def _post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Schedule a callback; return False if the loop is closed."""

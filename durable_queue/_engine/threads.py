@@ -72,18 +72,18 @@ class Job:
 
     def finish(self) -> None:
         """Complete `done`; for the event loop."""
-        outcome = self._outcome
+        done, outcome = self.done, self._outcome
         # The traceback of an error leads back to this job.
-        del self._outcome
-        if self.done.cancelled():
+        del self.done, self._outcome
+        if done.cancelled():
             return
         if isinstance(outcome, Returned):
-            self.done.set_result(outcome)
+            done.set_result(outcome)
         elif isinstance(outcome, (StopIteration, asyncio.CancelledError)):
             # A future rejects StopIteration, and CancelledError would look like its own cancellation.
-            self.done.set_exception(ThreadedExit(outcome))
+            done.set_exception(ThreadedExit(outcome))
         else:
-            self.done.set_exception(outcome)
+            done.set_exception(outcome)
 
 
 def deliver(jobs: Sequence[Job]) -> None:

@@ -1,6 +1,7 @@
 """A `BlockingQueue` commits in its own loop while that has nothing else to do, and outlasts a stall there (S13.13)."""
 
 import asyncio
+import gc
 import sqlite3
 import threading
 import time
@@ -14,6 +15,7 @@ from durable_queue import (
     DurableQueue,
     FakeQueueClock,
     RunState,
+    StorageError,
     TaskCompleted,
     TaskEnqueued,
     TaskStatus,
@@ -21,6 +23,7 @@ from durable_queue import (
 from durable_queue.storage import run_inline
 from durable_queue_sqlite import SqliteQueueStorage, _connection
 from durable_queue_sqlite._operations.writing import SHORT_CHANGES, SHORT_TEXT
+from durable_queue_sqlite._session import Session
 from tests.platforms import signal_main_thread
 from tests.sqlite.support import on_connection
 from tests.support import Anything, Other, Work
@@ -52,6 +55,7 @@ class Disk:
         """Call a function, and hold the next commit, which must be in the loop, during a block."""
         began, ended = threading.Event(), threading.Event()
         self._stalls.append((began, ended))
+        self.end_stall = ended.set
         with ThreadPoolExecutor() as pool:
             beginning = pool.submit(begin)
             try:
@@ -168,6 +172,19 @@ def test_not_while_a_coroutine_of_the_application_is_in_flight(queue, disk, way)
     queue.call(end())
     assert disk.is_inline(lambda: queue.enqueue(Work()))
     assert not disk.is_inline(lambda: queue.call(queue.asynchronous.enqueue(Work())))
+
+
+def test_a_task_that_nothing_can_wake_is_not_kept(queue, disk):
+    """S13.13: asyncio lets the collector have it."""
+
+    async def leave_behind():
+        asyncio.create_task(asyncio.Event().wait())  # noqa: RUF006
+
+    queue.call(leave_behind())
+    queue.counts()
+    gc.collect()
+
+    assert disk.is_inline(lambda: queue.enqueue(Work()))
 
 
 def test_not_under_a_task_factory_of_the_application(queue, disk):
@@ -294,6 +311,35 @@ def test_a_reader_that_has_timed_out_during_a_stall_can_read_again_at_once(queue
         until(lambda: len(queue._thread._loop._ready) > waiting)
 
     assert reading.result().task_id == task_id
+
+
+def test_a_signal_handler_that_interrupts_a_fallback_can_use_the_queue(queue, disk, monkeypatch):
+    """S13.13: the loop does not wait for it for ever."""
+    monkeypatch.setattr("durable_queue._blocking.inline.FALLBACK_SECONDS", 0.01)
+    with disk.stalled(lambda: queue.enqueue(Work())):
+
+        def interrupted():
+            disk.end_stall()
+            return queue.counts()
+
+        counts = until(lambda: queue._thread._inline.if_stalled(interrupted)).value
+
+    assert counts[TaskStatus.PENDING] == 1
+
+
+def test_a_write_that_meets_a_lock_after_its_commit_is_not_repeated(queue, disk, monkeypatch):
+    """S13.13: it would conflict with itself."""
+
+    def ensure_log(session):
+        if disk.inline:
+            monkeypatch.setattr(Session, "ensure_log", lambda session: False)
+            raise StorageError("the log of another file is in use", kind="locked")
+
+    monkeypatch.setattr(Session, "ensure_log", ensure_log)
+    with pytest.raises(StorageError):
+        queue.enqueue(Work())
+
+    assert disk.inline == [True]
 
 
 def test_ctrl_c_ends_a_wait_during_a_stall(queue, disk):
