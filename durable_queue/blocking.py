@@ -255,14 +255,16 @@ class BlockingQueue:
             coroutine.close()
             raise
 
+    def progress(self) -> dict[str, ProgressReport]:
+        """Return the latest progress report of each running task, by id; see `DurableQueue.progress`."""
+        queue, thread = self.asynchronous, self._open()
+        latest = None if self._asks_consumer else Fallback(queue._worker.progress.latest)  # noqa: SLF001 - one queue
+        return cast("dict[str, ProgressReport]", thread.call(queue.progress, fallback=latest))
+
     def progress_of(self, task_id: str) -> ProgressReport | None:
         """Return the latest progress report of a task's current attempt, or None; see `DurableQueue.progress`."""
         queue, is_in_loop = self.asynchronous, self._thread is not None and self._thread.is_current
-        if (
-            self.run_state in (RunState.IDLE, RunState.STANDBY)
-            and self._storage.consumer_mailbox
-            and not is_in_loop
-        ):
+        if self._asks_consumer and not is_in_loop:
             return self.progress().get(check_name(task_id, "task_id"))
         return self._call_or_fall_back(lambda: queue.progress_of(task_id))
 
@@ -287,8 +289,8 @@ class BlockingQueue:
             A context manager and iterator of events.
         """
         queue = self.asynchronous
-        events = self._call_sync(lambda: queue.subscribe(*event_types, buffer=buffer))
-        return BlockingSubscription(events, self._clock, self._open, self._call_sync, self._call_or_fall_back)
+        events = self._call_or_fall_back(lambda: queue.subscribe(*event_types, buffer=buffer))
+        return BlockingSubscription(events, self._clock, self._open, self._call_sync)
 
     add_concurrency_limit = _blocking_form(DurableQueue.add_concurrency_limit)
     add_gate = _blocking_form(DurableQueue.add_gate)
@@ -316,7 +318,6 @@ class BlockingQueue:
     hold = _blocking_form(DurableQueue.hold)
     pause = _blocking_form(DurableQueue.pause)
     preview = _blocking_form(DurableQueue.preview)
-    progress = _blocking_form(DurableQueue.progress)
     purge = _blocking_form(DurableQueue.purge)
     register = _blocking_form(DurableQueue.register)
     release = _blocking_form(DurableQueue.release)
@@ -375,6 +376,12 @@ class BlockingQueue:
         # A forked child that leaves the block has nothing to close.
         if self._thread is None or not self._thread.process.in_forked_child:
             self.close(grace=self._stop_grace)
+
+    @property
+    def _asks_consumer(self) -> bool:
+        return (
+            self.run_state in (RunState.IDLE, RunState.STANDBY) and self._storage.consumer_mailbox is not None
+        )
 
     @property
     def _lock(self) -> RLock:

@@ -226,7 +226,8 @@ class _Stopping:
             _dispatcher.remove(self._receiver)
 
     async def _begin(self) -> None:
-        self._stopping = asyncio.Task(self._stop(), name="durable_queue stop on signals")
+        # Like a task of the application, it keeps the storage from blocking the loop: a signal may come at any time.
+        self._stopping = asyncio.create_task(self._stop(), name="durable_queue stop on signals")
 
     async def _end(self) -> None:
         if self._stopping is None:

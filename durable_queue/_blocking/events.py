@@ -30,12 +30,10 @@ class BlockingSubscription(Generic[Event_co]):
         events: Subscription[Event_co],
         clock: QueueClock,
         open_thread: Callable[[], LoopThread],
-        call_sync: Callable[[Callable[[], None]], None],
-        call_or_fall_back: Callable[[Callable[[], None]], None],
+        call_sync: Callable[[Callable[[], None], Fallback], None],
     ) -> None:
         self._events = events
-        self._clock, self._open = clock, open_thread
-        self._call_sync, self._call_or_fall_back = call_sync, call_or_fall_back
+        self._clock, self._open, self._call_sync = clock, open_thread, call_sync
         # Filled in the loop, so that no event is lost when the reader is interrupted before it has the reply.
         self._taken: deque[Event_co | EventsMissed] = deque()
 
@@ -43,9 +41,11 @@ class BlockingSubscription(Generic[Event_co]):
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        with suppress(QueueClosedError):
-            self._call_sync(self._events.end)
-        self._events.take()
+        try:
+            # After a stall the loop makes the call all the same.
+            self._call_sync(self._end, Fallback(lambda: None))
+        except QueueClosedError:
+            self._events.take()
         self._taken.clear()
 
     def __iter__(self) -> Self:
@@ -87,10 +87,14 @@ class BlockingSubscription(Generic[Event_co]):
     def take(self) -> list[Event_co | EventsMissed]:
         """Return the buffered events without waiting."""
         try:
-            self._call_or_fall_back(self._collect)
+            self._call_sync(self._collect, Fallback(self._collect))
         except QueueClosedError:
             self._collect()
         return [self._taken.popleft() for _ in range(len(self._taken))]
+
+    def _end(self) -> None:
+        self._events.end()
+        self._events.take()
 
     def _collect(self) -> None:
         # Runs in the loop, or in any thread while no events are delivered.

@@ -19,6 +19,7 @@ from durable_queue import (
     TaskCompleted,
     TaskEnqueued,
     TaskStatus,
+    stop_on_signals,
 )
 from durable_queue.storage import run_inline
 from durable_queue_sqlite import SqliteQueueStorage, _connection
@@ -198,6 +199,14 @@ def test_not_under_a_task_factory_of_the_application(queue, disk):
     assert not disk.is_inline(lambda: queue.enqueue(Work()))
 
 
+def test_not_while_a_signal_may_stop_the_queue(queue, disk):
+    """S13.13, S13.9: its grace would begin only after a stall."""
+    with stop_on_signals(queue):
+        assert not disk.is_inline(lambda: queue.enqueue(Work()))
+
+    assert disk.is_inline(lambda: queue.enqueue(Work()))
+
+
 def test_not_with_a_fake_clock(open_queue, disk):
     """S13.13: a caller could not watch its deadline."""
     queue = open_queue(FakeQueueClock())
@@ -290,12 +299,21 @@ def test_a_window_can_poll_during_a_stall(queue, disk):
     with disk.stalled(queue.resume):
         assert events.get(timeout=0).task_id == first
         assert [event.task_id for event in events.take()] == [second]
-        assert (queue.progress_of(first), queue.concurrency_decisions) == (None, [])
+        assert (queue.progress(), queue.progress_of(first), queue.concurrency_decisions) == ({}, None, [])
         with pytest.raises(TimeoutError):
             ends.get(timeout=0.01)
 
     assert [ends.get().task_id, ends.get().task_id] == [first, second]
     assert events.take() == []
+
+
+def test_a_subscription_begins_and_ends_during_a_stall(queue, disk):
+    """S13.13, S13.4: so Ctrl+C leaves its block at once."""
+    with disk.stalled(lambda: queue.enqueue(Work())), queue.subscribe() as left:
+        staying = queue.subscribe()
+
+    assert [type(event) for event in staying.take()] == [TaskEnqueued]
+    assert left.take() == []
 
 
 def test_a_reader_that_has_timed_out_during_a_stall_can_read_again_at_once(queue, disk):
