@@ -62,6 +62,10 @@ class InlineCalls:
             loop.set_task_factory(self._make_task)
             offer.run = self._run
 
+    def withdraw(self) -> None:
+        """Stop serving, and let go of the queue: the finalizer of a `BlockingQueue` keeps this object."""
+        self._can_block = lambda: False
+
     def track(self, task: asyncio.Task[Any]) -> None:
         """Refuse inline calls until a task of the application is done."""
         self._application_tasks.add(task)

@@ -258,6 +258,8 @@ class LoopThread:
         except BaseException as error:  # noqa: BLE001 - reported to the callers
             self._error = error
         self._is_ending = True
+        if self._inline is not None:
+            self._inline.withdraw()
         if not main.done():
             logger.error("the queue ends: a handler has raised %s", type(self._error).__name__)
             self._cancel(asyncio.all_tasks(self._loop) - {main}, _CANCEL_TIMEOUT)
