@@ -61,7 +61,7 @@ def test_a_disk_without_room_costs_nothing_but_time(file, tmp_path):
 async def test_calls_do_not_wait_in_turn(tmp_path, monkeypatch, waits):
     """S10.5: without a log a read waits for a writer and a commit for a reader; the next call does not wait."""
     now = 0
-    monkeypatch.setattr(_session, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(_session, "time", SimpleNamespace(monotonic=lambda: now, perf_counter=lambda: now))
     async with SqliteQueueStorage(tmp_path / "app.db", shared=True) as storage:
         await pragma(storage, "busy_timeout = 1")
         with closing(sqlite3.connect(storage.path)) as other:

@@ -51,6 +51,12 @@ ENQUEUE_ELSEWHERE = """
 """
 
 
+@pytest.fixture(autouse=True)
+def no_wake_ups(monkeypatch):
+    """These promises rest on the poll alone."""
+    monkeypatch.setattr("durable_queue_sqlite._wake.wake_ups.WakeUps.open", lambda self, file: None)
+
+
 @pytest.fixture
 async def elsewhere(open_queue, consumer):
     """A queue that only enqueues, over a connection of its own, as in another process."""

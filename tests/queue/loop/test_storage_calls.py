@@ -44,9 +44,9 @@ class CountingSqlite(SqliteQueueStorage):
 
     hops = 0
 
-    def _run(self, *arguments: Any) -> Any:
+    def _run(self, *arguments: Any, **options: Any) -> Any:
         self.hops += 1
-        return super()._run(*arguments)
+        return super()._run(*arguments, **options)
 
 
 @pytest_asyncio.fixture(params=["memory", "sqlite"])
