@@ -1,6 +1,7 @@
 """What the queue tests share: task classes, a minimal adapter, and ways to wait for what has happened."""
 
 import asyncio
+import gc
 from datetime import timedelta
 from typing import Any
 
@@ -100,6 +101,8 @@ class YieldingStorage(FlakyStorage):
 
 def fill_meter(queue):
     """Have a queue remember as many attempts as it ever will (S15.5), so that they do not look like growth."""
+    # It empties the free lists, whose tuples may be older than the tracing of memory and so uncounted when they go.
+    gc.collect()
     samples = queue._worker.meter.samples
     samples.extend((f"t{number}", timedelta(seconds=number), False) for number in range(samples.maxlen or 0))
 
