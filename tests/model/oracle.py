@@ -659,6 +659,7 @@ class Oracle:
         Args:
             noticed: what a storage that is not prompt is known to have found expired.
         """
+        active = [item for item in self.items.values() if item.is_active]
         for task_id in self.running:
             if self.items[task_id].is_forced:
                 self._end(self.items[task_id], "cancelled", "CancelledError")
@@ -672,6 +673,13 @@ class Oracle:
             pass
         if self._expire([item for item in self._overdue() if item.id in noticed]):
             self.rest()
+        if not self._is_prompt and any(item.id in noticed for item in active):
+            # Such a storage finds expired tasks in an order of its own, so any of them may have come first.
+            blocked = [
+                item for item in active if not item.is_active and item.reason == "DependencyFailedError"
+            ]
+            for item in blocked * len(blocked):
+                item.roots |= self._roots_of(item)
 
     # The clauses.
 
@@ -699,15 +707,18 @@ class Oracle:
             if verdict == "released":
                 self._release(item)
             elif verdict == "blocked":
-                roots = [
-                    self.items[one].roots if one in self.items else {one} for one in self._blockers(item)
-                ]
+                roots = self._roots_of(item)
                 fails = item.node.policy == "fail" or item.children
                 self._end(item, "failed" if fails else "cancelled", "DependencyFailedError")
-                item.roots = frozenset().union(*roots)
+                item.roots = roots
             if verdict != "waits":
                 return True
         return False
+
+    def _roots_of(self, item: Item) -> frozenset[str]:
+        return frozenset().union(
+            *(self.items[one].roots if one in self.items else {one} for one in self._blockers(item))
+        )
 
     def _release(self, item: Item) -> None:
         if item.children:
