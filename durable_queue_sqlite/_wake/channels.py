@@ -19,7 +19,7 @@ else:
     from durable_queue_sqlite._wake.sockets import Sender as Sender
 
 BURST, PAUSE = 10, 0.01
-"""After so many hints in a row, a listener takes seconds off between two: each one costs its queue some reads."""
+"""How many hints in a row are passed on at once, and the seconds between later ones: each costs a queue some reads."""
 
 FIRST_LOOK, LAST_LOOK = 0.002, 0.5
 """The seconds between the wake-ups after `Hint.WILL_COMMIT`. They double, until the poll comes as soon."""
@@ -81,7 +81,8 @@ class Listener:
     def _listen(self) -> None:
         look_in: float | None = None
         rested_at = 0.0
-        while not self._is_closed.wait(max(0.0, rested_at - time.monotonic())):
+        # At most one pause, also where freezegun has stopped the time.
+        while not self._is_closed.wait(min(PAUSE, max(0.0, rested_at - time.monotonic()))):
             hints = self._receiver.receive(look_in)
             if Hint.WILL_COMMIT in hints:
                 look_in, hints = FIRST_LOOK, hints - {Hint.WILL_COMMIT} | {Hint.COMMITTED}

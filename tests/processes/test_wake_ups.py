@@ -328,7 +328,7 @@ def test_a_stream_of_hints_is_passed_on_with_pauses(name, monkeypatch):
         for hints in range(1, channels.BURST + 3):
             sender.send(name, Hint.COMMITTED)
             assert rests.get(timeout=DEADLINE) == pytest.approx(
-                max(0, hints - channels.BURST) * channels.PAUSE, abs=1e-6
+                channels.PAUSE if hints > channels.BURST else 0, abs=1e-6
             )
 
 
