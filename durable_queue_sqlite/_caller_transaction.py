@@ -14,6 +14,7 @@ from typing import Generic, TypeAlias, TypeVar
 import aiosqlite
 
 from durable_queue.errors import StorageError
+from durable_queue_sqlite import _sqlalchemy
 from durable_queue_sqlite._connection import run_in_thread
 from durable_queue_sqlite._errors import error_for, kind_of
 from durable_queue_sqlite._file.consumer_lock import ConsumerLock
@@ -22,8 +23,9 @@ from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.schema import find_tables
 
-AnyConnection: TypeAlias = sqlite3.Connection | aiosqlite.Connection
-ConnectionT_co = TypeVar("ConnectionT_co", bound=AnyConnection, covariant=True)
+SyncConnection: TypeAlias = sqlite3.Connection | _sqlalchemy.SyncAlchemy
+AsyncConnection: TypeAlias = aiosqlite.Connection | _sqlalchemy.AsyncAlchemy
+ConnectionT_co = TypeVar("ConnectionT_co", bound=SyncConnection | AsyncConnection, covariant=True)
 _Result = TypeVar("_Result")
 
 
@@ -31,7 +33,7 @@ class CallerTransaction(Generic[ConnectionT_co]):
     """Runs work on a connection that the application owns.
 
     Args:
-        connection: the application's.
+        connection: the application's, or a session or connection of SQLAlchemy.
         path: the resolved path of the required file; None accepts the file of any queue.
 
     Raises:
@@ -39,9 +41,13 @@ class CallerTransaction(Generic[ConnectionT_co]):
     """
 
     def __init__(self, connection: ConnectionT_co, path: str | None = None) -> None:
-        if not isinstance(connection, AnyConnection):
+        if not (
+            isinstance(connection, sqlite3.Connection | aiosqlite.Connection)
+            or _sqlalchemy.is_supported(connection)
+        ):
             raise TypeError(
-                f"connection must be a sqlite3.Connection or an aiosqlite.Connection, not {type(connection).__name__}"
+                "connection must be a sqlite3.Connection, an aiosqlite.Connection, or a session or connection of "
+                f"SQLAlchemy, not {type(connection).__name__}"
             )
         self._connection = connection
         self._path = path
@@ -54,15 +60,17 @@ class CallerTransaction(Generic[ConnectionT_co]):
             work: the function; it runs with the write lock held.
 
         Returns:
-            What the function returns; for an aiosqlite connection, an awaitable of it.
+            What the function returns; for an asynchronous connection, an awaitable of it.
 
         Raises:
             StorageError: the connection is not to a queue's file, no transaction is open, or the database has refused.
         """
-        connection: AnyConnection = self._connection
+        connection: object = self._connection
         if isinstance(connection, sqlite3.Connection):
             return self._run_here(connection, name, work)
-        return self._run_in_thread(connection, name, work)
+        if isinstance(connection, aiosqlite.Connection):
+            return self._run_in_thread(connection, name, work)
+        return _sqlalchemy.run_in_transaction(connection, lambda inner: self._run_here(inner, name, work))
 
     async def _run_in_thread(
         self, connection: aiosqlite.Connection, name: str, work: Callable[[Session], _Result]
@@ -115,7 +123,7 @@ class _CallerSession(Session):
         if not self.database.in_transaction:
             raise StorageError(
                 f"{self.path}: no transaction is open, and the connection commits each statement by itself; "
-                "execute BEGIN IMMEDIATE first, and COMMIT at the end"
+                "execute BEGIN IMMEDIATE first, and COMMIT at the end; in SQLAlchemy, do not use AUTOCOMMIT"
             )
         self._database = find_tables(self.database, self.path)
         if self.fetch(sql.COUNT_SHADOWS)[0][0]:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Awaitable
 from functools import partial
 from typing import Any, Generic, overload
 
-import aiosqlite
 import cattrs
 
 from durable_queue import QueueClock, SystemQueueClock, TaskContext, TaskNotFoundError
@@ -15,7 +13,12 @@ from durable_queue.clock import Duration, as_timedelta
 from durable_queue.effects import RunningStep, note_marker, second_marker, step_of, usual_converter
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import to_micros
-from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
+from durable_queue_sqlite._caller_transaction import (
+    AsyncConnection,
+    CallerTransaction,
+    ConnectionT_co,
+    SyncConnection,
+)
 from durable_queue_sqlite._operations import reading, step_rows
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
@@ -33,8 +36,9 @@ class SqliteEffects(Generic[ConnectionT_co]):
             return SqliteEffects(db).done(context, result=receipt)
 
     Args:
-        connection: the application's, a `sqlite3.Connection` or an `aiosqlite.Connection`. With the latter the methods
-            are awaited. Its transaction and its settings are left alone.
+        connection: the application's: a `sqlite3.Connection`, or SQLAlchemy's `Session`, `scoped_session` or
+            `Connection`. With an `aiosqlite.Connection`, `AsyncSession`, `async_scoped_session` or `AsyncConnection`
+            the methods are awaited. Its transaction and its settings are left alone.
         clock: the queue's clock; the computer's by default.
         converter: the queue's converter, if it was given one.
 
@@ -54,10 +58,10 @@ class SqliteEffects(Generic[ConnectionT_co]):
         self._converter = converter or usual_converter()
 
     @overload
-    def done(self: SqliteEffects[sqlite3.Connection], context: TaskContext, result: Any = None) -> Any: ...
+    def done(self: SqliteEffects[SyncConnection], context: TaskContext, result: Any = None) -> Any: ...
     @overload
     def done(
-        self: SqliteEffects[aiosqlite.Connection], context: TaskContext, result: Any = None
+        self: SqliteEffects[AsyncConnection], context: TaskContext, result: Any = None
     ) -> Awaitable[Any]: ...
     def done(self, context: TaskContext, result: Any = None) -> Any:
         """Mark the effect of a running task as done, in the transaction that is open.
@@ -103,9 +107,9 @@ class SqliteEffects(Generic[ConnectionT_co]):
         return self._transaction.run("done", mark if step is None else partial(mark_step, step))
 
     @overload
-    def purge(self: SqliteEffects[sqlite3.Connection], *, older_than: Duration) -> int: ...
+    def purge(self: SqliteEffects[SyncConnection], *, older_than: Duration) -> int: ...
     @overload
-    def purge(self: SqliteEffects[aiosqlite.Connection], *, older_than: Duration) -> Awaitable[int]: ...
+    def purge(self: SqliteEffects[AsyncConnection], *, older_than: Duration) -> Awaitable[int]: ...
     def purge(self, *, older_than: Duration) -> Any:
         """Delete old markers, in the transaction that is open; nothing else ever deletes one.
 

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Awaitable, Collection, Iterable
 from typing import Any, Generic, TypeVar, Unpack, overload
-
-import aiosqlite
 
 from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
 from durable_queue.calls import Call, TaskId
@@ -21,7 +18,12 @@ from durable_queue.submission import (
     Submitter,
     TransactionReader,
 )
-from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
+from durable_queue_sqlite._caller_transaction import (
+    AsyncConnection,
+    CallerTransaction,
+    ConnectionT_co,
+    SyncConnection,
+)
 from durable_queue_sqlite._file.opening import identity
 from durable_queue_sqlite._operations import reading, step_rows, writing
 from durable_queue_sqlite._session import Session
@@ -43,8 +45,9 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
     there once the application commits, and a running queue starts it within a second of that.
 
     Args:
-        connection: the application's, a `sqlite3.Connection` or an `aiosqlite.Connection`. With the latter the methods
-            are awaited. Its transaction and its settings are left alone.
+        connection: the application's: a `sqlite3.Connection`, or SQLAlchemy's `Session`, `scoped_session` or
+            `Connection`. With an `aiosqlite.Connection`, `AsyncSession`, `async_scoped_session` or `AsyncConnection`
+            the methods are awaited. Its transaction and its settings are left alone.
         queue: whose types, clock and ids are used. It may be one that is never started, over a storage that is never
             opened, so that one function registers the types for every program. Without one, use `register`.
 
@@ -77,19 +80,19 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 
     @overload
     def enqueue(
-        self: SqliteEnqueuer[sqlite3.Connection], task: Call[_T], **options: Unpack[EnqueueOptions]
+        self: SqliteEnqueuer[SyncConnection], task: Call[_T], **options: Unpack[EnqueueOptions]
     ) -> TaskId[_T]: ...
     @overload
     def enqueue(
-        self: SqliteEnqueuer[aiosqlite.Connection], task: Call[_T], **options: Unpack[EnqueueOptions]
+        self: SqliteEnqueuer[AsyncConnection], task: Call[_T], **options: Unpack[EnqueueOptions]
     ) -> Awaitable[TaskId[_T]]: ...
     @overload
     def enqueue(
-        self: SqliteEnqueuer[sqlite3.Connection], task: Task, **options: Unpack[EnqueueOptions]
+        self: SqliteEnqueuer[SyncConnection], task: Task, **options: Unpack[EnqueueOptions]
     ) -> str: ...
     @overload
     def enqueue(
-        self: SqliteEnqueuer[aiosqlite.Connection], task: Task, **options: Unpack[EnqueueOptions]
+        self: SqliteEnqueuer[AsyncConnection], task: Task, **options: Unpack[EnqueueOptions]
     ) -> Awaitable[str]: ...
     def enqueue(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> Any:
         """Store a task in the transaction that is open; see `DurableQueue.enqueue`.
@@ -103,13 +106,13 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 
     @overload
     def enqueue_all(
-        self: SqliteEnqueuer[sqlite3.Connection],
+        self: SqliteEnqueuer[SyncConnection],
         tasks: Iterable[Task | Call[Any]],
         **options: Unpack[SharedOptions],
     ) -> list[str]: ...
     @overload
     def enqueue_all(
-        self: SqliteEnqueuer[aiosqlite.Connection],
+        self: SqliteEnqueuer[AsyncConnection],
         tasks: Iterable[Task | Call[Any]],
         **options: Unpack[SharedOptions],
     ) -> Awaitable[list[str]]: ...
@@ -119,13 +122,13 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 
     @overload
     def enqueue_chain(
-        self: SqliteEnqueuer[sqlite3.Connection],
+        self: SqliteEnqueuer[SyncConnection],
         tasks: Iterable[Task | Call[Any]],
         **options: Unpack[SharedOptions],
     ) -> list[str]: ...
     @overload
     def enqueue_chain(
-        self: SqliteEnqueuer[aiosqlite.Connection],
+        self: SqliteEnqueuer[AsyncConnection],
         tasks: Iterable[Task | Call[Any]],
         **options: Unpack[SharedOptions],
     ) -> Awaitable[list[str]]: ...
@@ -135,7 +138,7 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
 
     @overload
     def enqueue_graph(
-        self: SqliteEnqueuer[sqlite3.Connection],
+        self: SqliteEnqueuer[SyncConnection],
         graph: TaskGraph,
         *,
         key: str | None = None,
@@ -143,7 +146,7 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
     ) -> dict[str, str]: ...
     @overload
     def enqueue_graph(
-        self: SqliteEnqueuer[aiosqlite.Connection],
+        self: SqliteEnqueuer[AsyncConnection],
         graph: TaskGraph,
         *,
         key: str | None = None,

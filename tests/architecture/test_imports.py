@@ -33,7 +33,7 @@ def asks_datetime(node):
     ("statement", "absent"),
     [
         ("import durable_queue", ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis", "freezegun"]),
-        ("import durable_queue_sqlite", ["cronsim", "zoneinfo", "filelock"]),
+        ("import durable_queue_sqlite", ["cronsim", "zoneinfo", "filelock", "sqlalchemy"]),
         (
             "import durable_queue_sqlite",
             ["durable_queue._engine.attempts.steps", "multiprocessing", "distributed", "starlette"],

@@ -10,6 +10,9 @@ from typing import Any, assert_type
 import aiosqlite
 import attrs
 import pydantic
+import sqlalchemy
+from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
+from sqlalchemy.orm import Session, scoped_session
 
 from durable_queue import (
     AdaptiveConcurrency,
@@ -34,7 +37,7 @@ from durable_queue import (
     testing,
 )
 from durable_queue.clock import TimerHandle
-from durable_queue_sqlite import SqliteEnqueuer
+from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer
 
 
 @dataclass
@@ -148,6 +151,21 @@ async def in_a_transaction(plain: sqlite3.Connection, awaited: aiosqlite.Connect
     assert_type(await SqliteEnqueuer(awaited).enqueue(Resize(1)), str)
     SqliteEnqueuer(plain).enqueue(5)  # error
     await SqliteEnqueuer(awaited).enqueue(5)  # error
+
+
+async def in_a_session(
+    plain: Session | scoped_session[Session] | sqlalchemy.Connection,
+    awaited: AsyncSession | async_scoped_session[AsyncSession] | AsyncConnection,
+    session: Session,
+    engine: sqlalchemy.Engine,
+) -> None:
+    assert_type(SqliteEnqueuer(session), SqliteEnqueuer[Session])
+    assert_type(SqliteEnqueuer(plain).enqueue(Mail("ada")), str)
+    assert_type(await SqliteEnqueuer(awaited).enqueue(crawl.bind("a")), TaskId[int])
+    assert_type(SqliteEffects(plain).purge(older_than=5), int)
+    assert_type(await SqliteEffects(awaited).purge(older_than=5), int)
+    await SqliteEnqueuer(session).enqueue(Mail("ada"))  # error
+    SqliteEnqueuer(engine)  # error
 
 
 class Page(pydantic.BaseModel):
