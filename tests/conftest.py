@@ -8,7 +8,15 @@ import pytest
 
 INTEGRATION_FOLDERS = {
     Path(__file__).with_name(name)
-    for name in ("cluster", "dashboard", "desktop", "pydantic_models", "type_checks", "web_frameworks")
+    for name in (
+        "cluster",
+        "dashboard",
+        "desktop",
+        "pydantic_models",
+        "sqlalchemy_sessions",
+        "type_checks",
+        "web_frameworks",
+    )
 }
 """All their tests have the marker `integration`, and their modules may import what the extra `test` lacks."""
 

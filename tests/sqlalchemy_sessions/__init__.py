@@ -1,0 +1,1 @@
+"""Tasks and markers in the transactions of SQLAlchemy."""
