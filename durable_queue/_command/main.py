@@ -15,7 +15,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         arguments: the arguments after the program's name; `sys.argv` by default.
 
     Returns:
-        The exit status; see ``docs/reference/command.md`` and ``docs/reference/operator-commands.md``.
+        The exit status; see ``command.md``, ``work.md`` and ``operator-commands.md`` in ``docs/reference``.
     """
     parser = Parser()
     options = parser.parse(sys.argv[1:] if arguments is None else arguments)
@@ -25,6 +25,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         modes = {"plan": options.plan, "retry": options.retry, "again": options.again}
         return run_file(options.file, options.db, options.slots, jobs=tuple(options.jobs), **modes)
+    if options.command == "work":
+        from durable_queue._command.work.service import work
+
+        return work(options.target, grace=options.grace, log_level=options.log_level)
     if options.command == "web":
         from durable_queue._command.operate.web import serve
 

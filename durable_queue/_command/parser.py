@@ -19,7 +19,8 @@ _ENDED = ("completed", "failed", "cancelled")
 _STATUSES = ("pending", "waiting", "running", "retrying", "held", *_ENDED)
 
 _DESCRIPTION = """\
-Inspect and manage a task queue in a SQLite file, or run shell jobs that survive any interruption.
+Inspect and manage a task queue in a SQLite file, run an application's queue, or run shell jobs that \
+survive any interruption.
 
 A task does not run, or has failed? This prints the cause and the command that fixes it:
 
@@ -46,6 +47,14 @@ A jobs file:
 
 Exit status: 0 every job completed; 1 a job failed or was cancelled; 2 nothing was run, because of the usage, \
 the file or the database; 128 plus the signal's number (130, 143) when stopped."""
+
+_WORK_EPILOG = """\
+For the variable or function 'queue' in shop/tasks.py, below the current folder:
+
+  durable-queue work shop.tasks:queue --grace 8s
+
+Exit status: 0 stopped by a signal; 1 the queue has stopped for another reason; 2 it could not start; \
+3 another process works on the file."""
 
 _ASK = "ask the running program for live figures, even with a SQLite that is unsafe for two writers"
 _TASK = "a task's name, its id, the end of its id, or its key (KEY or TYPE:KEY)"
@@ -75,6 +84,7 @@ class Parser:
         self._paths: list[Any] = []
         self._add_reading()
         self._add_changing()
+        self._add_work()
         self._add_run()
         self._add_others()
 
@@ -249,6 +259,32 @@ class Parser:
         add("--compact", action="store_true", help="shrink the file afterwards")
         add("-n", "--dry-run", action="store_true", help="only show what would change")
 
+    def _add_work(self) -> None:
+        add = self._add(
+            "work",
+            "run an application's queue until a signal",
+            "Ctrl+C or SIGTERM lets running tasks end; a second signal requeues them.",
+            _WORK_EPILOG,
+        ).add_argument
+        add(
+            "target",
+            metavar="MODULE:NAME",
+            help="a DurableQueue or BlockingQueue, or a function that returns one",
+        )
+        add(
+            "--grace",
+            metavar="TIME",
+            type=_grace,
+            help="how long running tasks may take after a signal (default: the queue's stop_grace, or no limit)",
+        )
+        add(
+            "--log-level",
+            metavar="LEVEL",
+            type=str.upper,
+            choices=("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"),
+            help="debug, info (default), warning, error or critical",
+        )
+
     def _add_run(self) -> None:
         run = self._add(
             "run",
@@ -336,6 +372,11 @@ def _name(text: str) -> str:
 
 def _status(text: str) -> str:
     return "retrying" if text == "retryScheduled" else text
+
+
+def _grace(text: str) -> timedelta:
+    # Seconds need no unit, as in `stop_grace` and in the settings of supervisors.
+    return _duration(f"{text}s" if text.replace(".", "", 1).isdecimal() and text != "0" else text)
 
 
 def _duration(text: str) -> timedelta:

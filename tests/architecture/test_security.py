@@ -26,6 +26,8 @@ PICKLES_CALLS = {
 }
 """For `run_in`: they unpickle only what the program's own processes or cluster send, never anything stored."""
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}
+IMPORTS_BY_NAME = ["durable_queue._command.work.loading: __import__"]
+"""For the command `work`: the name is its argument, never anything stored."""
 
 
 def test_no_data_can_become_code():
@@ -43,7 +45,7 @@ def test_no_data_can_become_code():
                 names.add(ast.unparse(node))
         found += [f"{module}: {name}" for name in sorted(names)]
 
-    assert found == []
+    assert found == IMPORTS_BY_NAME
 
 
 def test_statements_are_made_of_literals_constants_and_integers():

@@ -161,7 +161,7 @@ def test_the_example_in_the_help_is_a_jobs_file(cli):
 
 def test_the_reference_has_every_option(cli):
     page = (ROOT / "docs/reference/operator-commands.md").read_text("utf-8")
-    commands = set(re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)) - {"run", "web"}
+    commands = set(re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)) - {"run", "web", "work"}
     assert "why" in commands
     for command in commands:
         [usage] = re.findall(rf"^durable-queue {command} .*", page, re.MULTILINE)

@@ -1,0 +1,146 @@
+"""Run an application's queue until a signal, and turn its end into an exit status."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import traceback
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack
+from datetime import timedelta
+
+from durable_queue import (
+    BlockingQueue,
+    DurableQueue,
+    DurableQueueError,
+    QueueClosedError,
+    QueueInUseError,
+    QueueStorageFailure,
+    RunState,
+    stop_on_signals,
+)
+from durable_queue._command.operate.output import warn
+from durable_queue._command.work import log
+from durable_queue._command.work.loading import ApplicationError, TargetError, load, resolve
+from durable_queue._command.work.log import logger
+from durable_queue._display import describe_duration
+from durable_queue._engine.faults import is_locked
+from durable_queue.signals import BlockingStopping, Stopping
+
+_BUFFER = 100_000
+"""How many events may wait for the log; one transaction can end a whole graph."""
+
+
+def work(target: str, *, grace: timedelta | None, log_level: str | None) -> int:
+    """Run the queue that MODULE:NAME leads to, and return the exit status."""
+    service = _Service(target, grace, log_level)
+    try:
+        with ExitStack() as stack:
+            return asyncio.run(service.run(load(target, stack)))
+    except KeyboardInterrupt:
+        return 130
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - it is printed
+        return service.report(error)
+
+
+class _Service:
+    def __init__(self, target: str, grace: timedelta | None, log_level: str | None) -> None:
+        self._target = target
+        self._grace = grace
+        self._log_level = log_level
+        self._has_started = False
+
+    async def run(self, made: object) -> int:
+        """Run the queue that `load` has returned or promised."""
+        async with AsyncExitStack() as stack:
+            queue = await resolve(self._target, made, stack)
+            # Only now: a handler of ours would disable the `basicConfig` of the module or the factory.
+            log.configure(self._log_level)
+            if self._grace is None:
+                inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
+                self._grace = inner._stop_grace  # noqa: SLF001
+            try:
+                await (self._run_blocking(queue) if isinstance(queue, BlockingQueue) else self._run(queue))
+            except Exception as error:  # noqa: BLE001 - not raised at a factory's `yield`, which would skip the rest
+                return self.report(error)
+            logger.info("%s has stopped", self._target)
+            return 0
+
+    def report(self, error: BaseException) -> int:
+        """Print why the queue does not run, and return the exit status."""
+        cause = error.__cause__ if isinstance(error, ApplicationError) and error.__cause__ else error
+        is_in_use = isinstance(cause, QueueInUseError) or (isinstance(cause, Exception) and is_locked(cause))
+        summary = f"{self._target} {'has stopped' if self._has_started else 'could not start'}"
+        if isinstance(error, TargetError):
+            warn(*error.args)
+        elif is_in_use or isinstance(error, DurableQueueError):
+            warn(f"{summary}: {cause}", *getattr(cause, "__notes__", ()))
+        elif isinstance(error, SystemExit):
+            warn(f"{summary}: a handler has raised SystemExit")
+        else:
+            _print_traceback(cause)
+            warn(summary if cause is error else str(error))
+        return 1 if self._has_started else 3 if is_in_use else 2
+
+    async def _run(self, queue: DurableQueue) -> None:
+        storage = queue._storage  # noqa: SLF001
+        async with AsyncExitStack() as stack:
+            if isinstance(storage, AbstractAsyncContextManager):
+                await stack.enter_async_context(storage)
+            else:
+                stack.push_async_callback(storage.close)
+            stack.push_async_callback(queue.close, grace=self._grace)
+            async with stop_on_signals(queue, grace=self._grace) as stopping:
+                await self._consume(queue, stopping)
+
+    async def _run_blocking(self, queue: BlockingQueue) -> None:
+        try:
+            with stop_on_signals(queue, grace=self._grace) as stopping:
+                consuming = asyncio.wrap_future(queue.begin(self._consume(queue.asynchronous, stopping)))
+                while not consuming.done():
+                    # A signal that another thread receives does not wake this loop.
+                    await asyncio.wait([consuming], timeout=1)
+                consuming.result()
+        finally:
+            queue.close(grace=self._grace)
+
+    async def _consume(self, queue: DurableQueue, stopping: Stopping | BlockingStopping) -> None:
+        """In the queue's loop: start it, and log its events. Returns after a signal, and raises at any other end."""
+        stop = asyncio.create_task(self._log_stop(queue, stopping))
+        try:
+            with queue.subscribe(*log.LOGGED, QueueStorageFailure, buffer=_BUFFER) as events:
+                # A factory may have started it.
+                if queue.run_state is RunState.IDLE:
+                    await queue.start()
+                self._has_started = True
+                state = "stands by" if queue.run_state is RunState.STANDBY else f"is {queue.run_state.value}"
+                logger.info("%s %s (process %d)", self._target, state, os.getpid())
+                async for event in events:
+                    if isinstance(event, QueueStorageFailure) and event.is_final:
+                        raise event.error
+                    log.log_event(event)
+            raise QueueClosedError("the application has closed the queue")
+        except DurableQueueError:
+            # A signal closes the queue, and makes a start give up.
+            if stopping.received is None:
+                raise
+            await stop
+        finally:
+            stop.cancel()
+
+    async def _log_stop(self, queue: DurableQueue, stopping: Stopping | BlockingStopping) -> None:
+        received = await stopping._wait(None)  # noqa: SLF001 - the public form of a BlockingStopping blocks
+        limit = "" if self._grace is None else f" for up to {describe_duration(self._grace)}"
+        logger.info("%s: waiting%s for running tasks; a second signal ends the wait", received.name, limit)
+        # Joins the stop of the signal. No event tells of the tasks that it interrupts.
+        for task_id in await queue.stop(grace=self._grace):
+            logger.warning(
+                "task %r is interrupted by the stop", task_id, extra={"task_id": task_id, "task_type": None}
+            )
+
+
+def _print_traceback(error: BaseException) -> None:
+    """Print an error from the first frame that is not this command's."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_frame.f_globals.get("__name__") in (__name__, load.__module__):
+        trace = trace.tb_next
+    traceback.print_exception(type(error), error, trace)
