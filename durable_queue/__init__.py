@@ -6,6 +6,7 @@ Importing this package loads neither aiosqlite nor pytest.
 """
 
 from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.attempts.middleware import Middleware
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._util.exports import set_module
 from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad
@@ -113,6 +114,7 @@ __all__ = [
     "HandOffExpiredError",
     "ManualGate",
     "MemoryQueueStorage",
+    "Middleware",
     "Outage",
     "PayloadError",
     "PollingGate",

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, TypedDict
 
+from durable_queue._util import json_text
 from durable_queue._util.checks import (
     AUTOMATIC,
     check_delay,
@@ -18,8 +19,10 @@ from durable_queue._util.checks import (
     check_option_names,
     storable,
 )
+from durable_queue._util.json_text import JsonText
 from durable_queue.clock import Duration, check_instant, later
 from durable_queue.errors import (
+    PayloadError,
     TaskNotFoundError,
 )
 from durable_queue.retry import RetryPolicy
@@ -29,6 +32,9 @@ PRIORITY_BOUND = 2**31
 
 LABEL_LIMIT = 200
 """How many characters of a task's `name` are kept."""
+
+METADATA_LIMIT = 8 * 1024
+"""The most metadata of a task, in bytes of JSON."""
 
 
 class _CommonOptions(TypedDict, total=False):
@@ -41,6 +47,7 @@ class _CommonOptions(TypedDict, total=False):
     delay: Duration | None
     expires_at: datetime | None
     expires_in: Duration | None
+    metadata: Mapping[str, str] | None
 
 
 class SharedOptions(_CommonOptions, total=False):
@@ -83,12 +90,15 @@ def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         "name": label(options.get("name")),
         "next_attempt_at": _instant(options, "run_at", "delay", now, past_is_none=True),
         "expires_at": _instant(options, "expires_at", "expires_in", now, past_is_none=False),
+        "metadata_text": _metadata_text(options.get("metadata")),
     }
 
 
 def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: bool = False) -> dict[str, Any]:
     """Return a copy of the options, checked by name against a TypedDict."""
     check_option_names(options, allowed)
+    if options.get("metadata") is not None:
+        options = {**options, "metadata": check_metadata(options["metadata"], "metadata")}
     if "depends_on" not in options:
         return dict(options)
     if isinstance(options["depends_on"], str) or not isinstance(options["depends_on"], Iterable):
@@ -102,7 +112,7 @@ def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: boo
 
 
 def merged_options(first: Mapping[str, Any], then: Mapping[str, Any]) -> dict[str, Any]:
-    """Return known options with later ones on top. None replaces nothing, and dependencies add up."""
+    """Return known options with later ones on top. None replaces nothing; dependencies and metadata add up."""
     merged = dict(first)
     given = {name: value for name, value in then.items() if value is not None}
     for pair in ("run_at", "delay"), ("expires_at", "expires_in"):
@@ -110,7 +120,40 @@ def merged_options(first: Mapping[str, Any], then: Mapping[str, Any]) -> dict[st
             merged |= dict.fromkeys(pair)
     if "depends_on" in first and "depends_on" in given:
         given["depends_on"] = tuple(dict.fromkeys([*first["depends_on"], *given["depends_on"]]))
+    if first.get("metadata") and "metadata" in given:
+        given["metadata"] = first["metadata"] | given["metadata"]
     return merged | given
+
+
+def check_metadata(metadata: object, name: str) -> dict[str, str]:
+    """Return a copy of some metadata; TypeError unless it maps strings to strings."""
+    if not isinstance(metadata, Mapping):
+        raise TypeError(f"{name} must be a dict of strings, not {type(metadata).__name__}")
+    for key, value in metadata.items():
+        if not isinstance(key, str):
+            raise TypeError(f"the keys of {name} must be strings, not {type(key).__name__}")
+        if not isinstance(value, str):
+            raise TypeError(
+                f"the values of {name} must be strings, but that of {key!r} is {type(value).__name__}; "
+                "convert it, or leave the key out"
+            )
+    # A subclass, such as a StrEnum, would not come back.
+    return {str.__str__(key): str.__str__(value) for key, value in metadata.items()}
+
+
+def _metadata_text(metadata: dict[str, str] | None) -> JsonText | None:
+    if not metadata:
+        return None
+    try:
+        text = json_text.encode(metadata)
+    except PayloadError as error:
+        raise ValueError(f"the metadata cannot be stored: {error}") from None
+    if (size := len(text.encode())) > METADATA_LIMIT:
+        raise ValueError(
+            f"the metadata takes {size} bytes of JSON, more than the limit of {METADATA_LIMIT}; "
+            "pass large values as arguments"
+        )
+    return text
 
 
 def label(name: str | None) -> str | None:

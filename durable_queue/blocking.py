@@ -92,6 +92,20 @@ def _waiting_form(
     return cast("Callable[..., T]", waiting)
 
 
+def _enqueueing_form(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingQueue, P], T]:
+    """Return the blocking form of a method whose `capture` has to run in the caller's thread (S25.6)."""
+
+    @wraps(_blocking_form(method))
+    def enqueueing(self: BlockingQueue, *args: Any, **options: Any) -> Any:
+        queue = self.asynchronous
+        call = partial(self._open().call, lambda: method(queue, *args, **options))
+        return queue._hooks.capture_here(call)  # noqa: SLF001 - one package
+
+    return cast("Callable[..., T]", enqueueing)
+
+
 def _constructor(
     method: Callable[Concatenate[Any, P], None],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[BlockingQueue, P], None]]:
@@ -305,8 +319,8 @@ class BlockingQueue:
     delete = _blocking_form(DurableQueue.delete)
     dependents = _blocking_form(DurableQueue.dependents)
     drain = _waiting_form(DurableQueue.drain)
-    enqueue_chain = _blocking_form(DurableQueue.enqueue_chain)
-    enqueue_graph = _blocking_form(DurableQueue.enqueue_graph)
+    enqueue_chain = _enqueueing_form(DurableQueue.enqueue_chain)
+    enqueue_graph = _enqueueing_form(DurableQueue.enqueue_graph)
     explain = _blocking_form(DurableQueue.explain)
     explain_group = _blocking_form(DurableQueue.explain_group)
     fail_hand_off = _blocking_form(DurableQueue.fail_hand_off)
@@ -363,8 +377,8 @@ class BlockingQueue:
             """See `DurableQueue.result`."""
 
     else:
-        enqueue = _blocking_form(DurableQueue.enqueue)
-        enqueue_all = _blocking_form(DurableQueue.enqueue_all)
+        enqueue = _enqueueing_form(DurableQueue.enqueue)
+        enqueue_all = _enqueueing_form(DurableQueue.enqueue_all)
         result = _waiting_form(DurableQueue.result, MIN_READ_SECONDS)
 
     def __enter__(self) -> Self:

@@ -35,6 +35,8 @@ class Capability(Flag):
     CHILDREN = auto()
     """It keeps `key`, `parent_id`, `tolerated`, `children` and `cancelled_with_parent`, so handlers may return outputs
     and spawn tasks, and calls may have `output_or`. Needs `ATOMIC`."""
+    METADATA = auto()
+    """It keeps `metadata`. Without it, a task that has any is refused."""
 
 
 class Request(NamedTuple):

@@ -17,6 +17,7 @@ from datetime import timedelta
 from typing import Any
 
 from durable_queue._engine.attempts.local import LocalBackend
+from durable_queue._engine.attempts.middleware import name_of
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
 from durable_queue._engine.registry import TaskType
 from durable_queue._runners.dask.call import pack, sendable
@@ -57,17 +58,18 @@ class DaskRunner(Runner):
         return f"DaskRunner({self._options['address']!r})"
 
     def check(self, host: RunnerHost, task_type: TaskType) -> None:
-        """Accept a type; TypeError if its handler cannot be pickled, ValueError if this serves another queue."""
-        handler = task_type.handler
-        try:
-            # Under `@queue.handler` it would be copied with its globals, although workers will import it by name.
-            if not is_being_defined(handler) or handler.__module__ == "__main__":
-                pack(sendable(handler))
-        except Exception as error:
-            raise TypeError(
-                f"the handler of {task_type.name!r} cannot be pickled for the cluster; "
-                "make connections and locks inside it"
-            ) from error
+        """Accept a type; TypeError if its code cannot be pickled, ValueError if this serves another queue."""
+        parts = {f"middleware {name_of(one)}": one for one in host.hooks.middleware}
+        for what, function in {"handler": task_type.handler, **parts}.items():
+            try:
+                # Under `@queue.handler` it would be copied with its globals, although workers will import it by name.
+                if not is_being_defined(function) or function.__module__ == "__main__":
+                    pack(sendable(function))
+            except Exception as error:
+                raise TypeError(
+                    f"the {what} of {task_type.name!r} cannot be pickled for the cluster; "
+                    "make connections and locks inside it"
+                ) from error
         if self._link is None or self._link.host.is_closed:
             name = f"dask {self._options['address']} ({secrets.token_hex(3)})"
             self._link = Link(host, name, self._options, self._lost_after, self)

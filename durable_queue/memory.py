@@ -96,6 +96,7 @@ class MemoryQueueStorage(QueueStorage):
         | Capability.MARKERS
         | Capability.STEPS
         | Capability.CHILDREN
+        | Capability.METADATA
     )
 
     def __init__(self) -> None:

@@ -20,6 +20,7 @@ from durable_queue._core.operations import purgeable
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.attempts.local import calling_task
+from durable_queue._engine.attempts.middleware import Middleware, check_synchronous, checked_middleware
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.calls import operations
 from durable_queue._engine.calls.dispatch import Dispatcher
@@ -42,6 +43,7 @@ from durable_queue._engine.calls.register import (
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.drafting import Drafter, Node
 from durable_queue._engine.faults import Faults
+from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.lifecycle import Lifecycle
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
@@ -140,6 +142,11 @@ class DurableQueue:
             `register` does not set the option.
         standby: whether `start` makes this queue a standby where another one consumes the storage, instead of raising.
             It takes over within two seconds after that one has gone.
+        middleware: functions that take a `TaskContext` and return a context manager, which is entered around the
+            handler, wherever that runs; the first is outermost. It sees the handler's exception and cannot suppress
+            it; its own fails the attempt. An asynchronous one serves only coroutine handlers.
+        capture: called by `enqueue` and its siblings in the caller's context; returns metadata for their tasks, or
+            None.
 
     Raises:
         TypeError: an argument has the wrong type.
@@ -164,12 +171,15 @@ class DurableQueue:
         failure_history: int = 0,
         rerun_interrupted: bool = False,
         standby: bool = False,
+        middleware: Iterable[Middleware] = (),
+        capture: Callable[[], Mapping[str, str] | None] | None = None,
     ) -> None:
         check_storage(storage)
         check_kind(clock, QueueClock, "clock", "a QueueClock")
         check_kind(converter, cattrs.BaseConverter, "converter", "a cattrs converter")
         check_function(random_fraction, "random_fraction")
         check_function(id_generator, "id_generator")
+        check_plain(capture, "capture")
         if not isinstance(max_concurrent_tasks, AdaptiveConcurrency):
             check_count(max_concurrent_tasks, "max_concurrent_tasks", at_least=1, at_most=MAX_SLOTS)
         if max_interruptions is not None:
@@ -190,9 +200,10 @@ class DurableQueue:
             on_unknown_type=on_unknown_type,
             rerun_interrupted=rerun_interrupted,
         )
-        self._drafter = Drafter(registry, clock, id_generator)
+        self._hooks = hooks = Hooks(checked_middleware(middleware), capture)
+        self._drafter = Drafter(registry, clock, id_generator, hooks)
         self._notifier = notifier = Notifier(clock)
-        faults = Faults(clock, storage_retry_delay, notifier.emit)
+        faults = Faults(clock, storage_retry_delay, notifier.emit, hooks)
         self._worker = worker = Worker(
             storage,
             clock,
@@ -434,7 +445,7 @@ class DurableQueue:
 
         Args:
             task: a call of a registered function, or an instance of a registered class. The calls whose outputs it
-                takes are stored with it, and have its group and priority unless they set their own.
+                takes are stored with it, and have its group, priority and metadata under their own.
             options: they go before those of the call. Any of
 
                 * ``key``: while a task of this type and key is stored, in any status, its id is returned and nothing
@@ -453,6 +464,8 @@ class DurableQueue:
                 * ``run_at`` or ``delay``: the earliest start, as an aware datetime or from now; a delay is
                   at most 365 days.
                 * ``expires_at`` or ``expires_in``: when to cancel it if it has not started.
+                * ``metadata``: strings by name, for the handler and the middleware; with what `capture` returns, at
+                  most 8 kB of JSON.
 
         Returns:
             The task's id, once it is durably stored; that of the task that holds the key if there is one.
@@ -460,7 +473,7 @@ class DurableQueue:
         Raises:
             UnknownTaskTypeError: the function or class is not registered.
             PayloadError: the task cannot be stored as JSON and come back equal.
-            NotImplementedError: it has an `output_or`, and the storage lacks `Capability.CHILDREN`.
+            NotImplementedError: the storage lacks the `Capability` for its `output_or` or its metadata.
             TaskNotFoundError: a dependency is not stored.
             TaskAlreadyExistsError: the queue's `id_generator` gave an id that is taken.
             TypeError: an option is unknown or has the wrong type.
@@ -1375,6 +1388,8 @@ class DurableQueue:
 
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
         runner = None if task_type.handler is None else self._runner_for(run_in)
+        if task_type.is_plain:
+            check_synchronous(self._hooks.middleware, task_type.name)
         if runner is not None:
             if not task_type.is_plain:
                 raise TypeError(

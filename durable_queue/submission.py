@@ -82,7 +82,8 @@ class Submission(Generic[T]):
     ) -> None:
         self._now = drafter.clock.now()
         self._nodes = nodes
-        self._drafts = list(Drafting(drafter, nodes, self._now))
+        with drafter.enqueueing(nodes) as call:
+            self._drafts = list(Drafting(drafter, nodes, self._now, call.metadata))
         self._created_at = drafter.created_at(self._now)
         self._ids_may_repeat = drafter.id_generator is not None
         self._answer = answer

@@ -196,6 +196,14 @@ def _object_text(payload: object) -> JsonText:
     return json_text.encode(dict(payload))
 
 
+def _metadata_text(metadata: object) -> JsonText | None:
+    if metadata is None or isinstance(metadata, JsonText):
+        return metadata
+    if not isinstance(metadata, Mapping):
+        raise TypeError(f"metadata must be a dict of strings, not {type(metadata).__name__}")
+    return json_text.encode(dict(metadata)) if metadata else None
+
+
 def _folded(ids: Iterable[str]) -> tuple[str, ...]:
     if isinstance(ids, str):
         raise TypeError("depends_on must be a list of task ids, not one string")
@@ -218,8 +226,8 @@ class _BrokenRuleError(ValueError):
 class StoredTask:
     """One task as it is stored: immutable, compared field by field, free of payload in its repr.
 
-    The constructor takes `payload` and `result` as JSON values; they are held as canonical text and every access
-    decodes them afresh. A storage adapter that has the text already hands it over as
+    The constructor takes `payload`, `result` and `metadata` as JSON values; they are held as canonical text and every
+    access decodes them afresh. A storage adapter that has the text already hands it over as
     `durable_queue.serialization.JsonText`.
 
     Attributes:
@@ -263,6 +271,7 @@ class StoredTask:
         tolerated: the dependencies whose outputs are arguments with a default, from `Call.output_or`.
         children: None unless its handler has returned outputs; the handler is then not called again.
         cancelled_with_parent: whether it was cancelled, or asked to stop, only because an ancestor was.
+        metadata_text: the metadata as canonical JSON text; None without any.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -308,6 +317,7 @@ class StoredTask:
     tolerated: frozenset[str] = frozenset()
     children: Children | None = None
     cancelled_with_parent: bool = False
+    metadata_text: JsonText | None = attrs.field(alias="metadata", default=None, converter=_metadata_text)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
@@ -352,6 +362,18 @@ class StoredTask:
         """The result, decoded afresh; None if there is none."""
         is_unfilled = self.children is not None and self.status is not TaskStatus.COMPLETED
         return None if self.result_text is None or is_unfilled else json_text.decode(self.result_text)
+
+    @property
+    def metadata(self) -> dict[str, str]:
+        """The metadata, decoded afresh; empty if there is none.
+
+        Raises:
+            PayloadError: the stored text is not a JSON object.
+        """
+        value = json_text.decode(self.metadata_text or "{}")
+        if not isinstance(value, dict):
+            raise PayloadError(f"the stored metadata is not a JSON object but {type(value).__name__}")
+        return value
 
     @property
     def takes_outputs(self) -> bool:
@@ -428,6 +450,7 @@ class StoredTask:
             **({"tolerated": sorted(self.tolerated)} if self.tolerated else {}),
             **({} if self.children is None else {"children": self.children.to_json()}),
             **({"cancelledWithParent": True} if self.cancelled_with_parent else {}),
+            **({} if self.metadata_text is None else {"metadata": self.metadata}),
         }
 
     @classmethod
@@ -489,6 +512,7 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
         "tolerated": frozenset(reader.converted("tolerated", text_list, default=())),
         "children": reader.converted("children", Children.from_json, default=None),
         "cancelled_with_parent": reader.boolean("cancelledWithParent", default=False),
+        "metadata": reader.json("metadata", dict, default=None),
     }
     try:
         return cls(**fields)

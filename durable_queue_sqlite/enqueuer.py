@@ -171,7 +171,7 @@ class _Lookups(TransactionReader):
     """What the open transaction sees."""
 
     has_steps = True
-    capabilities = Capability.ATOMIC | Capability.CHILDREN
+    capabilities = Capability.ATOMIC | Capability.CHILDREN | Capability.METADATA
 
     def __init__(self, session: Session, submission: Submission[Any]) -> None:
         self._session = session

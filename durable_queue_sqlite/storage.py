@@ -52,6 +52,7 @@ _CAPABILITIES = (
     | Capability.STEPS
     | Capability.SHARED
     | Capability.CHILDREN
+    | Capability.METADATA
 )
 
 

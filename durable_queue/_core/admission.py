@@ -60,6 +60,11 @@ NO_CHILDREN = (
     "use SQLite or memory, or pass plain outputs as arguments"
 )
 
+NO_METADATA = (
+    "this storage does not declare Capability.METADATA, so it would drop the metadata of a task; "
+    "use SQLite or memory, or pass these values as arguments"
+)
+
 
 class Overdue(Enum):
     """What to do about a task that still holds a key beyond its `expires_at`."""
@@ -101,7 +106,7 @@ async def admit(
 
     Raises:
         DependencyCycleError: the drafts depend on each other in a cycle.
-        NotImplementedError: a draft tolerates a failure, which the storage cannot keep.
+        NotImplementedError: a draft tolerates a failure or has metadata, which the storage cannot keep.
         OverdueHolderError: see `overdue`.
         TaskAlreadyExistsError: an id is taken.
         TaskNotFoundError: a dependency is neither a draft nor stored.
@@ -125,6 +130,8 @@ async def admit(
         copy = thaw(draft.record)
         copy.created_at, copy.sequence = created_at, first_sequence + index
         record = freeze(copy)
+        if record.metadata_text is not None and not tx.keeps_metadata:
+            raise NotImplementedError(NO_METADATA)
         if record.key is not None or record.deduplication_key is not None:
             taken = await holders.take(draft, record)
             if isinstance(taken, str):

@@ -122,6 +122,11 @@ class Transaction:
         return _CHILDREN in capabilities_of(self.storage)
 
     @property
+    def keeps_metadata(self) -> bool:
+        """Whether the storage keeps the metadata of tasks."""
+        return Capability.METADATA in capabilities_of(self.storage)
+
+    @property
     def reads(self) -> Reads:
         """What has to be unchanged when the transaction is written."""
         if self._reads is None:

@@ -286,6 +286,7 @@ def thaw(task: StoredTask) -> Any:
     copy.tolerated = task.tolerated
     copy.children = task.children
     copy.cancelled_with_parent = task.cancelled_with_parent
+    copy.metadata_text = task.metadata_text
     return copy
 
 

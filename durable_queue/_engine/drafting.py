@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from os import urandom
@@ -14,6 +15,7 @@ from durable_queue._core.admission import Draft
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._engine.arguments import arguments_of
+from durable_queue._engine.hooks import Enqueueing, Hooks
 from durable_queue._engine.registry import Registry, TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options import fields_of, merged_options
@@ -64,11 +66,17 @@ class Drafter:
 
     Attributes:
         id_generator: the application's source of ids; None for random ones.
+        hooks: the application's.
     """
 
     def __init__(
-        self, registry: Registry, clock: QueueClock, id_generator: Callable[[], str] | None = None
+        self,
+        registry: Registry,
+        clock: QueueClock,
+        id_generator: Callable[[], str] | None = None,
+        hooks: Hooks | None = None,
     ) -> None:
+        self.hooks = hooks or Hooks()
         self.registry = registry
         self.clock = clock
         self.id_generator = id_generator
@@ -81,6 +89,10 @@ class Drafter:
             self._newest = now.astimezone(UTC)
         return self._newest
 
+    def enqueueing(self, nodes: Sequence[Node]) -> AbstractContextManager[Enqueueing]:
+        """Return what encloses a call with these tasks."""
+        return self.hooks.enqueueing(lambda: [self.registry.of(node.task).name for node in nodes])
+
     async def take_sequences(self, tx: Transaction, count: int) -> int:
         """Return the first of so many consecutive sequence numbers."""
         first = self._next_sequence or await tx.storage.get_max_sequence() + 1
@@ -91,6 +103,9 @@ class Drafter:
 class Drafting:
     """Iterates over the drafts of some nodes, and then over those of the calls whose outputs they take.
 
+    Args:
+        metadata: what all of them get, under their own.
+
     Raises:
         UnknownTaskTypeError: a class or function is not registered.
         PayloadError: a task cannot be stored as JSON.
@@ -98,8 +113,15 @@ class Drafting:
         ValueError: an option has an impossible value.
     """
 
-    def __init__(self, drafter: Drafter, nodes: Sequence[Node], now: datetime) -> None:
+    def __init__(
+        self,
+        drafter: Drafter,
+        nodes: Sequence[Node],
+        now: datetime,
+        metadata: Mapping[str, str] | None = None,
+    ) -> None:
         self._drafter = drafter
+        self._shared = {"metadata": metadata} if metadata else None
         self._nodes = list(nodes)
         self._now = now.astimezone(UTC)
         self._names: dict[Call[Any], str] | None = None
@@ -137,7 +159,8 @@ class Drafting:
             if node.options is not options:
                 # The tasks of a list share one dict, which is checked once.
                 options = node.options
-                template = changed(_BLANK, **fields_of(options, now)) if options else _BLANK
+                merged = options if self._shared is None else merged_options(self._shared, options)
+                template = changed(_BLANK, **fields_of(merged, now)) if merged else _BLANK
             record = thaw(template)
             if node.id is not None:
                 record.id = node.id
@@ -182,7 +205,7 @@ class Drafting:
                 "a call that takes outputs cannot run without them, so its on_dependency_failure cannot be RUN; "
                 "write call.output_or(default) for those that may fail"
             )
-        inherited = inherited_options(record.group, record.priority)
+        inherited = inherited_options(record.group, record.priority, node.options.get("metadata"))
         template = Template(
             self._drafter.registry,
             {name: (value, codec.parameters.get(name, Any)) for name, value in task.arguments.items()},
@@ -194,9 +217,13 @@ class Drafting:
         return list(template.outputs)
 
 
-def inherited_options(group: str | None, priority: int) -> dict[str, Any]:
+def inherited_options(
+    group: str | None, priority: int, metadata: Mapping[str, str] | None = None
+) -> dict[str, Any]:
     """Return the options that a task passes on to its inputs and children."""
-    return {"group": group, "priority": priority} if group is not None or priority else {}
+    if group is None and not priority and not metadata:
+        return {}
+    return {"group": group, "priority": priority, "metadata": metadata}
 
 
 def tolerated_among(outputs: Mapping[str, bool]) -> frozenset[str]:

@@ -11,6 +11,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from durable_queue._core.failures import trace_of
+from durable_queue._engine.hooks import Hooks
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
@@ -35,13 +36,17 @@ class Faults:
         clock: what the delay is measured by.
         delay: how long to wait after a failure.
         emit: publishes an event.
+        hooks: their observer sees each failure.
 
     Attributes:
         consecutive: how often in a row the storage has failed; 0 while it works.
         is_failing: whether `clear` has something to do.
     """
 
-    def __init__(self, clock: QueueClock, delay: timedelta, emit: Callable[[QueueEvent], None]) -> None:
+    def __init__(
+        self, clock: QueueClock, delay: timedelta, emit: Callable[[QueueEvent], None], hooks: Hooks
+    ) -> None:
+        self._hooks = hooks
         self.is_failing = False
         self._clock = clock
         self.delay = delay
@@ -115,6 +120,8 @@ class Faults:
         """Emit a QueueStorageFailure."""
         trace = storable(trace_of(error), STACK_TRACE_LIMIT)
         _clear_tracebacks(error)
+        if self._hooks.observer is not None:
+            self._hooks.observer.storage_failed(operation, error)
         self._emit(
             QueueStorageFailure(
                 at=self._clock.now(),

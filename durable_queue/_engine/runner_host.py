@@ -47,6 +47,7 @@ class EngineHost:
         self.runners = worker.runners.all
         self.in_slots = worker.attempts.keys()
         self.clock = clock
+        self.hooks = worker.drafter.hooks
         self._notifier = notifier
         self._status = status
         self._worker = worker

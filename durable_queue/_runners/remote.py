@@ -8,15 +8,16 @@ import inspect
 import json
 import pickle
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from typing import Any, NoReturn, TypeVar
 
 from durable_queue._core.failures import trace_of
 from durable_queue._engine.attempts.backend import Backend, current_backend
 from durable_queue._engine.attempts.context import call_handler
+from durable_queue._engine.attempts.middleware import Middleware, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, RemoteProcess
 from durable_queue._ordering import dependencies_first
@@ -60,26 +61,36 @@ class RemoteBackend(Backend):
         self._simulated_time = simulated_time
         self._dependencies = dependencies
 
-    def run_handler(self, handler: Callable[..., Any], task: object, dumps: Dumps = pickle.dumps) -> Any:
-        """Return the handler's result, or a `RemoteError` for what it raises (S5.10 included)."""
+    def run_handler(
+        self,
+        handler: Callable[..., Any],
+        task: object,
+        middleware: Sequence[Middleware],
+        dumps: Dumps = pickle.dumps,
+    ) -> Any:
+        """Return the handler's result, or a `RemoteError` for what it or its middleware raises (S5.10 included)."""
         try:
-            return contextvars.copy_context().run(self._call_handler, handler, task)
+            return contextvars.copy_context().run(self._attempt, handler, task, middleware)
         except BaseException as error:  # noqa: BLE001 - raised again in the queue's process
             return RemoteError(error, dumps, handler)
         finally:
             self.has_ended = True
 
-    def _call_handler(self, handler: Callable[..., Any], task: object) -> Any:
+    def _attempt(self, handler: Callable[..., Any], task: object, middleware: Sequence[Middleware]) -> Any:
         current_backend.set(self)
+        value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
+        self.has_returned = True
+        calls = _calls_in([value, *(spawned.task for spawned in self.spawned)])
+        return self.returned(value)._replace(calls=calls) if calls or self.spawned else value
+
+    def _call_to_end(self, handler: Callable[..., Any], task: object) -> Any:
         value = call_handler(handler, task, self)
         while inspect.isawaitable(value):
             # The handler is a plain wrapper around a coroutine function.
             value = self.call(_awaited(value))
         if value is None:
             self.check_finished()
-        self.has_returned = True
-        calls = _calls_in([value, *(spawned.task for spawned in self.spawned)])
-        return self.returned(value)._replace(calls=calls) if calls or self.spawned else value
+        return value
 
     def now(self) -> datetime:
         return (self._simulated_time or SystemQueueClock().now()).astimezone(UTC)

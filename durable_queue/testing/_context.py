@@ -12,6 +12,7 @@ import cattrs
 
 from durable_queue._engine.attempts.backend import Backend, current_backend
 from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._options import check_metadata
 from durable_queue._util import json_text
 from durable_queue._util.checks import check_count, check_kind, check_name, check_option_names
 from durable_queue._util.json_text import JsonText
@@ -36,6 +37,7 @@ class Facts(TypedDict, total=False):
     max_attempts: int
     idempotency_key: str | None
     deduplication_key: str | None
+    metadata: Mapping[str, str]
     cancellation_requested: bool
     steps: Mapping[str, object]
     dependency_results: Mapping[str, object]
@@ -116,7 +118,7 @@ def make_context(**facts: Unpack[Facts]) -> FakeTaskContext:
 
     Args:
         facts: `task_id` ("task-1"), `task_type` ("test"), `group`, `attempt` (1), `max_attempts` (as `attempt`),
-            `idempotency_key`, `deduplication_key` and `cancellation_requested`, as the context shows them;
+            `idempotency_key`, `deduplication_key`, `metadata` and `cancellation_requested`, as the context shows them;
             `steps`, the results of earlier attempts by name; `dependency_results`, by id; `clock`, by default a new
             `FakeQueueClock`; and `converter`, if the queue has one of its own.
 
@@ -152,6 +154,7 @@ def make_context(**facts: Unpack[Facts]) -> FakeTaskContext:
         idempotency_key=facts.get("idempotency_key"),
         deduplication_key=facts.get("deduplication_key"),
         depends_on=tuple(dependencies),
+        metadata=check_metadata(facts.get("metadata") or {}, "metadata"),
     )
     backend = LoneBackend(
         task, clock=clock, converter=converter, step_results=steps, dependencies=dependencies

@@ -76,6 +76,7 @@ fixed_fields: Final = attrgetter(
     "parent_id",
     "tolerated",
     "children",
+    "metadata_text",
     "depends_on",
 )
 """Returns the fields behind `fixed_columns`, to compare them without encoding."""
@@ -121,6 +122,9 @@ def _relations_of(task: StoredTask) -> str | int:
         relations["tolerated"] = sorted(task.tolerated)
     if task.children is not None:
         relations["children"] = task.children.to_json()
+    if task.metadata_text is not None:
+        # Not among the details, which differ from task to task only where the state does.
+        relations["metadata"] = task.metadata_text
     return _encode_json(relations) if relations else NO_TEXT
 
 
@@ -346,7 +350,9 @@ class _Object:
         tolerated = self.take("tolerated", list, default=())
         if not all(isinstance(item, str) for item in tolerated):
             raise CorruptRecordError("must be a list of strings", field="tolerated")
+        metadata = self.take("metadata", str)
         return {
+            "metadata": None if metadata is None else _body(metadata),
             "key": self.take("key", str),
             "parent_id": self.take("parentId", str),
             "tolerated": frozenset(tolerated),

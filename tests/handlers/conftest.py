@@ -25,7 +25,7 @@ def only_in(*names):
 
 
 class Place:
-    def __init__(self, name, folder, stack):
+    def __init__(self, name, folder, stack, **options):
         self.name, self.file = name, str(folder / "queue.db")
         self.run_in = "thread" if name == "coroutine" else name
         if name == "dask":
@@ -36,7 +36,7 @@ class Place:
             self.run_in = DaskRunner(self.cluster.address)
         storage = SqliteQueueStorage(self.file, synchronous="NORMAL")
         self.queue = stack.enter_context(
-            BlockingQueue(storage, max_concurrent_tasks=2, stop_grace=timedelta(0))
+            BlockingQueue(storage, max_concurrent_tasks=2, stop_grace=timedelta(0), **options)
         )
         self.gate = ManualGate()
         self.queue.add_gate("shop", self.gate)
@@ -63,9 +63,10 @@ class Place:
 
 
 @pytest.fixture(scope="module")
-def place_named(tmp_path_factory):
+def place_named(request, tmp_path_factory):
+    options = getattr(request.module, "QUEUE_OPTIONS", {})
     with ExitStack() as stack:
-        yield cache(lambda name: Place(name, tmp_path_factory.mktemp(name), stack))
+        yield cache(lambda name: Place(name, tmp_path_factory.mktemp(name), stack, **options))
 
 
 @pytest.fixture(params=_parameters(PLACES))

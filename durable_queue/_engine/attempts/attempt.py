@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import inspect
 import weakref
 from collections.abc import Awaitable, Callable
@@ -15,7 +16,7 @@ from durable_queue._core.children import NewTasks
 from durable_queue._core.failures import no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
-from durable_queue._engine.attempts.backend import HandlerReturn, current_backend
+from durable_queue._engine.attempts.backend import HandlerReturn, current_backend, timeout_error
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.errors import (
     failed_outcome,
@@ -25,6 +26,7 @@ from durable_queue._engine.attempts.errors import (
     skipped_outcome,
 )
 from durable_queue._engine.attempts.local import LocalBackend, Services
+from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
@@ -91,6 +93,7 @@ class Attempt:
     _ended_at: datetime | None = None
     _jitter = 0.5
     _cancellation: weakref.ref[_CancelMessage] | None = None
+    _awaiting: asyncio.Task[Any] | None = None
 
     def __init__(
         self,
@@ -192,23 +195,55 @@ class Attempt:
     async def _invoke(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Any:
         """Call the handler where it runs, and return its value."""
         if self._runner is not None:
-            value = await self._runner.run(
+            return await self._runner.run(
                 task_type, self.task, instance, self._backend, self._on_handler_start
             )
-        elif task_type.is_plain:
+        call: Callable[[], Any] = partial(call_handler, handler, instance, self._backend)
+        middleware = self._services.drafter.hooks.middleware_for(self.task)
+        if task_type.is_plain:
             self.is_in_thread = True
-            call = partial(call_handler, handler, instance, self._backend)
+            if middleware:
+                call = partial(call_inside, middleware, self._backend, partial(self._call_to_end, call))
             # Being told costs a switch to the loop's thread and back.
             is_timed = self._start is not None or task_type.timeout is not None
             value = await self._services.threads.run(call, self._on_handler_start if is_timed else None)
             self.is_in_thread = False
         else:
             self._on_handler_start()
-            value = await call_handler(handler, instance, self._backend)
-        while value is not None and inspect.isawaitable(value):
-            # The handler is a plain wrapper around a coroutine function.
+            if middleware:
+                return await await_inside(middleware, self._backend, partial(self._await_to_end, call))
+            value = await call()
+        return await self._resolve(value) if value is not None and inspect.isawaitable(value) else value
+
+    async def _resolve(self, value: Any) -> Any:
+        """Await what a handler has returned, as long as that is possible: it may wrap a coroutine function."""
+        while inspect.isawaitable(value):
             value = await self._await_unless_stopped(value)
         return value
+
+    async def _await_to_end(self, call: Callable[[], Awaitable[Any]]) -> Any:
+        return await self._resolve(await call())
+
+    def _call_to_end(self, call: Callable[[], Any]) -> Any:
+        """Call a plain handler, and stay in its thread, and so inside its middleware, until its value is known."""
+        value, backend = call(), self._backend
+        if inspect.isawaitable(value):
+            try:
+                value = (
+                    backend.submit(self._resolve_for_thread(value), self._main_task.get_loop()).result().value
+                )
+            except concurrent.futures.CancelledError:
+                raise asyncio.CancelledError from None
+        if value is None and backend.requested is None:
+            backend.check_finished()
+        return value
+
+    async def _resolve_for_thread(self, value: Awaitable[Any]) -> Any:
+        self.is_in_thread, self._awaiting = False, asyncio.current_task()
+        try:
+            return await self._resolve(value)
+        finally:
+            self.is_in_thread, self._awaiting = True, None
 
     async def _finish_steps(self, *, has_returned: bool) -> None:
         """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
@@ -283,6 +318,7 @@ class Attempt:
             return
         self.is_late = self.is_running
         if self.is_running and self._stopped is None:
+            self._backend.exceeded = None if self._type is None else self._type.timeout
             self.stop(Stopped.TIMEOUT)
 
     def _elapsed(self) -> timedelta:
@@ -298,11 +334,8 @@ class Attempt:
             return skipped
         if self._stopped is Stopped.GRACE:
             return Requeued()
-        if self._stopped is Stopped.TIMEOUT and self._in_handler:
-            limit = task_type.timeout if task_type is not None else None
-            timeout = TaskTimeoutError(f"the attempt took longer than {limit}").with_traceback(
-                error.__traceback__
-            )
+        if self._stopped is Stopped.TIMEOUT and self._in_handler and not isinstance(error, TaskTimeoutError):
+            timeout = timeout_error(self._backend.exceeded).with_traceback(error.__traceback__)
             if not isinstance(error, asyncio.CancelledError):
                 timeout.__cause__ = original_of(error)
             error = timeout
@@ -346,7 +379,7 @@ class Attempt:
         else:
             message = _CancelMessage()
             self._cancellation = weakref.ref(message)
-            self._main_task.cancel(message)
+            (self._awaiting or self._main_task).cancel(message)
 
     def when_done(self, callback: Callable[[], object]) -> None:
         """Call a function once the handler has ended."""
@@ -356,6 +389,8 @@ class Attempt:
         """Cancel the handler unconditionally, as the exit of the program would."""
         if self._backend.steps is not None:
             self._backend.steps.abort()
+        if self._awaiting is not None:
+            self._awaiting.cancel()
         self._main_task.cancel()
 
     def conclusion(

@@ -15,7 +15,7 @@ from durable_queue._engine.attempts.running_step import RunningStep, running_ste
 from durable_queue._engine.threads import Returned
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
-from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError
+from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError, TaskTimeoutError
 from durable_queue.tasks import StoredTask
 
 T = TypeVar("T")
@@ -60,11 +60,13 @@ class Backend(ABC):
         has_returned: whether the handler has returned; its steps may still run.
         spawned: the tasks to store if it returns.
         context: its `TaskContext`, while somebody has that.
+        exceeded: the timeout of its type, once the handler has been asked to stop because of that.
     """
 
     has_seen_request = has_marked = has_ended = has_returned = False
     spawned: Sequence[Spawned] = ()
     context: weakref.ref[Any] | None = None
+    exceeded: timedelta | None = None
 
     def __init__(self, task: StoredTask) -> None:
         self.task = task
@@ -100,6 +102,11 @@ class Backend(ABC):
         """Raise if a plain handler that has returned None has given up (S5.10)."""
         if self.has_seen_request and not self.has_marked:
             raise TaskCancelledError("the handler returned without a result after cancellation was requested")
+
+    def raise_if_timed_out(self, error: BaseException) -> None:
+        """Raise the error that a handler's own stands for after its timeout, so that middleware sees a failure."""
+        if self.exceeded is not None and isinstance(error, asyncio.CancelledError | TaskCancelledError):
+            raise timeout_error(self.exceeded).with_traceback(error.__traceback__) from None
 
     def spawn(self, spawned: Spawned) -> None:
         """See `TaskContext.spawn`."""
@@ -169,6 +176,11 @@ class Backend(ABC):
     @abstractmethod
     def hand_off(self, reference: str | None, deadline: datetime | None = None) -> str:
         """See `TaskContext.hand_off`."""
+
+
+def timeout_error(limit: timedelta | None) -> TaskTimeoutError:
+    """Return the error of an attempt that has run for too long."""
+    return TaskTimeoutError(f"the attempt took longer than {limit}")
 
 
 def calling_backend() -> Backend | None:

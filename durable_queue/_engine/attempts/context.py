@@ -6,9 +6,10 @@ import asyncio
 import inspect
 import sys
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
 from hashlib import blake2b
+from types import MappingProxyType
 from typing import Any, ParamSpec, TypeVar, Unpack
 
 from durable_queue._engine.arguments import Arguments, call_with
@@ -78,6 +79,11 @@ class TaskContext:
             )
         return context_of(backend)
 
+    @property
+    def metadata(self) -> Mapping[str, str]:
+        """The metadata of the task; its children and spawned tasks get it too."""
+        return MappingProxyType(self._backend.task.metadata)
+
     def now(self) -> datetime:
         """Return the time by the queue's clock, in UTC. In a process or on a cluster, a fake clock stands still."""
         return self._backend.now()
@@ -85,7 +91,7 @@ class TaskContext:
     def spawn(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> None:
         """Add a task that nobody waits for. It is stored together with the handler's return, and not if that raises.
 
-        It has this task's group and priority unless it sets its own. If it cannot be stored, this task fails.
+        It has this task's group, priority and metadata, under its own. If it cannot be stored, this task fails.
 
         Args:
             task: a call or a task instance; later changes to it have no effect.

@@ -78,7 +78,7 @@ async def _new_tasks(
         for index, (spawned, options) in enumerate(returned.spawned, 1)
     ]
     now, template = drafter.clock.now(), None
-    drafting = Drafting(drafter, nodes, now)
+    drafting = Drafting(drafter, nodes, now, task.metadata if task.metadata_text else None)
     if is_parent:
         annotation = task_type.codec.returns if isinstance(task_type.codec, FunctionCodec) else Any
         template = Template(

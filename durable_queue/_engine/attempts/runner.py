@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.faults import Faults
+from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry import TaskType
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue.clock import QueueClock
@@ -71,6 +72,10 @@ class RunnerHost(Protocol):
     @property
     def clock(self) -> QueueClock:
         """The queue's clock."""
+
+    @property
+    def hooks(self) -> Hooks:
+        """Has the middleware."""
 
     @property
     def run_state(self) -> RunState:

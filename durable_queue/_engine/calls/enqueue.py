@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -54,13 +54,32 @@ def ids_of(nodes: Sequence[Node], id_of: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-async def enqueue(
+def enqueue(
+    nodes: Sequence[Node], drafter: Drafter, writer: Writer, check_open: Callable[[], None]
+) -> Awaitable[dict[str, str]]:
+    """Store the tasks of one call, and return their ids by name, in order."""
+    return (_store_with_hooks if drafter.hooks.sees_enqueues else _store)(nodes, drafter, writer, check_open)
+
+
+async def _store_with_hooks(
     nodes: Sequence[Node], drafter: Drafter, writer: Writer, check_open: Callable[[], None]
 ) -> dict[str, str]:
-    """Store the tasks of one call, and return their ids by name, in order."""
+    with drafter.enqueueing(nodes) as call:
+        ids = await _store(nodes, drafter, writer, check_open, call.metadata)
+        call.ids = list(ids.values())
+    return ids
+
+
+async def _store(
+    nodes: Sequence[Node],
+    drafter: Drafter,
+    writer: Writer,
+    check_open: Callable[[], None],
+    metadata: Mapping[str, str] | None = None,
+) -> dict[str, str]:
     check_open()
     now = drafter.clock.now()
-    drafts = await Drafting(drafter, nodes, now).collect(check_open)
+    drafts = await Drafting(drafter, nodes, now, metadata).collect(check_open)
     if not drafts:
         return {}
     created_at, overdue = drafter.created_at(now), Overdue.REFUSE

@@ -121,6 +121,7 @@ class Worker:
             lambda: self.is_started,
         )
         self.threads = self._services.threads
+        self._hooks = drafter.hooks
         self._wake = wake
         self._is_atomic = Capability.ATOMIC in reads.capabilities
         self._clock = clock
@@ -153,6 +154,8 @@ class Worker:
             runner.stop()
         if self.tuner is not None:
             self.tuner.stop()
+        if self._hooks.observer is not None:
+            self._hooks.observer.stopped()
         for collection in (self.cache, self.keyed, self.progress, self._ended, self.failed):
             collection.clear()
         if self._suspension is not None:
@@ -288,6 +291,8 @@ class Worker:
                 log_failed(task, raised_at, self.registry.interruption_of(task.type))
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
+        if self._hooks.observer is not None:
+            self._hooks.observer.stored(tx)
         if self.progress.entries:
             self.progress.observe(tx)
         if self.is_started:

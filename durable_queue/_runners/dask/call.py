@@ -8,7 +8,7 @@ import itertools
 import pickle
 import pkgutil
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from hashlib import blake2b
@@ -19,10 +19,10 @@ from distributed import Reschedule, get_worker
 
 from durable_queue._compat.adapters import identity_of
 from durable_queue._compat.records import MOVED_MODULES
+from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._runners.importing import importable
 from durable_queue._runners.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
 from durable_queue.clock import SystemQueueClock
-from durable_queue.errors import TaskTimeoutError
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
@@ -41,11 +41,6 @@ def owner_of(storage: QueueStorage) -> str:
     """Return a name that no other store in use has; it outlasts the process if the storage has an `identity`."""
     # Machines that were cloned from one image may give two stores the same identity.
     return digest(uuid.getnode(), identity_of(storage) or uuid.uuid4())
-
-
-def timeout_error(limit: timedelta | None) -> TaskTimeoutError:
-    """Return the error of a call that has run for too long."""
-    return TaskTimeoutError(f"the attempt took longer than {limit}")
 
 
 def pack(value: object) -> bytes:
@@ -109,6 +104,7 @@ class ClusterCall(NamedTuple):
     timeout: timedelta | None
     topic: str
     simulated_time: datetime | None = None
+    middleware: Sequence[Any] = ()
 
 
 run_packed = pickle.loads
@@ -136,7 +132,7 @@ def run_call(data: bytes) -> tuple[bytes, Progress | None]:
     except Exception as error:  # noqa: BLE001 - usually a module that the worker lacks
         return pack(RemoteError(error)), None
     backend = _Backend(call)
-    return dump_result(backend.run_on_worker(call.handler, call.task), _pack_outcome), backend.latest
+    return dump_result(backend.run_on_worker(call), _pack_outcome), backend.latest
 
 
 class _Backend(RemoteBackend):
@@ -149,7 +145,7 @@ class _Backend(RemoteBackend):
         self._timeout = call.timeout
         self._topic = call.topic
 
-    def run_on_worker(self, handler: Any, task: object) -> Any:
+    def run_on_worker(self, call: ClusterCall) -> Any:
         """Return what `run_handler` does, or the error of the time-out, which also holds while no queue runs."""
         worker, clock = get_worker(), SystemQueueClock()
         key, began = worker.get_current_task(), clock.monotonic()
@@ -165,6 +161,7 @@ class _Backend(RemoteBackend):
                     return
                 state = worker.state.tasks.get(key)
                 is_dropped, news = state is None or state.state == "cancelled", (is_late(), self.latest)
+                self.exceeded = self._timeout if news[0] else None
                 self.is_cancel_requested = is_dropped or news[0]
                 # Repeated now and then, for a queue that has started since.
                 if any(news) and not is_dropped and (news != sent or turn % 10 == 0):
@@ -172,7 +169,7 @@ class _Backend(RemoteBackend):
                     sent = news
 
         worker.loop.add_callback(report)
-        value = self.run_handler(handler, task, _pack_outcome)
+        value = self.run_handler(call.handler, call.task, call.middleware, _pack_outcome)
         if is_late():
             return RemoteError(timeout_error(self._timeout))
         if self.has_seen_request:

@@ -24,6 +24,7 @@ from distributed.versions import get_versions
 from durable_queue import events
 from durable_queue._core.children import Ending
 from durable_queue._core.outputs import argument_results
+from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._engine.attempts.local import PatientReader
 from durable_queue._engine.attempts.references import ClusterReference
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner, RunnerHost
@@ -35,7 +36,6 @@ from durable_queue._runners.dask.call import (
     pack_call,
     run_packed,
     sendable,
-    timeout_error,
     unpack_outcome,
 )
 from durable_queue._runners.remote import RemoteError
@@ -436,6 +436,7 @@ class Watch:
                         kind.timeout,
                         call.reference.topic,
                         simulated_time,
+                        [sendable(one) for one in self._host.hooks.middleware_for(record)],
                     )
                 )
             except Exception as error:  # noqa: BLE001 - the application's objects may raise anything

@@ -107,10 +107,11 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
         # For a call that has ended meanwhile.
         return
     try:
-        handler, task, record, dependencies, simulated_time, lock_name, directory = _load(call, main_module)
+        loaded = _load(call, main_module)
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
+    handler, task, middleware, record, dependencies, simulated_time, lock_name, directory = loaded
     with suppress(OSError):
         # The queue's process or an earlier handler may have changed its directory.
         os.chdir(directory)
@@ -119,7 +120,7 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     with task_lock(lock_name):
         channel.send(("started", None))
         relay.start()
-        value = backend.run_handler(handler, task)
+        value = backend.run_handler(handler, task, middleware)
     if process.in_forked_child:
         process.exit_child(value.rebuild().error if isinstance(value, RemoteError) else None)
     ended.set()
@@ -136,8 +137,9 @@ def _load(call: bytes, main_module: dict[str, Any]) -> Any:
         return _Loader(call, main_module).load()
     except BaseException as error:
         raise ImportError(
-            f"a new process could not import the handler or its task class: {type(error).__name__}: {text_of(error)}"
-            + ("; define both at the top level of a module" if isinstance(error, AttributeError) else "")
+            f"a new process could not import the handler, its task class or a middleware: "
+            f"{type(error).__name__}: {text_of(error)}"
+            + ("; define them at the top level of a module" if isinstance(error, AttributeError) else "")
         ) from error
     finally:
         RemoteProcess.is_importing = False

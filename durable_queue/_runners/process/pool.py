@@ -26,6 +26,7 @@ from typing import Any
 import attrs
 
 from durable_queue._engine.attempts.local import LocalBackend
+from durable_queue._engine.attempts.middleware import name_of
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
 from durable_queue._engine.registry import TaskType
 from durable_queue._runners.importing import import_problem, importable
@@ -89,12 +90,13 @@ class ProcessRunner(Runner):
         self.idle: list[_Child] = []
         self._grace_ends: float | None = None
 
-    def check(self, host: RunnerHost, task_type: TaskType) -> None:  # noqa: ARG002 - as in the base class
+    def check(self, host: RunnerHost, task_type: TaskType) -> None:
         if getattr(sys, "frozen", False):
             raise TypeError('run_in="process" needs a Python interpreter; use "thread" in a frozen program')
         parts: dict[str, object] = {"handler": task_type.handler}
         if isinstance(task_type.codec, PayloadCodec):
             parts["task class"] = task_type.codec.task_class
+        parts |= {f"middleware {name_of(one)}": one for one in host.hooks.middleware}
         for what, value in parts.items():
             if problem := self._import_problem(value):
                 raise TypeError(
@@ -131,6 +133,7 @@ class ProcessRunner(Runner):
         message = (
             importable(task_type.handler),
             task,
+            [importable(one) for one in backend.services.drafter.hooks.middleware_for(record)],
             record,
             dependencies,
             simulated_time,
