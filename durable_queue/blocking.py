@@ -333,6 +333,7 @@ class BlockingQueue:
     pause = _blocking_form(DurableQueue.pause)
     preview = _blocking_form(DurableQueue.preview)
     purge = _blocking_form(DurableQueue.purge)
+    reencrypt = _blocking_form(DurableQueue.reencrypt)
     register = _blocking_form(DurableQueue.register)
     release = _blocking_form(DurableQueue.release)
     replay = _blocking_form(DurableQueue.replay)

@@ -37,6 +37,9 @@ class Capability(Flag):
     and spawn tasks, and calls may have `output_or`. Needs `ATOMIC`."""
     METADATA = auto()
     """It keeps `metadata`. Without it, a task that has any is refused."""
+    ENCRYPTION = auto()
+    """It keeps `KeysInUse`, refuses new tasks that do not fit them, and has `rewrite_results`. Encryption works
+    without it, but a wrong key is then noticed only for each task."""
 
 
 class Request(NamedTuple):

@@ -14,10 +14,12 @@ from durable_queue._engine.attempts.context import TaskContext, backend_of
 from durable_queue._engine.attempts.returns import MARKED
 from durable_queue._engine.attempts.running_step import RunningStep as RunningStep
 from durable_queue._engine.attempts.running_step import running_step as running_step
+from durable_queue._util.json_text import JsonText
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, as_timedelta
 from durable_queue.errors import EffectDoneError, TaskNotFoundError, TaskStateError
 from durable_queue.memory import Marker, MemoryQueueStorage
 from durable_queue.serialization import encode_result, make_converter
+from durable_queue.storage import StoredStep
 from durable_queue.tasks import TaskStatus, effect_key
 
 
@@ -68,12 +70,12 @@ class MemoryEffects:
         if task is None:
             raise TaskNotFoundError(context.task_id)
         if step := step_of(context):
-            step.note_marker(is_new=self._save_step(step.stored(text)))
+            step.note_marker(is_new=self._save_step(stored_step(context, step, text)))
             return result
         key = (task.type, context.idempotency_key)
         if key in self._markers:
             raise second_marker(context, self._markers[key].task_id, self._markers[key].result_text)
-        self._markers[key] = Marker(task.id, self._clock.now(), text)
+        self._markers[key] = Marker(task.id, self._clock.now(), marker_result(context, text))
         note_marker(context)
         return result
 
@@ -99,6 +101,17 @@ def usual_converter() -> cattrs.Converter:
     return make_converter()
 
 
+def marker_result(context: TaskContext, text: JsonText | None) -> JsonText | None:
+    """Return the result of a task's marker as it is stored: encrypted, if the queue has keys."""
+    cipher = backend_of(context).marker_cipher()
+    return text if text is None or cipher is None else cipher.encrypt(text)
+
+
+def stored_step(context: TaskContext, step: RunningStep, text: JsonText | None) -> StoredStep:
+    """Return the record of a step that is marked with a result: encrypted, if the queue has keys."""
+    return backend_of(context).stored_step(step.stored(text))
+
+
 def note_marker(context: TaskContext) -> None:
     """Record that an attempt has marked its effect."""
     backend_of(context).has_marked = True
@@ -112,7 +125,10 @@ def second_marker(
     Args:
         context: the context of the attempt.
         marked_by: the task that has made the marker.
-        result_text: the result that the marker carries.
+        result_text: the result that the marker carries, as it is stored.
+
+    Raises:
+        DecryptionError: that does not decrypt.
     """
     task_id = context.task_id
     # The id alone is not enough: the marker may be from an earlier attempt whose thread outlived `stop`.
@@ -121,4 +137,6 @@ def second_marker(
         return TaskStateError(
             f"task {task_id!r} has marked its effect as done already; mark it once, in the last transaction"
         )
+    if result_text is not None and (cipher := backend_of(context).marker_cipher()) is not None:
+        result_text = cipher.decrypt(result_text, task_id)
     return EffectDoneError(task_id, result_text)

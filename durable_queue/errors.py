@@ -91,7 +91,7 @@ class TaskFailedError(DurableQueueError):
         if failure is not None and failure.cause_task_id is not None:
             why += f" because of task {failure.cause_task_id!r}"
         # Only the queue's own texts are known to be free of the application's data.
-        is_own = failure is not None and failure.kind == "payload"
+        is_own = failure is not None and failure.kind == "payload" and not failure.is_encrypted
         more = f": {failure.error}" if failure and is_own else "; see its last_failure.error"
         return f"task {self.task.id!r} has no result: it is {self.task.status}{why}{more}"
 
@@ -174,6 +174,25 @@ class EffectDoneError(DurableQueueError):
             "roll the transaction back"
         )
         self.result_text = result_text
+
+
+class EncryptionError(DurableQueueError):
+    """The keys of this program, or their absence, do not fit the storage; nothing was lost.
+
+    An attempt that ends with it does not count, and its task is parked.
+    """
+
+
+class DecryptionError(EncryptionError):
+    """One stored text does not decrypt: its key is missing, or it was altered or moved.
+
+    Attributes:
+        task_id: the task that it belongs to, where that is known.
+    """
+
+    def __init__(self, message: str, task_id: str | None = None) -> None:
+        super().__init__(message)
+        self.task_id = task_id
 
 
 class HandOffError(DurableQueueError):

@@ -113,6 +113,7 @@ class Mailbox(ABC):
         clock: QueueClock,
         meanwhile: Callable[[], Awaitable[object]],
         is_repeatable: bool = False,
+        request_id: str | None = None,
     ) -> Any:
         """Post a request, and return or raise its answer (S19.4).
 
@@ -122,11 +123,12 @@ class Mailbox(ABC):
             clock: measures the time for taking the request up.
             meanwhile: awaited before each look for the answer; what it raises ends the wait.
             is_repeatable: whether it changes no task, so that it can be withdrawn even when it is taken.
+            request_id: a new id, if the arguments are bound to one; a random one by default.
 
         Raises:
             QueueInUseError: it was not taken within `REQUEST_TIMEOUT`, and is withdrawn.
         """
-        request = Request(urandom(16).hex(), verb, json.dumps(arguments))
+        request = Request(request_id or urandom(16).hex(), verb, json.dumps(arguments))
         timeout, is_posted = SHORT_TIMEOUT if is_repeatable else None, False
         self._callers += 1
         try:

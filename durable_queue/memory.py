@@ -29,8 +29,11 @@ from durable_queue.storage import (
     Capability,
     ForgetSteps,
     KeyHeads,
+    KeysInUse,
     QueueStorage,
     ReadyHead,
+    Rewrite,
+    StoredMarker,
     StoredStep,
     Survey,
     Update,
@@ -97,11 +100,13 @@ class MemoryQueueStorage(QueueStorage):
         | Capability.STEPS
         | Capability.CHILDREN
         | Capability.METADATA
+        | Capability.ENCRYPTION
     )
 
     def __init__(self) -> None:
         self._tasks: dict[str, StoredTask] = {}  # in the order of their inserts
         self._inserts = 0
+        self._keys_in_use = KeysInUse()
         self._markers: dict[tuple[str, str], Marker] = {}
         self._steps: dict[tuple[str, datetime], dict[str, JsonText]] = {}
         self._sequences = SortedList()
@@ -136,6 +141,7 @@ class MemoryQueueStorage(QueueStorage):
         """Insert a new record."""
         if task.id in self._tasks:
             raise TaskAlreadyExistsError(task.id)
+        self._keys_in_use.check_new(task)
         self._put(task)
 
     async def get(self, task_id: str) -> StoredTask | None:
@@ -171,6 +177,8 @@ class MemoryQueueStorage(QueueStorage):
             if isinstance(change, Save):
                 if stored is not None and stored != task:
                     raise TaskAlreadyExistsError(task.id)
+                if stored is None and self._keys_in_use.current:
+                    self._keys_in_use.check_new(task)
             elif stored is None:
                 raise TaskNotFoundError(task.id)
             outcome[task.id] = task
@@ -412,6 +420,28 @@ class MemoryQueueStorage(QueueStorage):
         """Store the steps that are new, of tasks that may still run."""
         for step in steps:
             self._save_step(step)
+
+    async def get_keys_in_use(self) -> KeysInUse:
+        """Return the ids of the keys that texts may be encrypted with."""
+        return self._keys_in_use
+
+    async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
+        """Replace the keys in use if they are the expected ones; return whether they are `keys` now."""
+        if self._keys_in_use == expected:
+            self._keys_in_use = keys
+        return self._keys_in_use == keys
+
+    async def rewrite_results(self, rewrite: Rewrite, after: str | None = None) -> str | None:  # noqa: ARG002
+        """Replace the results of all steps and markers at once."""
+        # Over copies, because the threads of handlers add to them.
+        for owner, results in list(self._steps.items()):
+            for name, text in list(results.items()):
+                results[name] = JsonText(rewrite(StoredStep(*owner, name, text)))
+        for key, marker in list(self._markers.items()):
+            if marker.result_text is not None:
+                text = JsonText(rewrite(StoredMarker(*key, marker.result_text)))
+                self._markers[key] = marker._replace(result_text=text)
+        return None
 
     def _save_step(self, step: StoredStep) -> bool:
         task = self._tasks.get(step.task_id)

@@ -73,6 +73,13 @@ class Requeued:
 
 
 @attrs.frozen(kw_only=True)
+class Parked:
+    """The attempt lacked a key: it does not count, and the task waits for the next start (S27.5)."""
+
+    reason: str
+
+
+@attrs.frozen(kw_only=True)
 class GateClosed:
     """The attempt ended because a gate is closed: it does not count, and the task waits for the gate (S14.6).
 
@@ -98,7 +105,7 @@ class Interrupted:
     most: int | None = 3
 
 
-Outcome: TypeAlias = Completed | Failed | HandedOff | Postponed | Requeued | GateClosed | Interrupted
+Outcome: TypeAlias = Completed | Failed | HandedOff | Postponed | Requeued | Parked | GateClosed | Interrupted
 
 # The names that release 0.1.0 gave them.
 PutBack, Deferred = Requeued, GateClosed

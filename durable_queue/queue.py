@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable,
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Self, TypeAlias, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, cast, overload
 
 import attrs
 import cattrs
@@ -42,6 +42,7 @@ from durable_queue._engine.calls.register import (
 )
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.drafting import Drafter, Node
+from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.lifecycle import Lifecycle
@@ -96,6 +97,9 @@ from durable_queue.serialization import Task, encode_result
 from durable_queue.storage import QueueStorage, TaskFilter, check_limit
 from durable_queue.tasks import StoredTask, TaskStatus
 
+if TYPE_CHECKING:
+    from durable_queue.encryption import Keys
+
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound=QueueEvent)
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)
@@ -147,6 +151,8 @@ class DurableQueue:
             it; its own fails the attempt. An asynchronous one serves only coroutine handlers.
         capture: called by `enqueue` and its siblings in the caller's context; returns metadata for their tasks, or
             None.
+        encryption: the `durable_queue.encryption.Keys` with which payloads, results, metadata and the texts of errors
+            are stored. The queue's own reads return plain records.
 
     Raises:
         TypeError: an argument has the wrong type.
@@ -173,6 +179,7 @@ class DurableQueue:
         standby: bool = False,
         middleware: Iterable[Middleware] = (),
         capture: Callable[[], Mapping[str, str] | None] | None = None,
+        encryption: Keys | None = None,
     ) -> None:
         check_storage(storage)
         check_kind(clock, QueueClock, "clock", "a QueueClock")
@@ -192,13 +199,15 @@ class DurableQueue:
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
         retention = check_optional_delay(retention, "retention")
         self._stop_grace = check_optional_delay(stop_grace, "stop_grace")
-        self._storage = storage
+        self._encrypting = encrypting = Encrypting(storage, encryption)
+        self._storage = storage = encrypting.encrypted or storage
         self._clock = clock = clock or SystemQueueClock()
         self._registry = registry = Registry(
             converter,
             max_interruptions=max_interruptions,
             on_unknown_type=on_unknown_type,
             rerun_interrupted=rerun_interrupted,
+            why_encrypted=encrypting.error_of,
         )
         self._hooks = hooks = Hooks(checked_middleware(middleware), capture)
         self._drafter = Drafter(registry, clock, id_generator, hooks)
@@ -210,6 +219,7 @@ class DurableQueue:
             self._drafter,
             faults,
             notifier,
+            encrypting=encrypting,
             slots=max_concurrent_tasks,
             keep_failures=failure_history,
             random_fraction=random_fraction or random.random,
@@ -476,6 +486,7 @@ class DurableQueue:
             NotImplementedError: the storage lacks the `Capability` for its `output_or` or its metadata.
             TaskNotFoundError: a dependency is not stored.
             TaskAlreadyExistsError: the queue's `id_generator` gave an id that is taken.
+            EncryptionError: the storage is encrypted with other keys than this queue has.
             TypeError: an option is unknown or has the wrong type.
             ValueError: an option has an impossible value.
             QueueClosedError: the queue is closed.
@@ -607,7 +618,7 @@ class DurableQueue:
         if isinstance(factory, StoredTask):
             return _schedule_of(await self._call(operations.SetSchedule(rule, factory, expires_in)), rule)
         try:
-            run = await self._writer.change(
+            run = await self._dispatcher.with_contents.change(
                 lambda tx: scheduling.set_up(tx, rule, factory, expires_in),
                 lambda _: self._worker.housekeeping.factories.update({name: factory}),
             )
@@ -651,6 +662,7 @@ class DurableQueue:
         Raises:
             QueueStateError: the queue is not idle.
             QueueInUseError: another live queue consumes this storage, and `standby` is not set.
+            EncryptionError: this queue lacks a key that stored tasks may have.
             Exception: what the storage raised; the queue stays idle and can be started again.
         """
         self._begin_call()
@@ -830,12 +842,15 @@ class DurableQueue:
         Raises:
             TaskFailedError: it has failed or was cancelled; `task` has the status and the reason.
             PayloadError: the stored result does not fit the type.
+            DecryptionError: the task does not decrypt.
             Exception: as for `wait`.
         """
         self._check_can_wait("result")
         task = await self.wait(task_id, timeout=timeout)
         if task.status is not TaskStatus.COMPLETED:
             raise TaskFailedError(task)
+        if task.is_encrypted:
+            raise self._encrypting.error_of(task)
         return self._registry.result_of(task, as_type)
 
     @overload
@@ -1060,6 +1075,25 @@ class DurableQueue:
         not_after = instant_before(self._clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
         return await self._call(operations.Purge(statuses, not_after)) if statuses else 0
+
+    async def reencrypt(self) -> int:
+        """Move all that is stored, plain records too, to the newest key, so that the older keys can go.
+
+        It works in batches, between which tasks run, and can be killed and repeated. From its first batch on, a program
+        without the newest key cannot enqueue. Old texts stay in the free pages of a SQLite file until `compact`.
+
+        Returns:
+            How many tasks were rewritten.
+
+        Raises:
+            QueueStateError: the queue has no `encryption`.
+            EncryptionError: it lacks a key that is in use, or the consumer has another newest one.
+            DecryptionError: some texts could not be rewritten; all others are, and the older keys are still needed.
+            QueueInUseError: another queue consumes the storage and cannot be asked.
+        """
+        if self._encrypting.encrypted is None:
+            raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
+        return await self._call(operations.Reencrypt(self._encrypting.encrypted.cipher.key_ids[0]))
 
     def preview(self) -> Preview:
         """Return a dry run: its `cancel`, `retry`, `purge` and the like tell what they would change."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Generic, Protocol, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast
 
 from durable_queue._compat.adapters import with_defaults
 from durable_queue._core.admission import Overdue, admit
@@ -30,8 +30,12 @@ from durable_queue.functions import TaskFunction
 from durable_queue.graph import TaskGraph, graph_nodes
 from durable_queue.queue import DurableQueue
 from durable_queue.serialization import Task
-from durable_queue.storage import Capability, ForwardingStorage, QueueStorage
+from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, QueueStorage
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._encryption.cipher import Cipher
+    from durable_queue.encryption import Keys
 
 T = TypeVar("T")
 
@@ -56,10 +60,11 @@ class Lookups(Protocol):
 
 
 class TransactionReader(Lookups):
-    """A base class for `Lookups`, with defaults for the reads that only ``deduplicate_running=False`` needs.
+    """A base class for `Lookups`, with defaults for what only ``deduplicate_running=False`` and encryption need.
 
     Attributes:
         has_steps: whether `get_step_names` is asked.
+        capabilities: those of the storage that matter to an enqueue: `CHILDREN`, `METADATA` and `ENCRYPTION`.
     """
 
     has_steps = False
@@ -73,13 +78,30 @@ class TransactionReader(Lookups):
         """See `QueueStorage.get_step_names`."""
         return []
 
+    async def get_keys_in_use(self) -> KeysInUse:
+        """See `QueueStorage.get_keys_in_use`; this and the next two are asked with `Capability.ENCRYPTION`."""
+        raise NotImplementedError
+
+    async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
+        """See `QueueStorage.set_keys_in_use`."""
+        raise NotImplementedError
+
+    async def is_consumed(self) -> bool:
+        """Return whether a queue holds the consumer lock for more than one call."""
+        raise NotImplementedError
+
 
 class Submission(Generic[T]):
     """One validated call of enqueue."""
 
     def __init__(
-        self, drafter: Drafter, nodes: Sequence[Node], answer: Callable[[Mapping[str, str]], T]
+        self,
+        drafter: Drafter,
+        nodes: Sequence[Node],
+        answer: Callable[[Mapping[str, str]], T],
+        cipher: Cipher | None = None,
     ) -> None:
+        self._cipher = cipher
         self._now = drafter.clock.now()
         self._nodes = nodes
         with drafter.enqueueing(nodes) as call:
@@ -111,7 +133,8 @@ class Submission(Generic[T]):
         if not self._drafts:
             return [], self._answer({})
         # `admit` reads nothing else of a storage while it passes expired holders over.
-        tx = Transaction(cast(QueueStorage, with_defaults(lookups, TransactionReader)), self._now)
+        reader = cast(TransactionReader, with_defaults(lookups, TransactionReader))
+        tx = Transaction(cast(QueueStorage, reader), self._now)
         ids = await admit(
             tx,
             self._drafts,
@@ -121,21 +144,39 @@ class Submission(Generic[T]):
             # Only the consumer may cancel an expired holder of a key.
             overdue=Overdue.PASS_OVER,
         )
-        return [task for task in tx.records.values() if task is not None], self._answer(
-            ids_of(self._nodes, ids)
-        )
+        tasks = [task for task in tx.records.values() if task is not None]
+        if self._cipher is not None:
+            tasks = await _encrypted(tasks, self._cipher, reader)
+        return tasks, self._answer(ids_of(self._nodes, ids))
+
+
+async def _encrypted(tasks: list[StoredTask], cipher: Cipher, reader: TransactionReader) -> list[StoredTask]:
+    from durable_queue._encryption import agreement, records  # noqa: PLC0415 - most programs have no keys
+
+    if Capability.ENCRYPTION in reader.capabilities:
+        cipher = await agreement.agree(cipher, reader, reader.is_consumed)
+    return [records.encrypt(cipher, task) for task in tasks]
 
 
 class Submitter:
     """Validates calls of enqueue and turns them into submissions.
 
     Args:
-        queue: whose types, clock and ids are used; it need not be started, nor its storage opened. None for types that
-            are registered here.
+        queue: whose types, clock, ids and keys are used; it need not be started, nor its storage opened. None for
+            types that are registered here.
+        encryption: the keys, where no queue is given.
     """
 
-    def __init__(self, queue: DurableQueue | None = None) -> None:
+    def __init__(self, queue: DurableQueue | None = None, *, encryption: Keys | None = None) -> None:
         check_kind(queue, DurableQueue, "queue", "a DurableQueue")
+        encrypted = queue and queue._encrypting.encrypted  # noqa: SLF001 - one package
+        self._cipher = encrypted.cipher if encrypted else None
+        if encryption is not None:
+            if queue is not None:
+                raise TypeError("the keys are those of the queue that was given; pass encryption= to that")
+            from durable_queue.encryption import cipher_of  # noqa: PLC0415 - most programs have no keys
+
+            self._cipher = cipher_of(encryption)
         self._queue = queue
         self._drafter = queue._drafter if queue else Drafter(Registry(), SystemQueueClock())  # noqa: SLF001 - one package
 
@@ -185,7 +226,7 @@ class Submitter:
     def _submission(self, nodes: Sequence[Node], answer: Callable[[Mapping[str, str]], T]) -> Submission[T]:
         if self._queue is not None and self._queue.is_closed:
             raise QueueClosedError("the queue is closed; make a new DurableQueue over the same storage")
-        return Submission(self._drafter, nodes, answer)
+        return Submission(self._drafter, nodes, answer, self._cipher)
 
 
 def _run_sync(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from operator import attrgetter
-from typing import Any, Literal, get_args
+from typing import Any, Literal, cast, get_args
 
 import attrs
 
 from durable_queue._compat.records import guess_kind, unpickle
-from durable_queue._util import json_text
-from durable_queue._util.json_text import JsonText, Reader, as_object, optional_text, text_list
+from durable_queue._util import envelope, json_text
+from durable_queue._util.json_text import JsonText, Reader, as_object, stored_text, text_list
 from durable_queue._util.templates import is_template
 from durable_queue.clock import EPOCH, check_instant
 from durable_queue.errors import CorruptRecordError, FailureKind, PayloadError
@@ -101,6 +101,11 @@ class TaskFailure:
         return attrs.asdict(self, recurse=False)
 
     __setstate__ = unpickle
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether `error` stands for a text and a traceback that its reader cannot decrypt."""
+        return self.error.startswith(envelope.BEGINNING)
 
     def to_json(self) -> dict[str, Any]:
         """Return the canonical JSON object."""
@@ -193,7 +198,7 @@ def _object_text(payload: object) -> JsonText:
         return payload
     if not isinstance(payload, Mapping):
         raise TypeError(f"payload must be a JSON object (a dict), not {type(payload).__name__}")
-    return json_text.encode(dict(payload))
+    return cast(JsonText, stored_text(dict(payload)))
 
 
 def _metadata_text(metadata: object) -> JsonText | None:
@@ -301,7 +306,7 @@ class StoredTask:
     hand_off_reference: str | None = None
     hand_off_deadline: datetime | None = None
     expires_at: datetime | None = None
-    result_text: JsonText | None = attrs.field(alias="result", default=None, converter=optional_text)
+    result_text: JsonText | None = attrs.field(alias="result", default=None, converter=stored_text)
     interruptions: int = 0
     payload_version: int = 1
     failures: tuple[TaskFailure, ...] = attrs.field(default=(), converter=tuple)
@@ -374,6 +379,14 @@ class StoredTask:
         if not isinstance(value, dict):
             raise PayloadError(f"the stored metadata is not a JSON object but {type(value).__name__}")
         return value
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether its payload, result, metadata and errors are encrypted texts.
+
+        A storage sees them so. A queue returns such a record only if its keys do not decrypt it.
+        """
+        return self.payload_text.startswith(envelope.BEGINNING)
 
     @property
     def takes_outputs(self) -> bool:

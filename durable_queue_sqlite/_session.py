@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
+from durable_queue.storage import KeysInUse
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for, kind_of
 from durable_queue_sqlite._file.consumer_lock import ConsumerLock
@@ -37,6 +38,8 @@ Until: TypeAlias = Callable[[row_format.Row], bool] | None
 
 _USUAL_CHECKPOINTS: Final = "PRAGMA wal_autocheckpoint = 1000"
 
+_NO_KEYS = KeysInUse()
+
 
 class Session:
     """One open database, for one thread; every method runs there, unless it says otherwise.
@@ -58,6 +61,7 @@ class Session:
         is_lock_needed: says whether the lock has to outlive `close`, because a handler still runs.
         has_other_writers: whether others have written since it was opened.
         is_cancelled: says whether the caller of the operation under way was cancelled.
+        keys_in_use: as of the last `catch_up`.
         is_repeating: whether the write under way may be stored already.
         announce: reports what others have stored while this session consumes.
         announced: the last row number that `announce` has covered.
@@ -78,6 +82,7 @@ class Session:
         self.cache = RowCache()
         self.links = Links()
         self.has_markers = self.has_steps = False
+        self.keys_in_use = _NO_KEYS
         self.consumer_lock = ConsumerLock(path)
         self.is_lock_needed: Callable[[], bool] = lambda: False
         self.has_other_writers = False
@@ -423,8 +428,17 @@ class Session:
         return self.last_own_row
 
     def refresh_markers(self) -> None:
-        """Update `has_markers` and `has_steps` with what other connections have written."""
-        self.has_markers, self.has_steps = map(bool, self.fetch(sql.HAS_MARKERS)[0])
+        """Update `has_markers`, `has_steps` and `keys_in_use` with what other connections have written."""
+        self.has_markers, self.has_steps, has_keys = map(bool, self.fetch(sql.WHAT_IS_USED)[0])
+        self.keys_in_use = self.read_keys() if has_keys else _NO_KEYS
+
+    def read_keys(self) -> KeysInUse:
+        """Return the stored keys in use."""
+        rows = self.fetch(sql.GET_KEYS)
+        return KeysInUse(
+            frozenset(key_id for key_id, is_retired in rows if not is_retired),
+            frozenset(key_id for key_id, is_retired in rows if is_retired),
+        )
 
     def data_version(self) -> int:
         """Return a number that changes when another connection commits."""

@@ -10,7 +10,15 @@ import cattrs
 
 from durable_queue import QueueClock, SystemQueueClock, TaskContext, TaskNotFoundError
 from durable_queue.clock import Duration, as_timedelta
-from durable_queue.effects import RunningStep, note_marker, second_marker, step_of, usual_converter
+from durable_queue.effects import (
+    RunningStep,
+    marker_result,
+    note_marker,
+    second_marker,
+    step_of,
+    stored_step,
+    usual_converter,
+)
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import to_micros
 from durable_queue_sqlite._caller_transaction import (
@@ -88,7 +96,10 @@ class SqliteEffects(Generic[ConnectionT_co]):
 
         def mark(session: Session) -> Any:
             task_id, key = context.task_id, context.idempotency_key
-            if not session.database.execute(sql.ADD_MARKER, (key, made_at, text, task_id)).rowcount:
+            if (stored := marker_result(context, text)) is not None:
+                # A call on a cluster may have begun before the key was retired.
+                session.read_keys().check(stored)
+            if not session.database.execute(sql.ADD_MARKER, (key, made_at, stored, task_id)).rowcount:
                 found = session.fetch(queries.GET_MARKER_OF_TASK, (key, task_id))
                 if not found:
                     raise TaskNotFoundError(context.task_id)
@@ -97,7 +108,7 @@ class SqliteEffects(Generic[ConnectionT_co]):
             return result
 
         def mark_step(step: RunningStep, session: Session) -> Any:
-            is_new = step_rows.insert(session, step.stored(text))
+            is_new = step_rows.insert(session, stored_step(context, step, text))
             if not is_new and reading.get(session, context.task_id) is None:
                 raise TaskNotFoundError(context.task_id)
             step.note_marker(is_new=is_new)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Collection, Iterable
-from typing import Any, Generic, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
 from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
 from durable_queue.calls import Call, TaskId
 from durable_queue.functions import TaskFunction
 from durable_queue.serialization import Task
-from durable_queue.storage import Capability
+from durable_queue.storage import Capability, KeysInUse
 from durable_queue.submission import (
     EnqueueOptions,
     RegisterOptions,
@@ -25,11 +25,14 @@ from durable_queue_sqlite._caller_transaction import (
     SyncConnection,
 )
 from durable_queue_sqlite._file.opening import identity
-from durable_queue_sqlite._operations import reading, step_rows, writing
+from durable_queue_sqlite._operations import encrypting, reading, step_rows, writing
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._wake.wake_ups import expect_commit
 from durable_queue_sqlite.storage import SqliteQueueStorage
+
+if TYPE_CHECKING:
+    from durable_queue.encryption import Keys
 
 _T = TypeVar("_T")
 
@@ -48,15 +51,24 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
         connection: the application's: a `sqlite3.Connection`, or SQLAlchemy's `Session`, `scoped_session` or
             `Connection`. With an `aiosqlite.Connection`, `AsyncSession`, `async_scoped_session` or `AsyncConnection`
             the methods are awaited. Its transaction and its settings are left alone.
-        queue: whose types, clock and ids are used. It may be one that is never started, over a storage that is never
-            opened, so that one function registers the types for every program. Without one, use `register`.
+        queue: whose types, clock, ids and keys are used. It may be one that is never started, over a storage that is
+            never opened, so that one function registers the types for every program. Without one, use `register`.
+        encryption: the keys of an encrypted queue, where no queue is given.
 
     Raises:
         TypeError: `connection` or `queue` has another type.
     """
 
-    def __init__(self, connection: ConnectionT_co, queue: DurableQueue | BlockingQueue | None = None) -> None:
-        self._submitter = Submitter(queue.asynchronous if isinstance(queue, BlockingQueue) else queue)
+    def __init__(
+        self,
+        connection: ConnectionT_co,
+        queue: DurableQueue | BlockingQueue | None = None,
+        *,
+        encryption: Keys | None = None,
+    ) -> None:
+        self._submitter = Submitter(
+            queue.asynchronous if isinstance(queue, BlockingQueue) else queue, encryption=encryption
+        )
         storage = self._submitter.storage
         self._transaction = CallerTransaction(
             connection, storage.path if isinstance(storage, SqliteQueueStorage) else None
@@ -171,7 +183,7 @@ class _Lookups(TransactionReader):
     """What the open transaction sees."""
 
     has_steps = True
-    capabilities = Capability.ATOMIC | Capability.CHILDREN | Capability.METADATA
+    capabilities = Capability.ATOMIC | Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION
 
     def __init__(self, session: Session, submission: Submission[Any]) -> None:
         self._session = session
@@ -196,3 +208,13 @@ class _Lookups(TransactionReader):
 
     async def get_step_names(self, task: StoredTask) -> list[str]:
         return step_rows.names(self._session, task)
+
+    async def get_keys_in_use(self) -> KeysInUse:
+        return self._session.read_keys()
+
+    async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
+        return encrypting.set_keys(self._session, keys, expected)
+
+    async def is_consumed(self) -> bool:
+        holder = self._session.consumer_lock.holder()
+        return holder is not None and not holder.is_borrowed

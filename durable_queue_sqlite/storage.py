@@ -22,8 +22,10 @@ from durable_queue.storage import (
     Capability,
     ExternalChanges,
     KeyHeads,
+    KeysInUse,
     QueueStorage,
     ReadyHead,
+    Rewrite,
     StoredStep,
     Survey,
     TaskFilter,
@@ -34,7 +36,7 @@ from durable_queue_sqlite import _compat
 from durable_queue_sqlite._connection import Connection
 from durable_queue_sqlite._file.opening import MEMORY, identity, resolve
 from durable_queue_sqlite._mailbox import SqliteMailbox, ask_to_compact
-from durable_queue_sqlite._operations import maintenance, reading, step_rows, writing
+from durable_queue_sqlite._operations import encrypting, maintenance, reading, step_rows, writing
 from durable_queue_sqlite._operations.maintenance import Backup, Checkpointer
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, row_format
@@ -53,6 +55,7 @@ _CAPABILITIES = (
     | Capability.SHARED
     | Capability.CHILDREN
     | Capability.METADATA
+    | Capability.ENCRYPTION
 )
 
 
@@ -459,6 +462,21 @@ class SqliteQueueStorage(QueueStorage):
     async def save_steps(self, steps: Sequence[StoredStep]) -> None:
         """Store the steps that are new, of tasks that may still run, in one transaction."""
         await self._consume("save_steps", step_rows.save, list(steps))
+
+    async def get_keys_in_use(self) -> KeysInUse:
+        """Return the ids of the keys that texts may be encrypted with."""
+        return await self._run("get_keys_in_use", Session.read_keys, is_short=True)
+
+    async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
+        """Replace the keys in use if they are the expected ones; return whether they are `keys` now."""
+        return await self._run(
+            "set_keys_in_use",
+            lambda session: session.write(lambda: encrypting.set_keys(session, keys, expected)),
+        )
+
+    async def rewrite_results(self, rewrite: Rewrite, after: str | None = None) -> str | None:
+        """Replace the texts of the next steps, markers or requests; return where to go on."""
+        return await self._consume("rewrite_results", encrypting.rewrite_results, rewrite, after)
 
     async def get_held_ids(self, error_type: str) -> Collection[str]:
         """Return the ids of the active held records whose last failure is of this type."""

@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 import attrs
 
 from durable_queue._core import transitions
-from durable_queue._core.failures import interrupted_failure, is_stopped
+from durable_queue._core.failures import interrupted_failure, is_stopped, parked_failure
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._util.checks import storable
@@ -20,6 +20,7 @@ from durable_queue.outcomes import (
     HandedOff,
     Interrupted,
     Outcome,
+    Parked,
     Postponed,
     Requeued,
 )
@@ -76,6 +77,10 @@ def conclude(
             record, event = transitions.requeue(task, at, task.expires_at), None
         case Requeued():
             record, event = _requeue(task, at, None, None), None
+        case Parked():
+            record, event, keep_failures = _requeue(task, at, None, task.expires_at), None, 0
+            if not (record.held or record.status.is_terminal):
+                record = transitions.park(record, parked_failure(record, outcome.reason, at=at), at)
         case Postponed() if task.cancel_requested:
             record = transitions.cancel(task, at)
         case Postponed(duration=duration):

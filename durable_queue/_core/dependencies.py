@@ -220,7 +220,7 @@ async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> li
             if isinstance(verdict, Blocked):
                 ended.append(end_blocked(tx, task, verdict))
             elif verdict is Verdict.RELEASE and task.children is not None:
-                ended.append(await complete_parent(tx, task))
+                ended += await complete_parent(tx, task)
             elif verdict is Verdict.RELEASE:
                 tx.put(transitions.unblock(task, tx.now))
         await checkpoint()

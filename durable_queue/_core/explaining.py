@@ -13,6 +13,7 @@ from durable_queue._core.claims import MAX_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import DependencyState, read_states, state_of
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.family import Family, family_of
+from durable_queue._core.outputs import is_parked_parent
 from durable_queue._core.repairs import repair_of
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
@@ -237,6 +238,8 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
         return [ExplanationReason(kind=ReasonKind.EXPIRED, until=task.expires_at)]
     if task.children is None:
         reasons = _task_reasons(task, situation) + _type_reasons(task, situation)
+    elif is_parked_parent(task) and task.last_failure is not None:
+        reasons = [ExplanationReason(kind=ReasonKind.PARKED, name=task.last_failure.error)]
     else:
         # A parent is not claimed again, so no hold, limit or missing handler is in its way.
         reasons = [ExplanationReason(kind=ReasonKind.DEPENDENCY)]

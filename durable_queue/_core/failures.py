@@ -9,6 +9,7 @@ from durable_queue._compat.records import PAYLOAD_NOTE
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
 from durable_queue.errors import (
+    DecryptionError,
     DependencyFailedError,
     FailureKind,
     TaskCancelledError,
@@ -156,6 +157,20 @@ def parked_failure(task: StoredTask, why: str, *, at: datetime) -> TaskFailure:
     return _own_failure(
         "parked", TaskParkedError, f"{why}; the task waits for a program that can run it", task, at
     )
+
+
+def has_contents(failure: TaskFailure) -> bool:
+    """Whether the text of a failure may hold data of the application; the queue words the other kinds itself."""
+    return failure.kind in (None, "error", "payload")
+
+
+def check_decrypted(task: StoredTask) -> None:
+    """Raise DecryptionError for a record whose contents this program cannot read."""
+    if task.is_encrypted:
+        raise DecryptionError(
+            f"task {task.id!r} does not decrypt: this program lacks its key, or a stored text was altered",
+            task.id,
+        )
 
 
 def no_handler(task_type: str) -> str:

@@ -7,10 +7,10 @@ from itertools import islice
 from typing import Protocol
 
 from durable_queue._core import transitions
-from durable_queue._core.failures import failure_of
+from durable_queue._core.failures import check_decrypted, failure_of, parked_failure
 from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._util import json_text, templates
-from durable_queue.errors import PayloadError, TaskNotFoundError
+from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.tasks import StoredTask, TaskStatus
 
 
@@ -33,20 +33,34 @@ async def argument_results(records: Records, task: StoredTask) -> dict[str, str 
 
     Raises:
         TaskNotFoundError: a result that it needs is gone.
+        DecryptionError: one does not decrypt.
     """
     return await _results(records, task, templates.output_ids(task.payload_text))
 
 
-async def complete_parent(tx: Transaction, task: StoredTask) -> StoredTask:
-    """Complete a parent whose children have ended, or fail it if its result cannot be stored; return the record."""
+async def complete_parent(tx: Transaction, task: StoredTask) -> list[StoredTask]:
+    """Complete a parent whose children have ended, or fail it if its result cannot be stored; return it if it ends.
+
+    Where a result does not decrypt it is parked, for a program with the key.
+    """
     try:
+        check_decrypted(task)
         results = await _results(tx, task, needed_outputs(task))
         data = templates.filled(task.result_text or "", results)
         text = json_text.optional_text(data.get(templates.RESULT))
+    except DecryptionError as error:
+        if task.hold_reason != "parked":
+            tx.put(transitions.park(task, parked_failure(task, str(error), at=tx.now), tx.now))
+        return []
     except (PayloadError, TaskNotFoundError) as error:
         failure = failure_of(error.with_traceback(None), at=tx.now, attempt=task.attempts, kind="payload")
-        return tx.finish(transitions.fail(task, failure, tx.now))
-    return tx.finish(transitions.fill_in(task, text, tx.now))
+        return [tx.finish(transitions.fail(task, failure, tx.now))]
+    return [tx.finish(transitions.fill_in(task, text, tx.now))]
+
+
+def is_parked_parent(task: StoredTask) -> bool:
+    """Whether only a key is missing to complete a parent. The next start finds it by its hold, so that stays."""
+    return task.children is not None and task.hold_reason == "parked"
 
 
 async def _results(records: Records, task: StoredTask, ids: Collection[str]) -> dict[str, str | None]:
@@ -58,6 +72,7 @@ async def _results(records: Records, task: StoredTask, ids: Collection[str]) -> 
         for task_id in batch:
             source = found.get(task_id)
             if source is not None and source.status is TaskStatus.COMPLETED:
+                check_decrypted(source)
                 results[task_id] = source.result_text
             elif source is None or not task.tolerates(task_id):
                 raise TaskNotFoundError(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import timedelta
 
 import attrs
@@ -10,12 +10,13 @@ import attrs
 from durable_queue._core import transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import evaluate_waiting, settle
-from durable_queue._core.failures import stopped_failure
+from durable_queue._core.failures import check_decrypted, stopped_failure
 from durable_queue._core.scheduling import TaskFactory, replan_runs
 from durable_queue._core.transaction import Page, Transaction
 from durable_queue._core.transitions import changed
 from durable_queue.clock import later
-from durable_queue.outcomes import Completed, Interrupted, Outcome
+from durable_queue.errors import DecryptionError
+from durable_queue.outcomes import Completed, Interrupted, Outcome, Parked
 from durable_queue.tasks import StoredTask, TaskStatus
 
 RECOVERY_BATCH = 100
@@ -49,20 +50,32 @@ async def recover_batch(
         # A call in the same transaction may have ended it, or asked it to stop.
         if task.status is TaskStatus.RUNNING and task.hand_off_reference is None
     ]
-    markers = await tx.storage.get_markers(interrupted) if interrupted and tx.storage.has_markers else {}
+    marked = await _marked_outcomes(tx, interrupted) if interrupted and tx.storage.has_markers else {}
     statuses = []
     ended = []
     for task in interrupted:
-        outcome: Outcome = rule_for(task.type)
-        if task.id in markers:
-            # The process ended between the effect and the write of the outcome.
-            outcome = Completed(result_text=markers[task.id], skipped=True)
+        outcome = marked.get(task.id) or rule_for(task.type)
         record = conclude(tx, task, outcome, at=tx.now, jitter=random_fraction(), keep_failures=keep_failures)
         statuses.append(record.status)
         if record.status.is_terminal:
             ended.append(record)
     await settle(tx, ended)
     return page, statuses
+
+
+async def _marked_outcomes(tx: Transaction, tasks: Sequence[StoredTask]) -> dict[str, Outcome]:
+    """Return the outcomes of the tasks whose process ended between their effect and the write of their outcome."""
+    try:
+        markers = await tx.storage.get_markers(tasks)
+        for task in tasks:
+            if task.id in markers:
+                check_decrypted(task)
+    except DecryptionError as error:
+        others = [task for task in tasks if task.id != error.task_id]
+        if error.task_id is None or len(others) == len(tasks):
+            raise
+        return {error.task_id: Parked(reason=str(error)), **await _marked_outcomes(tx, others)}
+    return {task_id: Completed(result_text=text, skipped=True) for task_id, text in markers.items()}
 
 
 async def note_stopped(tx: Transaction, ids: Collection[str]) -> None:
@@ -116,6 +129,6 @@ async def review(
     """
     tasks = (await tx.get_many(ids)).values()
     for task in tasks:
-        if task.hold_reason == "parked" and can_run(task):
+        if task.hold_reason == "parked" and task.children is None and can_run(task):
             tx.put(transitions.end_hold(task, tx.now))
     return await evaluate_waiting(tx, [task for task in tasks if task.status is TaskStatus.WAITING])

@@ -338,7 +338,7 @@ async def _reopen_one(
     )
     if task.children is not None and verdict is Verdict.RELEASE:
         # Its children were retried on their own.
-        await settle(tx, [await complete_parent(tx, task)])
+        await settle(tx, await complete_parent(tx, task))
 
 
 async def _resume(tx: Transaction, ids: Sequence[str]) -> None:

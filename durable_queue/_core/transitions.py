@@ -67,7 +67,7 @@ def complete(
 
 def fail(task: StoredTask, failure: TaskFailure, now: datetime) -> StoredTask:
     """Fail a running task, or a waiting one by its dependency policy or for its children."""
-    return _move("fail", task, FAILED, now, last_failure=failure)
+    return _move("fail", _unparked(task), FAILED, now, last_failure=failure)
 
 
 def schedule_retry(task: StoredTask, failure: TaskFailure, due: datetime, now: datetime) -> StoredTask:
@@ -137,7 +137,7 @@ def wait_for_children(
 
 def fill_in(task: StoredTask, result_text: JsonText | None, now: datetime) -> StoredTask:
     """Complete a parent with the result that its children have given it."""
-    return _move("fill_in", task, COMPLETED, now, result_text=result_text)
+    return _move("fill_in", _unparked(task), COMPLETED, now, result_text=result_text)
 
 
 def forget_children(task: StoredTask) -> StoredTask:

@@ -14,7 +14,7 @@ from durable_queue._core.failures import trace_of
 from durable_queue._engine.hooks import Hooks
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
 from durable_queue.clock import QueueClock, within
-from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
+from durable_queue.errors import CorruptRecordError, DecryptionError, StorageClosedError, StorageError
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
@@ -167,7 +167,7 @@ class Faults:
             try:
                 answer = await call()
             except Exception as error:
-                if isinstance(error, NotImplementedError) or not while_():
+                if isinstance(error, NotImplementedError | DecryptionError) or not while_():
                     raise
                 has_failed = True
                 self.report(operation, error, is_write=is_write)

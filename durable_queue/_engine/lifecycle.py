@@ -122,15 +122,19 @@ class Lifecycle:
             raise QueueStateError(f"the queue is {state}; only an idle queue can be started")
         self._writer.context = contextvars.copy_context()
         try:
-            await self._consume(paused=paused)
+            await self._consume_or_stand_by(paused=paused)
         except Exception as error:
-            if not self._starts_as_standby or not isinstance(error, QueueInUseError):
-                # With the attributes of the lines about tasks, so that one filter serves for both.
-                logger.warning(
-                    "the queue was not started: %s",
-                    _refusal(error),
-                    extra={"task_id": None, "task_type": None},
-                )
+            # With the attributes of the lines about tasks, so that one filter serves for both.
+            logger.warning(
+                "the queue was not started: %s", _refusal(error), extra={"task_id": None, "task_type": None}
+            )
+            raise
+
+    async def _consume_or_stand_by(self, *, paused: bool) -> None:
+        try:
+            await self._consume(paused=paused)
+        except QueueInUseError:
+            if not self._starts_as_standby:
                 raise
             self._stand_by(paused=paused)
 
@@ -156,12 +160,16 @@ class Lifecycle:
         self._is_starting, self._is_stop_asked = True, False
         mailbox = self._storage.consumer_mailbox
         try:
+            if self._starts_as_standby and self._status.state is RunState.IDLE:
+                # Or the keys would turn out to be wrong only when this queue is needed.
+                await self._worker.encrypting.check_can_consume()
             acquire = partial(self._writer.exclusive, self._acquire_lock)
             await (
                 acquire()
                 if mailbox is None or self._status.state is RunState.STANDBY
                 else acquire_with_retry(acquire, mailbox, self._gives_up_waiting)
             )
+            await self._worker.encrypting.check(as_consumer=True)
             await self._recover()
             # Another process may have inserted waiting tasks while there was no consumer to evaluate them.
             self._worker.housekeeping.to_review += await self._storage.changes_elsewhere() or ()

@@ -265,7 +265,9 @@ class Registry:
         max_interruptions: int | None = None,
         on_unknown_type: Literal["fail", "hold"] | None = None,
         rerun_interrupted: bool = False,
+        why_encrypted: Callable[[StoredTask], object] = lambda _: "it is encrypted",
     ) -> None:
+        self._why_encrypted = why_encrypted
         self.converter = converter or make_converter()
         self.codecs = ValueCodecs(self.converter)
         self.types: dict[str, TaskType] = {}
@@ -397,6 +399,8 @@ class Registry:
 
     def reason_to_park(self, task: StoredTask) -> str | None:
         """Return why a task has to wait for another program; None if it can run here, or is to fail (S16.5)."""
+        if task.is_encrypted:
+            return str(self._why_encrypted(task))
         found = self.types.get(task.type)
         if found is None or found.handler is None:
             # A type that is registered without a handler may be this program's own, which no other would ever run.

@@ -7,7 +7,12 @@ from typing import Any
 
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.backend import HandlerReturn
-from durable_queue._engine.attempts.errors import failed_outcome, handler_outcome, own_kind
+from durable_queue._engine.attempts.errors import (
+    failed_outcome,
+    handler_outcome,
+    outcome_without_failure,
+    own_kind,
+)
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.calls.handoffs import HandOffs
@@ -47,6 +52,7 @@ class EngineHost:
         self.runners = worker.runners.all
         self.in_slots = worker.attempts.keys()
         self.clock = clock
+        self.encrypting = worker.encrypting
         self.hooks = worker.drafter.hooks
         self._notifier = notifier
         self._status = status
@@ -92,7 +98,9 @@ class EngineHost:
         at = self.clock.now()
         if in_handler:
             return handler_outcome(task, task_type, error, self._worker.limiter, at=at, duration=None)
-        return failed_outcome(task, task_type, error, at=at, kind=own_kind(error), may_retry=False)
+        return outcome_without_failure(error) or failed_outcome(
+            task, task_type, error, at=at, kind=own_kind(error), may_retry=False
+        )
 
     async def ending_of(self, task: StoredTask, task_type: TaskType, value: object) -> Ending:
         returned = (

@@ -10,7 +10,7 @@ from durable_queue.tasks import StoredTask, kind_of
 logger = logging.getLogger("durable_queue")
 
 
-def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted) -> None:
+def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted, *, is_confidential: bool) -> None:
     """Log a task's final failure, without the error's text, which may contain application data (S1.8).
 
     The log record has the attributes `task_id` and `task_type` for filtering.
@@ -19,6 +19,7 @@ def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted) -> No
         task: its record.
         raised_at: the file and line of the error, where they are known.
         rule: how an interruption counts for its type.
+        is_confidential: whether the queue encrypts. The path in a PayloadError, which has keys of dicts, is left out.
     """
     # The failure of a leaf ends every task above it; the leaf and the root say all.
     is_between = task.parent_id is not None and kind_of(task.last_failure) == "dependency"
@@ -29,12 +30,14 @@ def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted) -> No
         task.type,
         task.attempts,
         task.retry_policy.max_attempts,
-        _failure_summary(task, raised_at, rule),
+        _failure_summary(task, raised_at, rule, is_confidential=is_confidential),
         extra={"task_id": task.id, "task_type": task.type},
     )
 
 
-def _failure_summary(task: StoredTask, raised_at: str | None, rule: Interrupted) -> str:
+def _failure_summary(
+    task: StoredTask, raised_at: str | None, rule: Interrupted, *, is_confidential: bool
+) -> str:
     failure = task.last_failure
     if failure is None:
         return "for no known reason"
@@ -46,7 +49,7 @@ def _failure_summary(task: StoredTask, raised_at: str | None, rule: Interrupted)
                 f"with a higher max_interruptions than {rule.most}, or None, it runs again"
             )
         return f"TaskInterruptedError: {failure.error}; with rerun_interrupted=True such a task runs again"
-    if kind == "payload":
+    if kind == "payload" and not is_confidential:
         return f"{failure.error_type}: {failure.error}"
     if kind == "unknown_type":
         return "UnknownTaskTypeError: no handler is registered for its type"

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, partial
-from typing import Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from durable_queue._core.failures import trace_of
 from durable_queue._engine.attempts.backend import Backend, current_backend
@@ -32,6 +32,9 @@ from durable_queue.errors import QueueStateError
 from durable_queue.serialization import encode_result
 from durable_queue.tasks import StoredTask
 
+if TYPE_CHECKING:
+    from durable_queue._encryption.cipher import MarkerCipher
+
 T = TypeVar("T")
 Dumps = Callable[[Any], bytes]
 
@@ -49,6 +52,7 @@ class RemoteBackend(Backend):
         task: the running record.
         dependencies: those that are stored, or the error of reading them.
         simulated_time: the time of the queue's clock, if that is a fake one.
+        marker_cipher: encrypts the result of the task's marker, if the queue has keys.
     """
 
     def __init__(
@@ -56,8 +60,10 @@ class RemoteBackend(Backend):
         task: StoredTask,
         dependencies: Mapping[str, StoredTask] | RemoteError,
         simulated_time: datetime | None,
+        marker_cipher: MarkerCipher | None,
     ) -> None:
         super().__init__(task)
+        self._marker_cipher = marker_cipher
         self._simulated_time = simulated_time
         self._dependencies = dependencies
 
@@ -91,6 +97,9 @@ class RemoteBackend(Backend):
         if value is None:
             self.check_finished()
         return value
+
+    def marker_cipher(self) -> MarkerCipher | None:
+        return self._marker_cipher
 
     def now(self) -> datetime:
         return (self._simulated_time or SystemQueueClock().now()).astimezone(UTC)

@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 from typing import Any
 
+from durable_queue._util import envelope
 from durable_queue._util.checks import has_lone_surrogate
 from durable_queue.clock import check_instant
 from durable_queue.errors import CorruptRecordError, PayloadError
@@ -267,7 +268,7 @@ class Reader:
         if value is None:
             return None
         try:
-            return encode(value)
+            return stored_text(value)
         except PayloadError as error:
             raise CorruptRecordError(f"{error.reason} (at {error.path})", field=key) from None
 
@@ -329,3 +330,11 @@ class Reader:
 def optional_text(result: object) -> JsonText | None:
     """Return a JSON value as canonical text, or None for None."""
     return result if result is None or isinstance(result, JsonText) else encode(result)
+
+
+def stored_text(value: object) -> JsonText | None:
+    """Do what `optional_text` does, for a value from a storage: an encrypted one may be a third beyond the limit."""
+    if type(value) is dict and type(value.get(envelope.KEY)) is str:
+        check({**value, envelope.KEY: ""})
+        return JsonText("".join(_chunks(value, False)))
+    return optional_text(value)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from durable_queue._util import json_text
+from durable_queue._util import envelope, json_text
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import PayloadError
 
@@ -31,7 +31,13 @@ def template_of(data: dict[str, Any], places: Sequence[Sequence[str | int]]) -> 
 
 def is_template(text: str) -> bool:
     """Whether a payload or a result has places for outputs."""
-    return text.startswith(_BEGINNING)
+    return text.startswith(_BEGINNING) or (text.endswith("]]}") and text.startswith(envelope.BEGINNING))
+
+
+def readable_part(text: str) -> dict[str, Any]:
+    """Return what stays readable of a payload that is encrypted, so that `is_template` and `output_ids` work."""
+    ids = output_ids(text)
+    return {_OUTPUTS: [[task_id] for task_id in sorted(ids)]} if ids else {}
 
 
 def output_ids(text: str) -> set[str]:

@@ -25,7 +25,8 @@ from durable_queue.health import Survey
 from durable_queue.storage._forwarding import ForwardingStorage
 from durable_queue.storage._inline import run_inline
 from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
-from durable_queue.storage._values import KeyHeads, ReadyHead, StoredStep, TaskFilter
+from durable_queue.storage._keys import KeysInUse
+from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredMarker, StoredStep, TaskFilter
 from durable_queue.tasks import Children
 
 __all__ = [
@@ -39,12 +40,15 @@ __all__ = [
     "ForgetSteps",
     "ForwardingStorage",
     "KeyHeads",
+    "KeysInUse",
     "KnownDependents",
     "Preconditions",
     "QueueStorage",
     "ReadyHead",
+    "Rewrite",
     "Save",
     "StorageListener",
+    "StoredMarker",
     "StoredStep",
     "Survey",
     "TaskChange",
@@ -56,4 +60,14 @@ __all__ = [
     "run_inline",
 ]
 
-set_module(__name__, ForwardingStorage, KeyHeads, QueueStorage, ReadyHead, StoredStep, TaskFilter)
+set_module(
+    __name__,
+    ForwardingStorage,
+    KeyHeads,
+    KeysInUse,
+    QueueStorage,
+    ReadyHead,
+    StoredMarker,
+    StoredStep,
+    TaskFilter,
+)

@@ -16,7 +16,8 @@ from durable_queue.errors import CorruptRecordError
 from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage._interface import NO_STEPS, QueueStorage
-from durable_queue.storage._values import KeyHeads, ReadyHead, StoredStep, TaskFilter
+from durable_queue.storage._keys import KeysInUse
+from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredStep, TaskFilter
 from durable_queue.tasks import StoredTask, TaskStatus
 
 _P = ParamSpec("_P")
@@ -31,7 +32,7 @@ class ForwardingStorage(QueueStorage):
     capability, declare fewer `capabilities`. ``async with`` opens and closes the inner storage.
 
     A wrapper does not see what `SqliteEnqueuer`, `SqliteEffects` and the mailbox write, so it cannot change the stored
-    form of tasks.
+    form of tasks; for encryption see `durable_queue.encryption`.
 
     Args:
         inner: the storage to wrap.
@@ -282,6 +283,15 @@ class ForwardingStorage(QueueStorage):
     async def save_steps(self, steps: Sequence[StoredStep]) -> None:
         self._check_steps()
         return await self.forward("save_steps", self.inner.save_steps, steps)
+
+    async def get_keys_in_use(self) -> KeysInUse:
+        return await self.forward("get_keys_in_use", self.inner.get_keys_in_use)
+
+    async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
+        return await self.forward("set_keys_in_use", self.inner.set_keys_in_use, keys, expected)
+
+    async def rewrite_results(self, rewrite: Rewrite, after: str | None = None) -> str | None:
+        return await self.forward("rewrite_results", self.inner.rewrite_results, rewrite, after)
 
     async def changes_elsewhere(self) -> list[str] | None:
         return await self.forward("changes_elsewhere", self.inner.changes_elsewhere)

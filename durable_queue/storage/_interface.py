@@ -14,7 +14,8 @@ from durable_queue.changes import Change, Delete, Save, Update
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageError, TaskAlreadyExistsError
 from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
-from durable_queue.storage._values import KeyHeads, ReadyHead, StoredStep, TaskFilter
+from durable_queue.storage._keys import KeysInUse
+from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredStep, TaskFilter
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 PAGE_SIZE = 100
@@ -525,6 +526,28 @@ class QueueStorage(EarlierNames, ABC):
     async def save_steps(self, steps: Sequence[StoredStep]) -> None:
         """Store steps in one commit, except those that are stored already or whose task is completed or gone."""
         raise NotImplementedError(NO_STEPS)
+
+    # Capability.ENCRYPTION. Each insert passes `KeysInUse.check_new` in its transaction.
+
+    async def get_keys_in_use(self) -> KeysInUse:
+        """Return what `set_keys_in_use` has stored last, through any connection. Default: no keys."""
+        return KeysInUse()
+
+    async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
+        """Replace the keys in use if they are the `expected` ones, atomically; return whether they are `keys` now."""
+        raise NotImplementedError(f"{type(self).__name__} does not override set_keys_in_use")
+
+    async def rewrite_results(self, rewrite: Rewrite, after: str | None = None) -> str | None:
+        """Replace the texts of some steps, markers and requests in one transaction; the caller is the consumer.
+
+        Args:
+            rewrite: returns the new text of each.
+            after: what the call before has returned, perhaps in another process; None at the beginning.
+
+        Returns:
+            Where to go on; None once all have been visited that were stored at the beginning.
+        """
+        raise NotImplementedError(f"{type(self).__name__} does not override rewrite_results")
 
     # Capability.SHARED
 

@@ -1,12 +1,13 @@
 """What the reads of a storage take and return besides tasks."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import attrs
 
 from durable_queue._util.json_text import JsonText
+from durable_queue.capabilities import Request
 from durable_queue.tasks import StoredTask, TaskStatus
 
 
@@ -72,3 +73,16 @@ class StoredStep:
     created_at: datetime
     name: str
     result_text: JsonText = attrs.field(repr=False)
+
+
+@attrs.frozen
+class StoredMarker:
+    """A marker that has a result; it stands for the effect of the tasks with this type and idempotency key."""
+
+    task_type: str
+    idempotency_key: str = attrs.field(repr=False)
+    result_text: JsonText = attrs.field(repr=False)
+
+
+Rewrite: TypeAlias = Callable[[StoredStep | StoredMarker | Request], str]
+"""Returns the new result of a step or a marker, or the new body of a request; any thread may call it."""

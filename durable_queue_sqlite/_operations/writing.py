@@ -187,7 +187,10 @@ class _Writer:
             return False
 
     def _insert(self, tasks: list[tuple[Known, StoredTask]], first_row: int) -> None:
-        boundary, writer = self._session.boundary, self._session.writer
+        boundary, writer, keys = self._session.boundary, self._session.writer, self._session.keys_in_use
+        if keys.current:
+            for _, task in tasks:
+                keys.check_new(task)
         rows: list[Row] = []
         payloads: list[Row] = []
         results: list[Row] = []

@@ -301,7 +301,7 @@ GET_BLOCKED_BY: Final = _records(
         FROM json_each(?) AS ended
         CROSS JOIN edges AS edge ON edge.dependency_id = ended.value AND edge.tolerant IS NULL
     ) AS dependent
-    CROSS JOIN tasks AS task ON task."row" = dependent."row" AND task.on_dependency_failure <> 2 AND task.status = 1
+    CROSS JOIN tasks AS task ON task."row" = dependent."row" AND task.on_dependency_failure % 6 <> 2 AND task.status = 1
     """,
     "ORDER BY task.created_at, task.sequence, task.id",
 )
@@ -312,7 +312,7 @@ GET_JUDGEABLE: Final = _records(
     CROSS JOIN tasks AS task ON task."row" = dependent."row" AND task.status = 1
     """,
     """
-    WHERE (dependent.blocked AND task.on_dependency_failure <> 2)
+    WHERE (dependent.blocked AND task.on_dependency_failure % 6 <> 2)
         OR NOT EXISTS (
             SELECT 1 FROM edges AS other INDEXED BY by_dependent
             WHERE other.task = dependent."row" AND other.open = 1
@@ -364,7 +364,7 @@ WHERE task.status = 1 AND (
     NOT EXISTS (
         SELECT 1 FROM edges AS edge INDEXED BY by_dependent WHERE edge.task = task."row" AND edge.open = 1
     )
-    OR task.on_dependency_failure <> 2 AND EXISTS (
+    OR task.on_dependency_failure % 6 <> 2 AND EXISTS (
         SELECT 1 FROM edges AS edge INDEXED BY by_dependent
         WHERE edge.task = task."row" AND edge.open = 0
             AND NOT EXISTS (SELECT 1 FROM tasks AS other WHERE other.id = edge.dependency_id AND other.status < 5)

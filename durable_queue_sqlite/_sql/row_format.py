@@ -56,6 +56,9 @@ _POLICIES: Final = (
     DependencyFailurePolicy.FAIL,
     DependencyFailurePolicy.RUN,
 )
+_NEEDS_OUTPUTS: Final = 3
+_ENCRYPTED: Final = 6
+"""What is added to the number of a policy; see the migrations."""
 STATUS_CODES: Final = {status: code for code, status in enumerate(_STATUSES)}
 _NO_RETRY: Final = RetryPolicy.none()
 _encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
@@ -77,6 +80,7 @@ fixed_fields: Final = attrgetter(
     "tolerated",
     "children",
     "metadata_text",
+    "is_encrypted",
     "depends_on",
 )
 """Returns the fields behind `fixed_columns`, to compare them without encoding."""
@@ -99,7 +103,9 @@ def fixed_columns(task: StoredTask) -> Row:
         task.sequence,
         task.deduplication_key or NO_TEXT,
         task.group or NO_TEXT,
-        _POLICIES.index(task.on_dependency_failure) + (len(_POLICIES) if needs_outputs(task) else 0),
+        _POLICIES.index(task.on_dependency_failure)
+        + _NEEDS_OUTPUTS * needs_outputs(task)
+        + _ENCRYPTED * task.is_encrypted,
         NO_TEXT if task.name is None else task.name,
         NO_TEXT if task.limit_key is None else task.limit_key,
         _relations_of(task),
@@ -239,13 +245,13 @@ def read(row: Row) -> StoredTask:
             fields["depends_on"] = _dependencies(depends_on)
         if on_dependency_failure:
             fields["on_dependency_failure"] = _choice(
-                _POLICIES * 2, on_dependency_failure, "on_dependency_failure"
+                _POLICIES * 4, on_dependency_failure, "on_dependency_failure"
             )
         if result is not None:
             fields["result"] = _body(result)
         if held:
             fields["held"] = _flag(held, "held")
-        return StoredTask(
+        task = StoredTask(
             id=task_id,
             type=type_name,
             payload=_body(payload),
@@ -259,11 +265,14 @@ def read(row: Row) -> StoredTask:
             group=group,
             **fields,
         )
+        if on_dependency_failure >= _ENCRYPTED and not task.is_encrypted:
+            raise CorruptRecordError("was encrypted, and has been altered or replaced", field="payload")
     except CorruptRecordError as error:
         raise CorruptRecordError(error.reason, task_id=safe_text(task_id), field=error.field) from None
     except (ValueError, TypeError) as error:
         # The rules of S1.5 name the field and never repeat a value.
         raise CorruptRecordError(str(error), task_id=safe_text(task_id)) from None
+    return task
 
 
 def counts(rows: list[Row]) -> dict[TaskStatus, int]:

@@ -164,6 +164,19 @@ _OUTPUTS_AND_KEYS: Final = (
     """,
 )
 
+_ENCRYPTION: Final = (
+    # From this version on, on_dependency_failure is 6 higher for an encrypted task, so that an earlier release which
+    # still has the file open leaves that row alone too.
+    "CREATE TABLE encryption_keys (id TEXT PRIMARY KEY, is_retired INTEGER NOT NULL) STRICT, WITHOUT ROWID",
+    """
+    CREATE TRIGGER by_earlier_insert BEFORE INSERT ON tasks
+    WHEN new.on_dependency_failure < 6 AND EXISTS (SELECT 1 FROM encryption_keys)
+    BEGIN
+        SELECT RAISE(ABORT, 'the queue is encrypted; upgrade durable-queue, and give this program the key');
+    END
+    """,
+)
+
 MIGRATIONS: Final[tuple[Sequence[str], ...]] = (
     _FIRST,
     _MARKERS,
@@ -171,6 +184,7 @@ MIGRATIONS: Final[tuple[Sequence[str], ...]] = (
     _REQUESTS_AND_NAMES,
     _STEPS,
     _OUTPUTS_AND_KEYS,
+    _ENCRYPTION,
 )
 """The statements that lead from each version to the next; append only.
 
@@ -189,7 +203,8 @@ _ADD_MIGRATION: Final = "INSERT INTO migrations VALUES (?)"
 
 _PREFIX: Final = "durable_queue_"
 _NAMES: Final = re.compile(
-    r"\b(?=(?:tasks|payloads|results|edges|migrations)\b|completion_markers|consumer_requests|remembered_steps|by_)"
+    r"\b(?=(?:tasks|payloads|results|edges|migrations)\b"
+    r"|completion_markers|consumer_requests|remembered_steps|encryption_keys|by_)"
 )
 """Where a name of a table or an index begins."""
 

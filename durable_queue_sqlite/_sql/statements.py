@@ -185,7 +185,9 @@ TAKE_WRITE_LOCK: Final = "DELETE FROM completion_markers WHERE 0"
 
 COUNT_SHADOWS: Final = """
 SELECT count(*) FROM temp.sqlite_master
-WHERE lower(name) IN ('tasks', 'payloads', 'results', 'edges', 'completion_markers', 'remembered_steps')
+WHERE lower(name) IN (
+    'tasks', 'payloads', 'results', 'edges', 'completion_markers', 'remembered_steps', 'encryption_keys'
+)
 """
 """Tables of a connection that hide those of the file."""
 
@@ -194,9 +196,29 @@ ROLLBACK_TO_SAVEPOINT: Final = "ROLLBACK TO durable_queue"
 RELEASE_SAVEPOINT: Final = "RELEASE durable_queue"
 
 
-HAS_MARKERS: Final = (
-    "SELECT EXISTS (SELECT 1 FROM completion_markers), EXISTS (SELECT 1 FROM remembered_steps NOT INDEXED)"
-)
+WHAT_IS_USED: Final = """
+SELECT EXISTS (SELECT 1 FROM completion_markers), EXISTS (SELECT 1 FROM remembered_steps NOT INDEXED),
+    EXISTS (SELECT 1 FROM encryption_keys)
+"""
+
+GET_KEYS: Final = "SELECT id, is_retired FROM encryption_keys"
+DELETE_KEYS: Final = "DELETE FROM encryption_keys"
+ADD_KEY: Final = "INSERT INTO encryption_keys (id, is_retired) VALUES (?, ?)"
+
+NEXT_STEPS: Final = """
+SELECT "row", task_id, created_at, name, result FROM remembered_steps WHERE "row" > ? ORDER BY "row" LIMIT ?
+"""
+NEXT_MARKERS: Final = """
+SELECT type, idempotency_key, result FROM completion_markers
+WHERE (type, idempotency_key) > (?, ?) ORDER BY type, idempotency_key LIMIT ?
+"""
+"""Not by rowid, which a VACUUM between two batches may change."""
+NEXT_REQUESTS: Final = """
+SELECT "row", id, verb, body, state FROM consumer_requests WHERE "row" > ? ORDER BY "row" LIMIT ?
+"""
+SET_STEP_RESULT: Final = 'UPDATE remembered_steps SET result = ? WHERE "row" = ?'
+SET_MARKER_RESULT: Final = "UPDATE completion_markers SET result = ? WHERE type = ? AND idempotency_key = ?"
+SET_REQUEST_BODY: Final = 'UPDATE consumer_requests SET body = ? WHERE "row" = ?'
 
 ADD_STEP: Final = """
 INSERT INTO remembered_steps (name, result, task_id, created_at)

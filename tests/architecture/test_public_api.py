@@ -89,7 +89,7 @@ SIGNATURES = {
     DurableQueue.__init__: (
         "storage, *, tasks, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
         "max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
-        "rerun_interrupted, standby, middleware, capture"
+        "rerun_interrupted, standby, middleware, capture, encryption"
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retries, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "

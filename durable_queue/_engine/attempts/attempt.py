@@ -22,8 +22,8 @@ from durable_queue._engine.attempts.errors import (
     failed_outcome,
     handler_outcome,
     original_of,
+    outcome_without_failure,
     own_kind,
-    skipped_outcome,
 )
 from durable_queue._engine.attempts.local import LocalBackend, Services
 from durable_queue._engine.attempts.middleware import await_inside, call_inside
@@ -330,8 +330,8 @@ class Attempt:
             self.raised_at = error.place
         elif self._in_handler and task_type is not None and self._runner is None:
             self.raised_at = place_of(error, task_type.handler)
-        if skipped := skipped_outcome(error):
-            return skipped
+        if other := outcome_without_failure(error):
+            return other
         if self._stopped is Stopped.GRACE:
             return Requeued()
         if self._stopped is Stopped.TIMEOUT and self._in_handler and not isinstance(error, TaskTimeoutError):

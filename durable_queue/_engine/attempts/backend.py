@@ -9,14 +9,18 @@ from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from durable_queue._engine.attempts.running_step import RunningStep, running_step
 from durable_queue._engine.threads import Returned
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError, TaskTimeoutError
+from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._encryption.cipher import MarkerCipher
 
 T = TypeVar("T")
 
@@ -142,6 +146,14 @@ class Backend(ABC):
             carried.close()
             coroutine.close()
             raise
+
+    def marker_cipher(self) -> MarkerCipher | None:
+        """Return what encrypts the result of the task's marker; None if the queue has no keys."""
+        return None
+
+    def stored_step(self, step: StoredStep) -> StoredStep:
+        """Return a step as it is stored."""
+        return step
 
     @abstractmethod
     def now(self) -> datetime:

@@ -12,6 +12,7 @@ from hashlib import blake2b
 from types import MappingProxyType
 from typing import Any, ParamSpec, TypeVar, Unpack
 
+from durable_queue._core.failures import check_decrypted
 from durable_queue._engine.arguments import Arguments, call_with
 from durable_queue._engine.attempts.backend import Backend, Spawned, current_backend
 from durable_queue._engine.attempts.progress import check_fraction, check_message
@@ -214,6 +215,7 @@ class TaskContext:
 
         Raises:
             TaskNotFoundError: one was deleted or purged. With the dependency policy `RUN` it is left out instead.
+            DecryptionError: one does not decrypt. Let it pass, and this task is parked.
         """
         task, stored = self._backend.task, await self._backend.read_dependencies()
         missing = next((task_id for task_id in task.depends_on if task_id not in stored), None)
@@ -223,6 +225,8 @@ class TaskContext:
                 f"dependency {missing!r} of task {task.id!r} was deleted or cannot be read, so its result is gone; "
                 "enqueue both again",
             )
+        for dependency in stored.values():
+            check_decrypted(dependency)
         return [stored[task_id] for task_id in task.depends_on if task_id in stored]
 
     async def dependency_results(self) -> dict[str, Any]:

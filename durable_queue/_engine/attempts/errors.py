@@ -10,16 +10,18 @@ from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.registry import TaskType
-from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
+from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
+from durable_queue._util.error_json import text_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import (
     EffectDoneError,
+    EncryptionError,
     FailureKind,
     PayloadError,
     TaskCancelledError,
     UnknownTaskTypeError,
 )
-from durable_queue.outcomes import Completed, Failed, GateClosed, Outcome
+from durable_queue.outcomes import Completed, Failed, GateClosed, Outcome, Parked
 from durable_queue.tasks import StoredTask
 
 
@@ -33,8 +35,8 @@ def handler_outcome(
     duration: timedelta | None,
 ) -> Outcome:
     """Return the outcome of a handler's error, wherever it ran, and close the gates that `defer_on` names for it."""
-    if skipped := skipped_outcome(error):
-        return skipped
+    if other := outcome_without_failure(error):
+        return other
     original = original_of(error)
     outcome: GateClosed | Failed
     if gates := task_type.gates_for(original):
@@ -107,10 +109,12 @@ def original_of(error: BaseException) -> BaseException:
     return error.error if isinstance(error, RaisedElsewhere) else error
 
 
-def skipped_outcome(error: BaseException) -> Completed | None:
-    """Return the outcome of an error that says that the effect is done (S17.4); None for any other."""
+def outcome_without_failure(error: BaseException) -> Completed | Parked | None:
+    """Return the outcome of an error that says that the effect is done (S17.4) or a key is missing; else None."""
     error = original_of(error)
     leaf = leaves_of(error)[0]
+    if is_all(error, EncryptionError):
+        return Parked(reason=storable(text_of(leaf), ERROR_TEXT_LIMIT))
     if not (isinstance(leaf, EffectDoneError) and is_all(error, EffectDoneError)):
         return None
     return Completed(

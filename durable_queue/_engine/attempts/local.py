@@ -18,6 +18,7 @@ from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.attempts.references import default_reference
 from durable_queue._engine.attempts.running_step import RunningStep
 from durable_queue._engine.drafting import Drafter
+from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
@@ -33,10 +34,11 @@ from durable_queue.errors import (
 )
 from durable_queue.health import ProgressReport
 from durable_queue.outcomes import HandedOff, Postponed
-from durable_queue.storage import QueueStorage
+from durable_queue.storage import QueueStorage, StoredStep
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
+    from durable_queue._encryption.cipher import MarkerCipher
     from durable_queue._engine.attempts.step_store import StepStore
     from durable_queue._engine.attempts.steps import Steps
 
@@ -69,6 +71,7 @@ class Services:
     limiter: Limiter
     progress: ProgressBoard
     drafter: Drafter
+    encrypting: Encrypting
     is_started: Callable[[], bool]
     threads: HandlerThreads = attrs.Factory(HandlerThreads)
     _step_store: StepStore | None = None
@@ -128,6 +131,12 @@ class LocalBackend(Backend):
         """Request cancellation."""
         self.is_cancel_requested = True
         self._cancel_requested.set()
+
+    def marker_cipher(self) -> MarkerCipher | None:
+        return self.services.encrypting.marker_cipher(self.task)
+
+    def stored_step(self, step: StoredStep) -> StoredStep:
+        return self.services.encrypting.stored_step(step)
 
     def now(self) -> datetime:
         return self.services.clock.now().astimezone(UTC)

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
+from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry import TaskType
@@ -76,6 +77,10 @@ class RunnerHost(Protocol):
     @property
     def hooks(self) -> Hooks:
         """Has the middleware."""
+
+    @property
+    def encrypting(self) -> Encrypting:
+        """Has the ciphers of markers."""
 
     @property
     def run_state(self) -> RunState:

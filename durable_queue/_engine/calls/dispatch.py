@@ -3,35 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from datetime import datetime, timedelta
-from functools import cache, partial
-from typing import Any, TypeVar, cast
-
-import attrs
-import cattrs
+from functools import partial
+from typing import TypeVar
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
+from durable_queue._engine.calls.bodies import Bodies
 from durable_queue._engine.calls.operations import OPERATIONS, Engine, Operation, Progress, Query
 from durable_queue._engine.faults import Faults, is_locked
+from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Caller, Writer
-from durable_queue._util.error_json import error_from_json, error_to_json
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.errors import (
     QueueClosedError,
     QueueInUseError,
-    QueueStateError,
     StorageError,
 )
 from durable_queue.health import Consumer, ProgressReport
 from durable_queue.mailbox import Mailbox, Request, Stopwatch
-from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
-from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import QueueStorage
-from durable_queue.tasks import StoredTask, TaskFailure
 
 T = TypeVar("T")
 
@@ -43,7 +35,11 @@ PROGRESS_SECONDS = 5.0
 
 
 class Dispatcher:
-    """Sends this queue's operations, and carries out the requests of others."""
+    """Sends this queue's operations, and carries out the requests of others.
+
+    Attributes:
+        with_contents: the caller of a local change that stores a payload, a result or an error.
+    """
 
     def __init__(self, storage: QueueStorage, writer: Writer, faults: Faults, engine: Engine) -> None:
         self._storage = storage
@@ -51,7 +47,9 @@ class Dispatcher:
         self._faults = faults
         self._engine = engine
         self._worker = engine.worker
+        self._encrypting = engine.worker.encrypting
         self._local = Caller(writer)
+        self.with_contents = _CallerWithContents(writer, engine.worker)
         self._jobs: dict[str, asyncio.Task[None]] = {}
         self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
@@ -73,8 +71,9 @@ class Dispatcher:
             ended.set_result(None)
 
     async def _call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
+        caller = self.with_contents if operation.has_contents else self._local
         try:
-            while isinstance(answer := await operation.run(self._engine, self._local), Operation):
+            while isinstance(answer := await operation.run(self._engine, caller), Operation):
                 operation = answer
                 check_open()
         except QueueInUseError:
@@ -144,15 +143,17 @@ class Dispatcher:
         return self._progress[0].get(task_id)
 
     async def _send(self, operation: Operation[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
+        bodies = await self._writer.read(Bodies.for_caller(operation, self._encrypting))
         asking = self._mailbox.ask(
             operation.name,
-            _converter().unstructure(operation),
+            bodies.arguments_of(operation),
             clock=self._engine.clock,
             meanwhile=meanwhile,
             is_repeatable=isinstance(operation, Query),
+            # Only when needed: an adapter may have overridden this method before it had the argument.
+            **({} if bodies.cipher is None else {"request_id": bodies.cipher.request_id}),
         )
-        answer = await self._writer.read(asking)
-        return cast(T, None if answer is None else _converter().structure(answer, operation.answer_type))
+        return bodies.answer_in(await self._writer.read(asking), operation)
 
     async def _serve_if_possible(self) -> None:
         """Carry out the open requests here if their consumer has gone (S19.6)."""
@@ -224,10 +225,14 @@ class Dispatcher:
 
     async def _carry_out(self, request_id: str) -> None:
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
-            caller = _Requester(self._writer, self._mailbox, request)
+            bodies = Bodies.for_consumer(request, self._encrypting)
+            if bodies.lacks_key and not self._worker.is_started:
+                # Its caller, or the next consumer, has the key.
+                return
+            caller = _Requester(self._writer, self._mailbox, request, bodies)
             with suppress(_OutdatedError):
                 try:
-                    answer = await _operation_of(request).run(self._engine, caller)
+                    answer = await bodies.operation_in(request).run(self._engine, caller)
                 except (_OutdatedError, QueueInUseError, QueueClosedError):
                     raise
                 except Exception as error:
@@ -244,6 +249,24 @@ class Dispatcher:
         return self._storage.consumer_mailbox
 
 
+class _CallerWithContents(Caller):
+    """A caller in this process, whose keys are checked in its transaction unless the start has done that."""
+
+    def __init__(self, writer: Writer, worker: Worker) -> None:
+        super().__init__(writer)
+        self._worker = worker
+
+    async def change(
+        self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
+    ) -> T:
+        async def check_and_decide(tx: Transaction) -> T:
+            if not self._worker.is_started:
+                await self._worker.encrypting.check()
+            return await decide(tx)
+
+        return await super().change(check_and_decide, on_written)
+
+
 class _OutdatedError(Exception):
     """The stored request is no longer the one that was read."""
 
@@ -257,8 +280,9 @@ class _Requester(Caller):
 
     has_recorded = False
 
-    def __init__(self, writer: Writer, mailbox: Mailbox, request: Request) -> None:
+    def __init__(self, writer: Writer, mailbox: Mailbox, request: Request, bodies: Bodies) -> None:
         super().__init__(writer)
+        self._bodies = bodies
         self._mailbox = mailbox
         self._request = request
 
@@ -275,43 +299,9 @@ class _Requester(Caller):
         return await super().change(decide_once, on_written)
 
     def record(self, tx: Transaction, answer: object) -> None:
-        body = _converter().unstructure(answer)
-        if is_final := not isinstance(answer, Operation):
-            body = {"error" if isinstance(answer, BaseException) else "value": body}
-        tx.requests[self._request.id] = self._request._replace(body=json.dumps(body), is_answered=is_final)
+        tx.requests[self._request.id] = self._bodies.answered(self._request, answer)
         self.has_recorded = True
 
     async def answer(self, answer: object) -> None:
         """Store an answer that has no effect to go with."""
         await self.change(lambda _: asyncio.sleep(0, answer))
-
-
-def _operation_of(request: Request) -> Operation[Any]:
-    with suppress(Exception):
-        kind, arguments = OPERATIONS[request.verb], json.loads(request.body)
-        if arguments.keys() <= attrs.fields_dict(cast(Any, kind)).keys():
-            return _converter().structure(arguments, kind)
-    raise QueueStateError(
-        f"the consumer cannot read this request to {request.verb}, so nothing was changed; "
-        "give both programs the same version of durable-queue"
-    )
-
-
-@cache
-def _converter() -> cattrs.Converter:
-    # Without defaults, so that a new option reaches an older consumer only when it is used.
-    converter = cattrs.Converter(omit_if_default=True)
-    microsecond = timedelta(microseconds=1)
-    forms: list[tuple[type, Callable[[Any], Any], Callable[[Any], Any]]] = [
-        (datetime, datetime.isoformat, datetime.fromisoformat),
-        (timedelta, lambda span: span // microsecond, lambda count: count * microsecond),
-        (BaseException, error_to_json, error_from_json),
-        (RetryPolicy, policy_to_json, policy_from_json),
-        (ScheduleRule, ScheduleRule.to_json, ScheduleRule.from_json),
-        (StoredTask, StoredTask.to_json, StoredTask.from_json),
-        (TaskFailure, TaskFailure.to_json, TaskFailure.from_json),
-    ]
-    for kind, write, read in forms:
-        converter.register_unstructure_hook(kind, write)
-        converter.register_structure_hook(kind, partial(lambda read, data, _: read(data), read))
-    return converter

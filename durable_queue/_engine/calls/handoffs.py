@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from durable_queue._core.children import Ending, NewTasks, conclude_with
+from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
 from durable_queue._core.operations import find_reported
 from durable_queue._core.transaction import Transaction
@@ -16,8 +17,8 @@ from durable_queue._engine.attempts.progress import Subject
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Caller, Writer
 from durable_queue._util.checks import check_name
-from durable_queue.errors import HandOffError, TaskNotFoundError
-from durable_queue.outcomes import Outcome
+from durable_queue.errors import DecryptionError, HandOffError, TaskNotFoundError
+from durable_queue.outcomes import Outcome, Parked
 from durable_queue.tasks import StoredTask
 
 
@@ -88,8 +89,12 @@ class HandOffs:
         """Store what a runner has learned about a stored hand-off, unless that has ended or the queue has stopped."""
 
         async def decide(tx: Transaction) -> None:
-            if self._worker.is_started:
+            if not self._worker.is_started:
+                return
+            try:
                 await self._decide(tx, task_id, reference, lambda _: ending.outcome, ending.new_tasks)
+            except DecryptionError as error:
+                conclude(tx, await tx.require(task_id), Parked(reason=str(error)), at=tx.now)
 
         self._worker.raised_elsewhere[task_id] = raised_at
         try:
@@ -128,6 +133,8 @@ class HandOffs:
         task = await find_reported(tx, task_id, reference)
         if task is None:
             return False
+        if task.is_encrypted:
+            raise self._worker.encrypting.error_of(task)
         jitter, keep = self._worker.draw_jitter(), self._worker.keep_failures
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep

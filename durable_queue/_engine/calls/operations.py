@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, Literal, TypeVar
 
 import attrs
 
@@ -20,11 +20,13 @@ from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.waits import Waits
+from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Caller
 from durable_queue._util.json_text import JsonText
+from durable_queue.capabilities import Request
 from durable_queue.clock import QueueClock
-from durable_queue.errors import TaskNotFoundError
+from durable_queue.errors import DecryptionError, TaskNotFoundError
 from durable_queue.explanations import Explanation, GroupExplanation
 from durable_queue.health import ProgressReport, QueueHealth
 from durable_queue.letters import DeadReason, ReplayResult
@@ -35,6 +37,9 @@ from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
 
 T = TypeVar("T")
+
+MAX_LEFT = 10
+"""How many of the texts that it could not rewrite a rotation names."""
 
 
 @attrs.frozen
@@ -54,10 +59,12 @@ class Operation(Generic[T]):
     Attributes:
         name: what a request calls it.
         answer_type: `T`, by which the answer to a request is decoded.
+        has_contents: whether its arguments or its answer hold what a queue with keys encrypts.
     """
 
     name: ClassVar[str]
     answer_type: ClassVar[Any]
+    has_contents: ClassVar[bool] = False
 
     async def run(self, engine: Engine, caller: Caller) -> T | Operation[T]:
         """Make at most one transaction, and return the answer or what remains to be done."""
@@ -234,6 +241,7 @@ class Purge(Operation[int]):
 @attrs.define(repr=False, eq=False)
 class SetSchedule(Operation[StoredTask]):
     name, answer_type = "schedule", StoredTask
+    has_contents = True
 
     rule: ScheduleRule
     task: StoredTask
@@ -262,6 +270,7 @@ class Unschedule(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class CompleteHandOff(Operation[bool]):
     name, answer_type = "complete_hand_off", bool
+    has_contents = True
 
     task_id: str
     reference: str
@@ -275,6 +284,7 @@ class CompleteHandOff(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class FailHandOff(Operation[bool]):
     name, answer_type = "fail_hand_off", bool
+    has_contents = True
 
     task_id: str
     reference: str
@@ -315,8 +325,57 @@ class Compact(Operation[int]):
 
 
 @attrs.define(repr=False, eq=False)
+class Reencrypt(Operation[int]):
+    name, answer_type = "reencrypt", int
+    # So that a holder of the lock who has no key leaves it to another.
+    has_contents = True
+
+    key_id: str
+    stage: Literal["keys", "tasks", "results"] = "keys"
+    so_far: int = 0
+    after_task: StoredTask | None = None
+    after_result: str | None = None
+    left: tuple[str, ...] = ()
+
+    async def run(self, engine: Engine, caller: Caller) -> int | Operation[int]:
+        return await caller.change(lambda _: self._next_batch(engine.worker.encrypting))
+
+    async def _next_batch(self, encrypting: Encrypting) -> int | Operation[int]:
+        from durable_queue._encryption.requests import rewritten_body  # noqa: PLC0415 - as below
+        from durable_queue._encryption.rotation import Rotation  # noqa: PLC0415 - most programs have no keys
+
+        def body_of(request: Request) -> str:
+            kind = OPERATIONS.get(request.verb, Operation)
+            if not kind.has_contents:
+                return request.body
+            return rewritten_body(storage.cipher, request, is_query=issubclass(kind, Query))
+
+        assert encrypting.encrypted is not None
+        storage, rest = encrypting.encrypted, attrs.evolve(self)
+        rotation = Rotation(storage, self.key_id)
+        await rotation.check(is_first=self.stage == "keys")
+        if self.stage == "results":
+            rest.after_result = await rotation.rewrite_results(self.after_result, body_of)
+        else:
+            count, last = await rotation.rewrite_tasks(self.after_task)
+            rest.so_far += count
+            rest.stage, rest.after_task = ("results", None) if last is None else ("tasks", _cursor(last))
+        rest.left = tuple(dict.fromkeys([*self.left, *rotation.left]))[:MAX_LEFT]
+        if self.stage != "results" or rest.after_result is not None:
+            return rest
+        if rest.left:
+            raise DecryptionError(
+                f"{rest.so_far} tasks were rewritten, but keep the older keys: {'; '.join(rest.left)}. "
+                "Restore, complete or delete what is named, and call reencrypt again"
+            )
+        await rotation.finish()
+        return rest.so_far
+
+
+@attrs.define(repr=False, eq=False)
 class Explain(Query[Explanation]):
     name, answer_type = "explain", Explanation
+    has_contents = True
 
     task_id: str
 
@@ -327,6 +386,7 @@ class Explain(Query[Explanation]):
 @attrs.define(repr=False, eq=False)
 class ExplainGroup(Query[GroupExplanation]):
     name, answer_type = "explain_group", GroupExplanation
+    has_contents = True
 
     group: str
 
@@ -346,6 +406,7 @@ class Health(Query[QueueHealth]):
 @attrs.define(repr=False, eq=False)
 class Progress(Query[dict[str, ProgressReport]]):
     name, answer_type = "progress", dict[str, ProgressReport]
+    has_contents = True
 
     async def run(self, engine: Engine, caller: Caller) -> dict[str, ProgressReport]:
         return engine.worker.progress.latest()
@@ -368,6 +429,7 @@ OPERATIONS: dict[str, type[Operation[Any]]] = {
         CompleteHandOff,
         FailHandOff,
         Compact,
+        Reencrypt,
         Explain,
         ExplainGroup,
         Health,

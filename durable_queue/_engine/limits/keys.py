@@ -5,7 +5,7 @@ from __future__ import annotations
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.registry import BROKEN_KEY, TaskType
-from durable_queue.errors import PayloadError, TaskNotFoundError
+from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.tasks import StoredTask
 
 
@@ -13,7 +13,7 @@ async def find_key(tx: Transaction, task: StoredTask, task_type: TaskType) -> st
     """Return the key of a record; tasks whose arguments cannot be decoded share one."""
     try:
         results = await argument_results(tx, task) if task.takes_outputs else None
-    except (PayloadError, TaskNotFoundError):
+    except (DecryptionError, PayloadError, TaskNotFoundError):
         return BROKEN_KEY
     return key_of(task, task_type, results)
 

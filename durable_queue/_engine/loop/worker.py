@@ -20,6 +20,7 @@ from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.drafting import Drafter
+from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.limits.keyed import KeyedReady
 from durable_queue._engine.limits.limiter import ClaimLimits, Limiter
@@ -80,6 +81,7 @@ class Worker:
         faults: Faults,
         notifier: Notifier,
         *,
+        encrypting: Encrypting,
         slots: int | AdaptiveConcurrency,
         keep_failures: int,
         random_fraction: Callable[[], float],
@@ -94,6 +96,7 @@ class Worker:
         self.refresh_at = 0.0
         self.loop: asyncio.AbstractEventLoop | None = None
         self.drafter = drafter
+        self.encrypting = encrypting
         self.registry = registry = drafter.registry
         self.keep_failures = keep_failures
         self.slots, max_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
@@ -118,6 +121,7 @@ class Worker:
             self.limiter,
             self.progress,
             drafter,
+            encrypting,
             lambda: self.is_started,
         )
         self.threads = self._services.threads
@@ -288,7 +292,8 @@ class Worker:
                 attempt.task = task
             elif event is TaskFailed:
                 raised_at = attempt.raised_at if attempt else self.raised_elsewhere.get(task_id)
-                log_failed(task, raised_at, self.registry.interruption_of(task.type))
+                rule = self.registry.interruption_of(task.type)
+                log_failed(task, raised_at, rule, is_confidential=self.encrypting.encrypted is not None)
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
         if self._hooks.observer is not None:

@@ -105,6 +105,7 @@ class ClusterCall(NamedTuple):
     topic: str
     simulated_time: datetime | None = None
     middleware: Sequence[Any] = ()
+    marker_cipher: Any = None
 
 
 run_packed = pickle.loads
@@ -141,7 +142,7 @@ class _Backend(RemoteBackend):
     latest: Progress | None = None
 
     def __init__(self, call: ClusterCall) -> None:
-        super().__init__(call.record, call.dependencies, call.simulated_time)
+        super().__init__(call.record, call.dependencies, call.simulated_time, call.marker_cipher)
         self._timeout = call.timeout
         self._topic = call.topic
 

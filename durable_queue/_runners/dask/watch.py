@@ -23,6 +23,7 @@ from distributed.versions import get_versions
 
 from durable_queue import events
 from durable_queue._core.children import Ending
+from durable_queue._core.failures import check_decrypted
 from durable_queue._core.outputs import argument_results
 from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._engine.attempts.local import PatientReader
@@ -39,9 +40,9 @@ from durable_queue._runners.dask.call import (
     unpack_outcome,
 )
 from durable_queue._runners.remote import RemoteError
-from durable_queue.errors import HandOffError, TaskTimeoutError
+from durable_queue.errors import DecryptionError, HandOffError, TaskTimeoutError
 from durable_queue.gates import ManualGate
-from durable_queue.outcomes import Completed
+from durable_queue.outcomes import Completed, Parked
 from durable_queue.storage import pages
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -243,8 +244,11 @@ class Watch:
         async def store() -> None:
             record = call.record
             read = partial(self._storage.get_markers, [record])
-            markers = await self._retry("get_markers", read) if is_cut_off else {}
-            final = Ending(Completed(result_text=markers[record.id], skipped=True)) if markers else ending
+            try:
+                markers = await self._retry("get_markers", read) if is_cut_off else {}
+                final = Ending(Completed(result_text=markers[record.id], skipped=True)) if markers else ending
+            except DecryptionError as error:
+                final = Ending(Parked(reason=str(error)))
             await self._retry(
                 "apply", partial(self._host.end_hand_off, record.id, str(call.reference), final, raised_at)
             )
@@ -425,6 +429,7 @@ class Watch:
             record, kind = call.record, call.type
             dependencies = {task_id: stored[task_id] for task_id in record.depends_on if task_id in stored}
             try:
+                check_decrypted(record)
                 results = await argument_results(reader, record) if record.takes_outputs else None
                 handler, task = sendable(kind.handler), kind.decode(record, results)
                 packed[call] = pack_call(
@@ -437,6 +442,7 @@ class Watch:
                         call.reference.topic,
                         simulated_time,
                         [sendable(one) for one in self._host.hooks.middleware_for(record)],
+                        self._host.encrypting.marker_cipher(record),
                     )
                 )
             except Exception as error:  # noqa: BLE001 - the application's objects may raise anything

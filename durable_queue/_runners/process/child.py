@@ -12,9 +12,7 @@ import pickle
 import signal
 import sys
 import threading
-from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime
 from multiprocessing import spawn
 from typing import Any
 
@@ -24,21 +22,14 @@ from durable_queue._runners.process.group import Channel, task_lock
 from durable_queue._runners.remote import POLL_SECONDS, RemoteBackend, RemoteError, dump_result
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
-from durable_queue.tasks import StoredTask
 
 CANCEL = b""
 MAIN_NAMES = ("__main__", "__mp_main__")
 
 
 class _Backend(RemoteBackend):
-    def __init__(
-        self,
-        channel: Channel,
-        task: StoredTask,
-        dependencies: Mapping[str, StoredTask] | RemoteError,
-        simulated_time: datetime | None,
-    ) -> None:
-        super().__init__(task, dependencies, simulated_time)
+    def __init__(self, channel: Channel, *attempt: Any) -> None:
+        super().__init__(*attempt)
         self._channel = channel
         self._lock = threading.RLock()
         self._unsent: tuple[float, str | None] | None = None
@@ -111,11 +102,11 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
-    handler, task, middleware, record, dependencies, simulated_time, lock_name, directory = loaded
+    handler, task, middleware, attempt, lock_name, directory = loaded
     with suppress(OSError):
         # The queue's process or an earlier handler may have changed its directory.
         os.chdir(directory)
-    backend, ended = _Backend(channel, record, dependencies, simulated_time), threading.Event()
+    backend, ended = _Backend(channel, *attempt), threading.Event()
     relay = threading.Thread(target=backend.relay, args=(ended,), name="durable_queue relay", daemon=True)
     with task_lock(lock_name):
         channel.send(("started", None))

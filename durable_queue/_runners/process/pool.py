@@ -134,9 +134,7 @@ class ProcessRunner(Runner):
             importable(task_type.handler),
             task,
             [importable(one) for one in backend.services.drafter.hooks.middleware_for(record)],
-            record,
-            dependencies,
-            simulated_time,
+            (record, dependencies, simulated_time, backend.marker_cipher()),
             lock_name,
             _current_directory(),
         )

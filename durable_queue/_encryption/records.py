@@ -1,0 +1,157 @@
+"""Between the plain record of a task and the stored one.
+
+A stored record is encrypted wholly or not at all, and its payload tells which. Only the failures that the queue has
+worded itself stay plain, because a program without a key adds those too.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+
+import attrs
+
+from durable_queue._core.failures import has_contents
+from durable_queue._core.scheduling import GROUP
+from durable_queue._core.transitions import changed, freeze, thaw
+from durable_queue._encryption.cipher import Cipher, Place, error_of_task
+from durable_queue._util import templates
+from durable_queue._util.envelope import key_id_of
+from durable_queue._util.json_text import JsonText
+from durable_queue.clock import EPOCH
+from durable_queue.errors import DecryptionError, PayloadError
+from durable_queue.tasks import StoredTask, TaskFailure, kind_of
+
+_SCHEDULE = "$schedule"
+
+_NOTHING = StoredTask(id="-", type="-", payload=JsonText(""), created_at=EPOCH)
+
+
+@attrs.frozen
+class Pair:
+    """One record in both forms."""
+
+    plain: StoredTask
+    stored: StoredTask
+
+
+def encrypt(cipher: Cipher, task: StoredTask, before: Pair | None = None) -> StoredTask:
+    """Return the stored form of a plain record.
+
+    Args:
+        cipher: encrypts.
+        task: the record.
+        before: an earlier state of it. What has not changed keeps its stored text, so it need not be written again.
+    """
+    plain, stored = (before.plain, before.stored) if before else (_NOTHING, _NOTHING)
+    copy = thaw(task)
+    if (task.payload_text, task.type, task.schedule) == (plain.payload_text, plain.type, plain.schedule):
+        copy.payload_text = stored.payload_text
+    else:
+        copy.payload_text = _encrypt_payload(cipher, task)
+    if (text := task.result_text) is not None:
+        is_same = text == plain.result_text
+        copy.result_text = stored.result_text if is_same else cipher.encrypt(text, Place("result", task.id))
+    if (text := task.metadata_text) is not None:
+        is_same = text == plain.metadata_text
+        copy.metadata_text = (
+            stored.metadata_text if is_same else cipher.encrypt(text, Place("metadata", task.id))
+        )
+    if task.last_failure is not None or task.failures:
+        known = dict(zip(_failures_of(plain), _failures_of(stored), strict=True))
+        copy.failures = tuple(known.get(one) or _encrypt_failure(cipher, task, one) for one in task.failures)
+        if (last := task.last_failure) is not None:
+            copy.last_failure = known.get(last) or _encrypt_failure(cipher, task, last)
+    return freeze(copy)
+
+
+def decrypt(cipher: Cipher, task: StoredTask) -> StoredTask:
+    """Return the plain form of an encrypted record.
+
+    Raises:
+        DecryptionError: one of its texts does not decrypt.
+    """
+    copy = thaw(task)
+    try:
+        copy.payload_text = cipher.decrypt(task.payload_text, _payload_place(task, _named_schedule(task)))
+        if task.result_text is not None:
+            copy.result_text = cipher.decrypt(task.result_text, Place("result", task.id))
+        if task.metadata_text is not None:
+            copy.metadata_text = cipher.decrypt(task.metadata_text, Place("metadata", task.id))
+        if task.last_failure is not None:
+            copy.last_failure = _decrypt_failure(cipher, task, task.last_failure)
+        if task.failures:
+            copy.failures = tuple(_decrypt_failure(cipher, task, one) for one in task.failures)
+    except DecryptionError as error:
+        raise error_of_task(task.id, error) from None
+    return freeze(copy)
+
+
+def has_only_key(task: StoredTask, key_id: str) -> bool:
+    """Whether all that is to be encrypted of a stored record has this key."""
+    texts = [task.payload_text, task.result_text, task.metadata_text]
+    if task.last_failure is not None or task.failures:
+        texts += [JsonText(one.error) for one in _failures_of(task) if one.is_encrypted or has_contents(one)]
+    return all(text is None or key_id_of(text) == key_id for text in texts)
+
+
+def without_contents(task: StoredTask) -> StoredTask:
+    """Return a record for a storage that needs only to know which one it is."""
+    return changed(
+        task,
+        payload_text=JsonText("{}"),
+        result_text=None,
+        metadata_text=None,
+        last_failure=None,
+        failures=(),
+    )
+
+
+def _encrypt_payload(cipher: Cipher, task: StoredTask) -> JsonText:
+    # A program without a key copies this payload to the next run when it cancels one.
+    if task.schedule is not None:
+        name = task.schedule.name
+        return cipher.encrypt(task.payload_text, _payload_place(task, name), {_SCHEDULE: name})
+    readable = templates.readable_part(task.payload_text) if task.depends_on else None
+    return cipher.encrypt(task.payload_text, _payload_place(task, None), readable)
+
+
+def _payload_place(task: StoredTask, schedule: str | None) -> Place:
+    owner = f"task\0{task.id}" if schedule is None else f"schedule\0{schedule}"
+    return Place("payload", f"{task.type}\0{owner}")
+
+
+def _named_schedule(task: StoredTask) -> str | None:
+    """Return the schedule that a stored payload belongs to, if the record is a run of it."""
+    if task.schedule is not None:
+        return task.schedule.name
+    if task.group == GROUP:
+        # A run that has ended without a key has lost its rule, and kept its payload.
+        with suppress(PayloadError):
+            name = task.payload.get(_SCHEDULE)
+            if isinstance(name, str) and (task.idempotency_key or f"{name}@").startswith(f"{name}@"):
+                return name
+    return None
+
+
+def _failures_of(task: StoredTask) -> Iterator[TaskFailure]:
+    yield from task.failures
+    if task.last_failure is not None:
+        yield task.last_failure
+
+
+def _encrypt_failure(cipher: Cipher, task: StoredTask, failure: TaskFailure) -> TaskFailure:
+    if not has_contents(failure):
+        return failure
+    # All failures of a task are one field, because the queue moves them between its history and `last_failure`.
+    text = cipher.encrypt(json.dumps([failure.error, failure.stack_trace]), Place("failure", task.id))
+    # Without the traceback the kind of an earlier record could no longer be told.
+    return attrs.evolve(failure, error=str(text), stack_trace=None, kind=kind_of(failure))
+
+
+def _decrypt_failure(cipher: Cipher, task: StoredTask, failure: TaskFailure) -> TaskFailure:
+    if not failure.is_encrypted:
+        return failure
+    error, trace = json.loads(cipher.decrypt(failure.error, Place("failure", task.id)))
+    return attrs.evolve(failure, error=error, stack_trace=trace)

@@ -1,0 +1,153 @@
+"""The JSON of requests: operations and their answers, encrypted where they have contents (S27.6)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import cache, partial
+from os import urandom
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import attrs
+import cattrs
+
+from durable_queue._core.failures import has_contents
+from durable_queue._engine.calls.operations import OPERATIONS, Operation, Query
+from durable_queue._engine.encrypting import Encrypting
+from durable_queue._util import envelope
+from durable_queue._util.error_json import error_from_json, error_to_json
+from durable_queue.capabilities import Request
+from durable_queue.errors import EncryptionError, QueueStateError
+from durable_queue.health import ProgressReport
+from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
+from durable_queue.schedules import ScheduleRule
+from durable_queue.tasks import StoredTask, TaskFailure, kind_of
+
+if TYPE_CHECKING:
+    from durable_queue._encryption.requests import RequestCipher
+
+T = TypeVar("T")
+
+
+@attrs.frozen
+class Bodies:
+    """Writes and reads the bodies of one request.
+
+    Attributes:
+        cipher: None for a plain request.
+        withholds: whether contents are left out of the answer, because the store is encrypted and the request is not.
+        lacks_key: whether it is encrypted with a key that this program does not have.
+    """
+
+    cipher: RequestCipher | None = None
+    withholds: bool = False
+    lacks_key: bool = False
+
+    @classmethod
+    async def for_caller(cls, operation: Operation[Any], encrypting: Encrypting) -> Bodies:
+        """Return those of a new request; EncryptionError if its contents would be plain among encrypted ones."""
+        storage, is_query = encrypting.encrypted, isinstance(operation, Query)
+        if operation.has_contents and not is_query:
+            await encrypting.check()
+        if storage is None or not operation.has_contents:
+            return cls()
+        from durable_queue._encryption.requests import RequestCipher  # noqa: PLC0415 - most programs have no keys
+
+        cipher = await storage.cipher_for_queries() if is_query else storage.cipher
+        return cls(None if cipher is None else RequestCipher(cipher, urandom(16).hex()))
+
+    @classmethod
+    def for_consumer(cls, request: Request, encrypting: Encrypting) -> Bodies:
+        """Return those of a request that is to be answered."""
+        storage = encrypting.encrypted
+        if not request.body.startswith(f'{{"{envelope.KEY}"'):
+            return cls(withholds=storage is not None)
+        if storage is None:
+            return cls(lacks_key=True)
+        from durable_queue._encryption.requests import RequestCipher  # noqa: PLC0415 - as above
+
+        cipher = RequestCipher.for_answer(storage.cipher, request)
+        return cls(cipher, lacks_key=cipher is None)
+
+    def arguments_of(self, operation: Operation[Any]) -> Any:
+        """Return the JSON value of an operation."""
+        arguments = _converter().unstructure(operation)
+        return arguments if self.cipher is None else self.cipher.encrypt(arguments, "arguments")
+
+    def operation_in(self, request: Request) -> Operation[Any]:
+        """Return what a request asks for, or raise the error that answers it."""
+        if self.lacks_key:
+            raise EncryptionError(
+                f"the consumer lacks the key of this request to {request.verb}, so nothing was changed; "
+                "give both programs the same keys"
+            )
+        arguments = None
+        with suppress(ValueError):
+            arguments = json.loads(request.body)
+        if self.cipher is not None:
+            arguments = self.cipher.decrypt(arguments, "arguments")
+        with suppress(Exception):
+            kind = OPERATIONS[request.verb]
+            if arguments.keys() <= attrs.fields_dict(cast(Any, kind)).keys():  # type: ignore[union-attr]
+                return _converter().structure(arguments, kind)
+        raise QueueStateError(
+            f"the consumer cannot read this request to {request.verb}, so nothing was changed; "
+            "give both programs the same version of durable-queue"
+        )
+
+    def answered(self, request: Request, answer: object) -> Request:
+        """Return a request with its answer, its error, or the operation that remains of it."""
+        if isinstance(answer, Operation):
+            return request._replace(body=json.dumps(self.arguments_of(answer)))
+        body = _converter(withholds=self.withholds).unstructure(answer)
+        if isinstance(answer, BaseException):
+            body = {"error": body}
+        else:
+            body = {"value": body if self.cipher is None else self.cipher.encrypt(body, "answer")}
+        return request._replace(body=json.dumps(body), is_answered=True)
+
+    def answer_in(self, value: object, operation: Operation[T]) -> T:
+        """Return the answer to an operation from its JSON value."""
+        if self.cipher is not None:
+            value = self.cipher.decrypt(value, "answer")
+        return cast(T, None if value is None else _converter().structure(value, operation.answer_type))
+
+
+@cache
+def _converter(*, withholds: bool = False) -> cattrs.Converter:
+    # Without defaults, so that a new option reaches an older consumer only when it is used.
+    converter = cattrs.Converter(omit_if_default=True)
+    microsecond = timedelta(microseconds=1)
+    forms: list[tuple[type, Callable[[Any], Any], Callable[[Any], Any]]] = [
+        (datetime, datetime.isoformat, datetime.fromisoformat),
+        (timedelta, lambda span: span // microsecond, lambda count: count * microsecond),
+        (BaseException, error_to_json, error_from_json),
+        (RetryPolicy, policy_to_json, policy_from_json),
+        (ScheduleRule, ScheduleRule.to_json, ScheduleRule.from_json),
+        (StoredTask, StoredTask.to_json, StoredTask.from_json),
+        (TaskFailure, TaskFailure.to_json, TaskFailure.from_json),
+    ]
+    for kind, write, read in forms:
+        converter.register_unstructure_hook(kind, write)
+        converter.register_structure_hook(kind, partial(lambda read, data, _: read(data), read))
+    if withholds:
+        _withhold_contents(converter)
+    return converter
+
+
+def _withhold_contents(converter: cattrs.Converter) -> None:
+    from durable_queue._encryption.records import without_contents  # noqa: PLC0415 - as above
+
+    def of_failure(failure: TaskFailure) -> TaskFailure:
+        if not has_contents(failure):
+            return failure
+        return attrs.evolve(failure, error=envelope.WITHHELD, stack_trace=None, kind=kind_of(failure))
+
+    write_report = converter.get_unstructure_hook(ProgressReport)
+    converter.register_unstructure_hook(StoredTask, lambda task: without_contents(task).to_json())
+    converter.register_unstructure_hook(TaskFailure, lambda failure: of_failure(failure).to_json())
+    converter.register_unstructure_hook(
+        ProgressReport, lambda one: write_report(attrs.evolve(one, message=None))
+    )

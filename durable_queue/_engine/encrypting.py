@@ -1,0 +1,68 @@
+"""What the engine asks about keys, whether or not its queue has any."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from durable_queue._compat.adapters import capabilities_of
+from durable_queue.errors import DecryptionError
+from durable_queue.storage import Capability, QueueStorage, StoredStep
+from durable_queue.tasks import StoredTask, effect_key
+
+if TYPE_CHECKING:
+    from durable_queue._encryption.cipher import MarkerCipher
+    from durable_queue._encryption.storage import EncryptedStorage
+    from durable_queue.encryption import Keys
+
+
+class Encrypting:
+    """The encryption of one queue.
+
+    Args:
+        storage: the application's.
+        keys: the argument `encryption`.
+
+    Attributes:
+        encrypted: what the queue uses in place of the storage; None without keys.
+    """
+
+    def __init__(self, storage: QueueStorage, keys: Keys | None) -> None:
+        self.encrypted: EncryptedStorage | None = None
+        if keys is not None:
+            from durable_queue._encryption.storage import EncryptedStorage  # noqa: PLC0415 - as below
+            from durable_queue.encryption import cipher_of  # noqa: PLC0415 - most programs have no keys
+
+            self.encrypted = EncryptedStorage(storage, cipher_of(keys))
+        self._storage = storage
+
+    async def check(self, *, as_consumer: bool = False) -> None:
+        """Choose the key for the next contents; EncryptionError if they would be plain among encrypted ones."""
+        await (
+            self._check_plain() if self.encrypted is None else self.encrypted.agree(as_consumer=as_consumer)
+        )
+
+    async def check_can_consume(self) -> None:
+        """Raise what `check` would for a consumer, and write nothing."""
+        await (self._check_plain() if self.encrypted is None else self.encrypted.check_can_consume())
+
+    async def _check_plain(self) -> None:
+        if Capability.ENCRYPTION in capabilities_of(self._storage):
+            keys = await self._storage.get_keys_in_use()
+            if keys.current:
+                raise keys.refusal([])
+
+    def error_of(self, task: StoredTask) -> DecryptionError:
+        """Return why a record is still encrypted."""
+        return (self.encrypted and self.encrypted.error_of(task)) or DecryptionError(
+            f"task {task.id!r} is encrypted, and this program has no key", task.id
+        )
+
+    def marker_cipher(self, task: StoredTask) -> MarkerCipher | None:
+        """Return what encrypts the result of a task's marker; None without keys."""
+        return (
+            None if self.encrypted is None else self.encrypted.cipher.for_marker(task.type, effect_key(task))
+        )
+
+    def stored_step(self, step: StoredStep) -> StoredStep:
+        """Return a step as it is stored."""
+        return step if self.encrypted is None else self.encrypted.encrypted_step(step)

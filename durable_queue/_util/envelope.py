@@ -1,0 +1,21 @@
+"""How to tell an encrypted text, which needs no key.
+
+It is canonical JSON, so that every storage keeps it: ``{"$encrypted":"<id of the key>.<base64>"}``. That of a payload
+may have further keys, which stay readable. No parameter or field can have the name of the first.
+"""
+
+from __future__ import annotations
+
+KEY = "$encrypted"
+
+BEGINNING = f'{{"{KEY}":"'
+
+KEY_ID_LENGTH = 12
+
+WITHHELD = f'{BEGINNING}"}}'
+"""Stands for a text in the answer to a caller without a key."""
+
+
+def key_id_of(text: str) -> str | None:
+    """Return the id of the key that a text names; None for a plain one."""
+    return text[len(BEGINNING) : len(BEGINNING) + KEY_ID_LENGTH] if text.startswith(BEGINNING) else None

@@ -1,0 +1,40 @@
+"""`KeysInUse`: what a store knows about the keys of its texts."""
+
+import attrs
+
+from durable_queue._util.envelope import key_id_of
+from durable_queue.errors import EncryptionError
+from durable_queue.tasks import StoredTask
+
+
+@attrs.frozen
+class KeysInUse:
+    """The ids of the keys that stored texts may be encrypted with; both are empty until a store is encrypted.
+
+    Attributes:
+        current: those that new texts may have. There are several while some programs lack the newest.
+        retired: those that `DurableQueue.reencrypt` has begun to replace.
+    """
+
+    current: frozenset[str] = frozenset()
+    retired: frozenset[str] = frozenset()
+
+    def check(self, text: str) -> None:
+        """Raise EncryptionError unless a new payload or result may be stored."""
+        if self.current and (key_id := key_id_of(text)) not in self.current:
+            raise self.refusal([] if key_id is None else [key_id])
+
+    def check_new(self, task: StoredTask) -> None:
+        """Raise EncryptionError unless a record may be inserted."""
+        # A program without a key copies the payload of a schedule when it cancels a run.
+        if task.schedule is None or not task.is_encrypted:
+            self.check(task.payload_text)
+
+    def refusal(self, key_ids: list[str]) -> EncryptionError:
+        """Return the error for a program that has these keys, and needs others."""
+        needed = ", ".join(sorted((self.current | self.retired).difference(key_ids) or self.current))
+        has = f"has only {', '.join(key_ids)}" if key_ids else "has no key"
+        return EncryptionError(
+            f"the storage is encrypted with the key {needed}, and this program {has}; "
+            "give it encryption=Keys([newest, *older]) with that key among them"
+        )

@@ -1,0 +1,1 @@
+"""Encryption, and the rotation of keys."""

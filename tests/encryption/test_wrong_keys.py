@@ -1,0 +1,193 @@
+"""Programs with other keys than their storage, or with none."""
+
+import json
+
+import pytest
+
+from durable_queue import DecryptionError, EncryptionError, RunState, TaskStateError
+from durable_queue.testing import advance, run_until_idle
+from tests.encryption import support
+from tests.encryption.support import SECRET, TASKS, both, echo, join, new, old, other, throw
+from tests.queue.common import HOUR, assert_task, run_all
+
+pytestmark = pytest.mark.parametrize("storage", ["memory", "sqlite"], indirect=True)
+
+wrong_keys = pytest.mark.parametrize(
+    ("keys", "has"), [(None, "has no key"), (other, f"has only {other.ids[0]}")], ids=["none", "other"]
+)
+
+
+@pytest.fixture
+def make(make_queue):
+    return lambda keys, **options: make_queue(tasks=TASKS, encryption=keys, **options)
+
+
+@wrong_keys
+async def test_no_call_adds_contents_without_the_key(make, storage, keys, has):
+    """S27.4."""
+    async with make(old) as right:
+        task_id = await right.enqueue(support.hand_off.bind("a"))
+        await right.schedule("hourly", echo.bind("a"), every=HOUR)
+        await run_until_idle(right)
+    before, wrong = await storage.get_all(), make(keys)
+
+    for call in (
+        wrong.start,
+        lambda: wrong.enqueue(echo.bind(SECRET)),
+        lambda: wrong.schedule("hourly", echo.bind(SECRET), every=HOUR),
+        lambda: wrong.schedule("hourly", lambda at: echo.bind(SECRET), every=HOUR),
+        lambda: wrong.complete_hand_off(task_id, reference="reference", result=SECRET),
+        lambda: wrong.fail_hand_off(task_id, SECRET, reference="reference"),
+    ):
+        with pytest.raises(
+            EncryptionError, match=f"encrypted with the key {old.ids[0]}, and this program {has}"
+        ):
+            await call()
+
+    assert (await storage.get_all(), wrong.run_state) == (before, RunState.IDLE)
+    await make(old).start()
+
+
+@wrong_keys
+async def test_a_standby_is_refused_before_it_is_needed(make, keys, has):
+    """S27.4."""
+    await make(old).start()
+
+    with pytest.raises(EncryptionError, match=has):
+        await make(keys, standby=True).start()
+
+
+async def test_a_consumer_needs_every_key_in_use(make):
+    """S27.4."""
+    await make(old).enqueue(echo.bind("a"))
+    await make(both).enqueue(echo.bind("a"))
+
+    for keys, lacks in (old, new), (new, old):
+        with pytest.raises(EncryptionError, match=f"encrypted with the key {lacks.ids[0]},"):
+            await make(keys).start()
+
+
+async def test_encryption_does_not_begin_beside_a_consumer_without_keys(make, storage):
+    """S27.4."""
+    plain, producer = make(None), make(old)
+    await plain.start()
+
+    with pytest.raises(EncryptionError, match="restart that program with encryption= first"):
+        await producer.enqueue(echo.bind(SECRET))
+
+    assert await plain.result(await plain.enqueue(echo.bind("a"))) == "a"
+    await plain.stop()
+    assert (await storage.get(await producer.enqueue(echo.bind(SECRET)))).is_encrypted
+
+
+async def test_programs_get_a_new_key_in_any_order(make):
+    """S27.4, S27.7."""
+    consumer, early, late = make(old), make(both), make(old)
+    await consumer.start()
+    assert await consumer.result(await early.enqueue(echo.bind("a"))) == "a"
+
+    await consumer.close()
+    consumer = make(both)
+    await consumer.start()
+    assert await consumer.result(await late.enqueue(echo.bind("b"))) == "b"
+
+    await consumer.reencrypt()
+    assert await consumer.result(await early.enqueue(echo.bind("c"))) == "c"
+    with pytest.raises(EncryptionError, match=f"encrypted with the key {new.ids[0]}"):
+        await late.enqueue(echo.bind("d"))
+    assert [task.result for task in await make(new).get_tasks()] == ["a", "b", "c"]
+
+
+async def test_a_queue_that_once_had_the_right_key_writes_nothing_with_it_after_a_rotation(make):
+    """S27.7: a storage checks only inserts."""
+    stale = make(old)
+    task_id = await stale.enqueue(echo.bind("a"))
+    rotating = make(both)
+    await rotating.reencrypt()
+
+    with pytest.raises(EncryptionError):
+        await stale.schedule("hourly", echo.bind("a"), every=HOUR)
+    assert (await make(new).get_task(task_id)).payload == {"text": "a"}
+
+
+async def test_a_program_without_a_key_lists_explains_retries_and_cancels(make):
+    """S27.5."""
+    async with make(old) as right:
+        failed = await right.enqueue(throw.bind(SECRET))
+        done, late = (
+            await right.enqueue(echo.bind(SECRET)),
+            await right.enqueue(echo.bind(SECRET), delay=HOUR),
+        )
+        await run_until_idle(right)
+    keyless = make(None)
+
+    explained = await keyless.explain(failed)
+    await keyless.retry(failed)
+    await keyless.cancel(late)
+
+    assert ("ValueError" in str(explained), explained.failure.is_encrypted) == (True, True)
+    assert SECRET not in json.dumps([task.to_json() for task in await keyless.get_tasks()])
+    with pytest.raises(DecryptionError, match="is encrypted, and this program has no key"):
+        await keyless.result(done)
+    tasks = await make(old).get_tasks()
+    assert [(task.status.value, task.payload) for task in tasks] == [
+        (status, {"text": SECRET}) for status in ("pending", "completed", "cancelled")
+    ]
+    assert tasks[0].last_failure.error == SECRET
+
+
+async def test_a_program_without_a_key_keeps_the_outputs_that_are_needed(make):
+    """S27.5, S23.9."""
+    async with make(old) as right:
+        source = echo.bind("a").options(key="k")
+        await right.enqueue(join.bind([source.output]), delay=HOUR)
+        source_id = await right.enqueue(source)
+        await run_until_idle(right)
+
+    with pytest.raises(TaskStateError, match="needs its output"):
+        await make(None).delete(source_id)
+
+
+async def test_a_schedule_goes_on_after_a_run_is_cancelled_without_a_key(make, clock):
+    """S27.2, S27.5: the payload of a run belongs to its schedule."""
+    right = make(old)
+    first = (await right.schedule("hourly", echo.bind(SECRET), every=HOUR)).task_id
+
+    await make(None).cancel(first)
+    await right.start()
+    await advance(right, clock, 2 * HOUR)
+
+    assert [(task.status.value, task.payload, task.result) for task in await right.get_tasks()] == [
+        ("cancelled", {"text": SECRET}, None),
+        ("completed", {"text": SECRET}, SECRET),
+        ("pending", {"text": SECRET}, None),
+    ]
+
+
+async def test_the_payload_of_a_schedule_decrypts_in_no_other(make, storage):
+    """S27.2."""
+    right = make(old)
+    runs = [(await right.schedule(name, echo.bind(name), every=HOUR)).task_id for name in "ab"]
+    await make(None).cancel(runs[1])
+
+    await support.alter(storage, runs[1], payload=(await storage.get(runs[0])).payload_text)
+
+    assert (await right.get_task(runs[1])).is_encrypted
+
+
+async def test_a_parent_whose_last_child_ends_without_a_key_completes_at_the_next_start(make):
+    """S27.5."""
+    right, keyless = make(old), make(None)
+    parent = await right.enqueue(support.tolerant.bind(SECRET))
+    await run_all(right)
+    await right.stop()
+    [child] = await keyless.get_tasks(name="late")
+
+    await keyless.cancel(child.id)
+
+    assert "is parked" in str(await keyless.explain(parent))
+    assert (await keyless.release(parent), await keyless.hold(parent)) == (0, 0)
+    await run_all(right)
+    assert_task(
+        await right.get_task(parent), "completed", result=[SECRET, "none"], held=False, last_failure=None
+    )
