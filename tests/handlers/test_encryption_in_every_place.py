@@ -1,0 +1,39 @@
+"""With keys, a handler sees plain data and stores none, wherever it runs."""
+
+from pathlib import Path
+
+from tests.encryption.support import SECRET, both, files_with_secret
+from tests.handlers import cases
+from tests.queue.common import assert_task
+from tests.sqlite.support import execute
+
+QUEUE_OPTIONS = {"encryption": both}
+
+
+def test_a_handler_reads_the_results_of_its_dependencies(place):
+    """S27.3."""
+    source = place.run(cases.give, SECRET)
+
+    assert place.run(cases.read, "dependency_results", depends_on=[source.id]).result == [SECRET]
+    assert files_with_secret(Path(place.file).parent) == []
+
+
+def test_the_result_of_a_marker_is_encrypted_and_found_again(place):
+    """S27.3, S17.2."""
+    place.run(cases.mark, place.file, "return", idempotency_key="k")
+
+    [(stored,)] = execute(place.file, "SELECT result FROM completion_markers WHERE idempotency_key = 'k'")
+    assert stored.startswith('{"$encrypted":')
+    assert_task(place.run(cases.give, "other", idempotency_key="k"), "completed", skipped=True, result="paid")
+
+
+def test_the_second_of_two_racing_attempts_gets_the_plain_result_of_the_first(place, tmp_path):
+    """S27.3, S17.4."""
+    late = place.begin(cases.mark_late, place.file, tmp_path / "go", idempotency_key="race")
+    cipher = both._cipher.for_marker("case", "race")
+    stored = cipher.encrypt('"first"')
+    execute(place.file, f"INSERT INTO completion_markers VALUES ('case', 'race', 'first', 0, '{stored}')")
+
+    (tmp_path / "go").touch()
+
+    assert_task(place.wait(late), "completed", skipped=True, result="first")
