@@ -125,7 +125,7 @@ $(DOCS_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	@touch $(RUN_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
-	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask]" --requirement tests/benchmarks/requirements.txt
+	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption]" --requirement tests/benchmarks/requirements.txt
 	@touch $@
 
 $(AUDIT_READY): $(AUDIT_VENV)/.made-by-$(VERSION)

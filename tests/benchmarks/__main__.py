@@ -19,6 +19,7 @@ MODULES = (
     "latency",
     "requests",
     "steps",
+    "encryption",
     "processes",
     "cluster",
     "functions",
