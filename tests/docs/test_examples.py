@@ -38,12 +38,31 @@ def program(page: Path) -> str:
     return source
 
 
+def keyring_in_memory():
+    from keyring.backend import KeyringBackend  # noqa: PLC0415 - `make test` has no keyring
+
+    passwords = {}
+
+    class InMemory(KeyringBackend):
+        priority = 1
+
+        def get_password(self, service, username):
+            return passwords.get((service, username))
+
+        def set_password(self, service, username, password):
+            passwords[service, username] = password
+
+    return InMemory()
+
+
 @pytest.fixture
 def run_page(tmp_path, monkeypatch):
     """Run a page in an empty folder and return it as a module."""
 
     def run(page):
         monkeypatch.chdir(tmp_path)
+        # Never the passwords of whoever runs the tests.
+        monkeypatch.setattr("keyring.core._keyring_backend", keyring_in_memory())
         # Classes find their module here when their annotations are resolved.
         module = types.ModuleType("page")
         monkeypatch.setitem(sys.modules, "page", module)
