@@ -14,6 +14,7 @@ INTEGRATION_FOLDERS = {
         "desktop",
         "pydantic_models",
         "sqlalchemy_sessions",
+        "telemetry",
         "type_checks",
         "web_frameworks",
     )

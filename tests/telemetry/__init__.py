@@ -1,0 +1,1 @@
+"""Traces and metrics, with the SDK of OpenTelemetry."""
