@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 from durable_queue.capabilities import Request
 from durable_queue.serialization import JsonText
@@ -15,39 +14,6 @@ from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.row_format import Row
 
 BATCH: Final = 250
-
-
-class _Table(NamedTuple):
-    """How to walk a table. Its rows begin with a key of the length of `first`; `read` gives an item and its text."""
-
-    select: str
-    update: str
-    first: Sequence[Any]
-    read: Callable[..., tuple[StoredStep | StoredMarker | Request, str] | None]
-
-
-_TABLES: Final = (
-    _Table(
-        sql.NEXT_STEPS,
-        sql.SET_STEP_RESULT,
-        [0],
-        lambda _, task_id, at, name, text: (StoredStep(task_id, from_micros(at), name, JsonText(text)), text),
-    ),
-    _Table(
-        sql.NEXT_MARKERS,
-        sql.SET_MARKER_RESULT,
-        ["", ""],
-        lambda task_type, key, text: (
-            None if text is None else (StoredMarker(task_type, key, JsonText(text)), text)
-        ),
-    ),
-    _Table(
-        sql.NEXT_REQUESTS,
-        sql.SET_REQUEST_BODY,
-        [0],
-        lambda _, id_, verb, body, state: (Request(id_, verb, body, state > 0, state > 1), body),
-    ),
-)
 
 
 def set_keys(session: Session, keys: KeysInUse, expected: KeysInUse) -> bool:
@@ -63,16 +29,33 @@ def set_keys(session: Session, keys: KeysInUse, expected: KeysInUse) -> bool:
 
 def rewrite_results(session: Session, rewrite: Rewrite, after: str | None) -> str | None:
     """Rewrite the next rows in one transaction; return the number of a table and a key in it, or None at the end."""
-    number, *key = json.loads(after) if after else (0, *_TABLES[0].first)
-    table = _TABLES[number]
+    walks = (_rewrite_steps, _rewrite_markers, _rewrite_requests)
+    number, key = json.loads(after) if after else (0, None)
+    last = session.write(lambda: walks[number](session, rewrite, key), as_consumer=True)
+    if last is None:
+        number += 1
+    return json.dumps([number, last]) if number < len(walks) else None
 
-    def write() -> list[Row]:
-        rows = session.fetch(table.select, (*key, BATCH))
-        for row in rows:
-            if (found := table.read(*row)) is not None and (text := rewrite(found[0])) != found[1]:
-                session.database.execute(table.update, (text, *row[: len(key)]))
-        return rows
 
-    if len(rows := session.write(write, as_consumer=True)) == BATCH:
-        return json.dumps([number, *rows[-1][: len(key)]])
-    return json.dumps([number + 1, *_TABLES[number + 1].first]) if number + 1 < len(_TABLES) else None
+def _rewrite_steps(session: Session, rewrite: Rewrite, after: Row | None) -> Row | None:
+    rows = session.fetch(sql.NEXT_STEPS, (*(after or [0]), BATCH))
+    for row, task_id, created_at, name, text in rows:
+        if (new := rewrite(StoredStep(task_id, from_micros(created_at), name, JsonText(text)))) != text:
+            session.database.execute(sql.SET_STEP_RESULT, (new, row))
+    return rows[-1][:1] if len(rows) == BATCH else None
+
+
+def _rewrite_markers(session: Session, rewrite: Rewrite, after: Row | None) -> Row | None:
+    rows = session.fetch(sql.NEXT_MARKERS, (*(after or ["", ""]), BATCH))
+    for task_type, key, text in rows:
+        if text is not None and (new := rewrite(StoredMarker(task_type, key, JsonText(text)))) != text:
+            session.database.execute(sql.SET_MARKER_RESULT, (new, task_type, key))
+    return rows[-1][:2] if len(rows) == BATCH else None
+
+
+def _rewrite_requests(session: Session, rewrite: Rewrite, after: Row | None) -> Row | None:
+    rows = session.fetch(sql.NEXT_REQUESTS, (*(after or [0]), BATCH))
+    for row, request_id, verb, body, state in rows:
+        if (new := rewrite(Request(request_id, verb, body, state > 0, state > 1))) != body:
+            session.database.execute(sql.SET_REQUEST_BODY, (new, row))
+    return rows[-1][:1] if len(rows) == BATCH else None

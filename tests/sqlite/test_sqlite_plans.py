@@ -33,7 +33,12 @@ SCANS = {
     "COUNT_BY_STATUS": {"tasks USING INDEX by_status"},
     "SURVEY": {"tasks USING INDEX by_readiness"},
     "COUNT_SHADOWS": {"temp.sqlite_master"},
-    "HAS_MARKERS": {"completion_markers USING INDEX completion_markers_by_age", "remembered_steps"},
+    "WHAT_IS_USED": {
+        "completion_markers USING INDEX completion_markers_by_age",
+        "remembered_steps",
+        "encryption_keys",
+    },
+    "GET_KEYS": {"encryption_keys"},
     "TAKE_WRITE_LOCK": {"completion_markers"},
 }
 """Walks over everything: all of it is asked for, or it is counted by an index alone; or that end at the first row."""
