@@ -11,7 +11,7 @@ try:
     import cryptography  # noqa: F401
 except ImportError as error:
     raise ImportError(
-        "encryption needs the package cryptography: pip install 'durable-queue[encryption]'"
+        'encryption needs the package cryptography; in a clone of durable-queue, run: pip install ".[encryption]"'
     ) from error
 
 from durable_queue._encryption.cipher import Cipher
