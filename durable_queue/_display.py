@@ -17,7 +17,11 @@ from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import PayloadError
 from durable_queue.explanations import Explanation
 from durable_queue.health import Consumer
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.queue import DurableQueue
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+
+ENCRYPTED = "(encrypted)"
+"""Stands for contents that cannot be read."""
 
 SHORT_ID_LENGTH = 8
 SHORT_ID = re.compile("[0-9a-f]" * SHORT_ID_LENGTH)
@@ -56,6 +60,8 @@ def label(task: StoredTask) -> str:
 
 def payload_of(task: StoredTask) -> str:
     """Return a task's payload as JSON, with words in the places of outputs."""
+    if task.is_encrypted:
+        return ENCRYPTED
     if task.takes_outputs:
         ids = templates.output_ids(task.payload_text)
         words = {one: json.dumps(f"<output of {short_id(one)}>") for one in ids}
@@ -67,7 +73,29 @@ def payload_of(task: StoredTask) -> str:
 
 def result_of(task: StoredTask) -> str | None:
     """Return a task's result as JSON; None without one, as for a parent that has only its template so far."""
-    return task.result_text if task.children is None or task.status is TaskStatus.COMPLETED else None
+    is_final = task.children is None or task.status is TaskStatus.COMPLETED
+    return _shown(task, task.result_text) if is_final else None
+
+
+def metadata_of(task: StoredTask) -> str | None:
+    """Return a task's metadata as JSON; None without any."""
+    return _shown(task, task.metadata_text)
+
+
+def _shown(task: StoredTask, text: str | None) -> str | None:
+    return ENCRYPTED if text and task.is_encrypted else text
+
+
+def message_of(failure: TaskFailure) -> str:
+    """Return the text of a failure."""
+    return ENCRYPTED if failure.is_encrypted else failure.error
+
+
+def why_undecrypted(queue: DurableQueue, task: StoredTask) -> str | None:
+    """Return why the keys of a queue have left a record encrypted; None if they have not, or it has none."""
+    storage = queue._encrypting.encrypted  # noqa: SLF001 - hidden from applications
+    error = storage.error_of(task) if storage and task.is_encrypted else None
+    return None if error is None else str(error)
 
 
 def describe_count(count: int, noun: str) -> str:

@@ -38,6 +38,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             read_only=options.read_only,
             show_payloads=options.payload,
             ask=options.ask,
+            key_file=options.key_file,
         )
     if options.command == "completion":
         sys.stdout.write(parser.completion(options.shell))

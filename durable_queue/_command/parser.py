@@ -126,8 +126,14 @@ class Parser:
             parser.add_argument("--json", action="store_true", help="print one JSON object a line")
         if payload:
             parser.add_argument(
-                "--payload", action="store_true", help="show payloads, results and error messages"
+                "--payload", action="store_true", help="show payloads, results, metadata and error messages"
             )
+        self._add_path(
+            parser,
+            "--key-file",
+            "FILE",
+            "the keys of an encrypted queue, newest first (default: $DURABLE_QUEUE_KEY)",
+        )
         return parser.add_argument
 
     def _add_reading(self) -> None:
@@ -258,6 +264,13 @@ class Parser:
         )
         add("--compact", action="store_true", help="shrink the file afterwards")
         add("-n", "--dry-run", action="store_true", help="only show what would change")
+
+        add = self._on_file(
+            "reencrypt",
+            "encrypt all that is stored with the newest key",
+            "It needs all keys in use. Programs without the newest can no longer start or enqueue.",
+        )
+        add("--compact", action="store_true", help="remove the old texts from the free pages afterwards")
 
     def _add_work(self) -> None:
         add = self._add(

@@ -26,7 +26,8 @@ def dashboard(
     Args:
         queue: a `DurableQueue` of the server's event loop, or a `BlockingQueue`; started or not.
         allow_changes: whether visitors may retry, cancel, hold and release tasks.
-        show_payloads: whether they may see payloads, results, keys, progress messages and error messages.
+        show_payloads: whether they may see payloads, results, metadata, keys, progress messages and error messages,
+            as far as the queue can decrypt them.
 
     Raises:
         TypeError: `queue` is not a queue, or an option is not a bool.

@@ -40,6 +40,8 @@ def environment() -> jinja2.Environment:
         duration=_duration,
         fit=_fit,
         indented=_indented,
+        message=_display.message_of,
+        metadata=_display.metadata_of,
         number="{:,}".format,
         payload=_display.payload_of,
         relative=_relative,

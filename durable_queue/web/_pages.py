@@ -115,6 +115,7 @@ class Pages:
         unfolded = query.optional("fold")
         return {
             "task": task,
+            "undecrypted": _display.why_undecrypted(queue, task),
             "sentence": explanation and _display.describe_explanation(explanation, graph.tasks, style),
             "cause": cause,
             "explanation": explanation,
@@ -129,8 +130,9 @@ class Pages:
         }
 
     async def payload(self, queue: DurableQueue, query: Query, _: bool) -> Context:
-        """The payload and the result of a task."""
-        return {"task": await _require(queue, query)}
+        """The payload, the result and the metadata of a task."""
+        task = await _require(queue, query)
+        return {"task": task, "undecrypted": _display.why_undecrypted(queue, task)}
 
     async def groups(self, queue: DurableQueue, query: Query, _: bool) -> Context:
         """The groups by name, with their counts."""

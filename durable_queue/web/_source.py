@@ -21,11 +21,13 @@ class Source(ABC):
     Attributes:
         title: what the page calls the queue.
         payload_option: the option that makes payloads visible.
+        key_option: how the keys of an encrypted queue are given.
         asks_consumer: false if the last read sent no query to a consumer in another process.
     """
 
     title = "durable-queue"
     payload_option = "show_payloads=True"
+    key_option = "encryption=Keys([...])"
     asks_consumer = True
 
     @abstractmethod

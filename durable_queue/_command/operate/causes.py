@@ -48,7 +48,7 @@ class Search:
         for status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.RUNNING, TaskStatus.PENDING):
             found += await self._newest(status)
         # A root cause is older than the tasks that it ended, which may fill the sample.
-        roots = await self._file.storage.get_many(set(filter(None, map(cause_id, found))))
+        roots = await self._file.records.get_many(set(filter(None, map(cause_id, found))))
         found += [task for task in roots.values() if state_of(task) in ("failed", "cancelled")]
         return {task.id: task for task in found}
 
@@ -56,10 +56,10 @@ class Search:
         """Return the tasks to ask the consumer about: a running one, and a handed-off and a ready one of each type."""
         file, now = self._file, datetime.now(UTC)
         try:
-            types = sorted(await file.storage.get_ready_types(now))
+            types = sorted(await file.records.get_ready_types(now))
             if len(types) > _MAX_TYPES and not self.is_deep:
                 types, self.is_complete = types[:_MAX_TYPES], False
-            ready = [task for one in types for task in await file.storage.get_ready(now, 1, types=[one])]
+            ready = [task for one in types for task in await file.records.get_ready(now, 1, types=[one])]
         except StorageError as error:
             if error.kind != "denied":
                 raise
@@ -110,7 +110,7 @@ async def held_among(file: QueueFile, tasks: Sequence[StoredTask]) -> list[str]:
         needed = {id_ for one in blocked for id_ in one.depends_on}
         ids = heapq.nsmallest(SAMPLE + len(tasks) - len(seen), needed - seen)
         seen.update(ids)
-        found = (await file.storage.get_many(ids)).values()
+        found = (await file.records.get_many(ids)).values()
         # What lies behind a tolerated failure is in nobody's way.
         strict = {id_ for one in blocked for id_ in one.depends_on if not one.tolerates(id_)}
         level = sorted(
@@ -123,7 +123,7 @@ async def tolerated_among(file: QueueFile, tasks: Iterable[StoredTask]) -> set[s
     """Return the ids of those that did not complete, and for which every dependent takes a default."""
     ids = {task.id for task in tasks if state_of(task) in ("failed", "cancelled")}
     tolerated, needed = set[str](), set[str]()
-    for one in (await file.storage.get_many(await file.storage.get_dependent_ids(ids))).values():
+    for one in (await file.records.get_many(await file.records.get_dependent_ids(ids))).values():
         tolerated |= defaults_of(one)
         needed |= ids.intersection(one.depends_on) - defaults_of(one)
     return ids & tolerated - needed

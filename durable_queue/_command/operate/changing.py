@@ -62,7 +62,7 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
         task_id, error = next(iter(refused.items()))
         message = await _with_names(file, task_id, error)
         raise CommandError(f"{message}. Nothing was changed. See:", await file.command_on("why", [task_id]))
-    before = await file.storage.get_many(preview.changes)
+    before = await file.records.get_many(preview.changes)
     is_consumed = await file.queue.consumer() is not None
     if planned and not options.dry_run:
         async with file.writing() as (queue, _):
@@ -90,7 +90,7 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
     """Cancel tasks; return 1 if a named one has completed or failed, and has no unfinished descendant."""
     tasks, preview = await _named(file, options), file.queue.preview()
     # The queue answers False for a parent that has ended, whatever it does to the descendants.
-    tx = Transaction(file.storage, datetime.now(UTC))
+    tx = Transaction(file.records, datetime.now(UTC))
     ended = [task for task in tasks if task.status.is_terminal and task.children is not None]
     below = {
         task.id: [one.id for one in await descendants_of(tx, [task]) if not one.status.is_terminal]
@@ -113,7 +113,7 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
         return ids, refused
 
     ids, refused = await call(preview)
-    before = await file.storage.get_many({*preview.changes, *ids}.union(*below.values()))
+    before = await file.records.get_many({*preview.changes, *ids}.union(*below.values()))
     is_consumed = await file.queue.consumer() is not None
     if not options.dry_run and any(not task.status.is_terminal for task in before.values()):
         refused = (await file.change(call))[1]
@@ -150,7 +150,7 @@ async def hold_or_release(file: QueueFile, options: Namespace, out: Output) -> i
 
     preview = file.queue.preview()
     count, refused = await call(preview, 1)
-    before = await file.storage.get_many(preview.changes)
+    before = await file.records.get_many(preview.changes)
     is_consumed = await file.queue.consumer() is not None
     if preview.changes and not options.dry_run:
         async with file.writing() as (queue, _):
@@ -249,7 +249,7 @@ async def _report(
             }
         )
     shown = changed if options.dry_run else [] if options.group else changed[:_MAX_ROWS]
-    related = await file.storage.get_many(related_ids(shown)) | after
+    related = await file.records.get_many(related_ids(shown)) | after
 
     def outcome(task: StoredTask) -> str:
         state = state_of(task)

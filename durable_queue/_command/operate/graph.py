@@ -76,7 +76,7 @@ async def graph(file: QueueFile, options: Namespace, out: Output) -> int:
             )
         else:
             tasks = {task.id: task async for task in file.walk()}
-        families = await families_of(file.storage, tasks.values())
+        families = await families_of(file.records, tasks.values())
     nodes = _fold(tasks)
     if out.is_json:
         for at, node in enumerate(nodes):
@@ -99,13 +99,13 @@ async def _around(file: QueueFile, task: StoredTask) -> dict[str, StoredTask]:
             if is_upwards:
                 ids = {one for member in level.values() for one in member.depends_on}
             else:
-                ids = set(await file.storage.get_dependent_ids(level))
+                ids = set(await file.records.get_dependent_ids(level))
             ids = {one for one in ids if one not in found}
             if len(found) + len(ids) > MAX_CHOSEN:
                 raise CommandError(
                     f"more than {MAX_CHOSEN:,} tasks are connected to {name_of(task)}; name another task"
                 )
-            level = await file.storage.get_many(ids)
+            level = await file.records.get_many(ids)
             found |= level
     return found
 

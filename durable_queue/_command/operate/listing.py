@@ -33,7 +33,16 @@ from durable_queue._command.operate.shell_jobs import (
     log_of,
 )
 from durable_queue._core.family import ancestors_of, families_of, family_of, tops_of
-from durable_queue._display import describe_time, payload_of, result_of, short_id, visible
+from durable_queue._display import (
+    ENCRYPTED,
+    describe_time,
+    message_of,
+    metadata_of,
+    payload_of,
+    result_of,
+    short_id,
+    visible,
+)
 from durable_queue._ordering import order_key
 from durable_queue._sentences import describe_statuses
 from durable_queue.tasks import format_instant
@@ -49,10 +58,10 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
     async with file.storage.snapshot():
         tasks = await _newest(file, options)
         has_more, tasks = len(tasks) > options.limit, tasks[-options.limit :]
-        related = await file.storage.get_many(related_ids(tasks))
+        related = await file.records.get_many(related_ids(tasks))
         counts = None if out.is_json else await file.counts()
-        tops = [] if out.is_json else await tops_of(file.storage, tasks)
-        families = {} if out.is_json else await families_of(file.storage, [*tops, *tasks])
+        tops = [] if out.is_json else await tops_of(file.records, tasks)
+        families = {} if out.is_json else await families_of(file.records, [*tops, *tasks])
     more = f"these are the newest {options.limit:,}; --limit lists more"
     if counts is None:
         for task in tasks:
@@ -70,7 +79,7 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
         # Only a job's name is sure to be unique.
         name = name_of(task) + (f" {short_id(task.id)}" if task.name and not is_job(task) else "")
         note = note_on(task)
-        if out.shows_payloads:
+        if out.shows_contents_of(task):
             note = f"{note} {payload_of(task)}".lstrip()
         rows.append(
             (
@@ -116,7 +125,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
     """Print one task with its dependencies, dependents and attempts."""
     async with file.storage.snapshot():
         task = await file.find(options.task)
-        dependents = sorted(await file.storage.get_dependent_ids([task.id]))
+        dependents = sorted(await file.records.get_dependent_ids([task.id]))
         needs = task.own_dependencies
         returned = [one for one in task.depends_on if task.children and one in task.children.ids]
         ids = {
@@ -125,9 +134,9 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
             *dependents[:_MAX_RELATED],
             *related_ids([task]),
         }
-        ancestors, family = await ancestors_of(file.storage, task), await family_of(file.storage, task)
-        related = await file.storage.get_many(ids) | {one.id: one for one in ancestors}
-        steps = await file.storage.get_step_names(task)
+        ancestors, family = await ancestors_of(file.records, task), await family_of(file.records, task)
+        related = await file.records.get_many(ids) | {one.id: one for one in ancestors}
+        steps = await file.records.get_step_names(task)
 
     tolerated = defaults_of(task)
     children = describe_statuses(family.statuses) or (f"{family.size:,} or more" if family.size else "")
@@ -169,10 +178,11 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         *_attempts(task, out),
         ("log", str(log_of(task, file.database) or "") if task.attempts else ""),
     ]
-    if out.shows_payloads:
+    if out.shows_contents_of(task):
         rows += [
             ("payload", payload_of(task)),
             ("result", result_of(task) or ""),
+            ("metadata", metadata_of(task) or ""),
             ("key", task.key or ""),
             ("deduplication key", task.deduplication_key or ""),
             ("idempotency key", task.idempotency_key or ""),
@@ -212,7 +222,7 @@ async def export(file: QueueFile, options: Namespace, out: Output) -> int:
         async for task in file.walk():
             try:
                 if is_csv:
-                    writer.writerow(map(_cell, _csv_row(task, with_payload=out.shows_payloads)))
+                    writer.writerow(map(_cell, _csv_row(task, with_payload=out.shows_contents_of(task))))
                 else:
                     print(json.dumps(out.task_json(task)))
             except (CorruptRecordError, PayloadError) as error:
@@ -230,8 +240,10 @@ def _csv_row(task: StoredTask, *, with_payload: bool) -> list[str]:
     row.append(failure.error_type if failure else "")
     if with_payload:
         # Encoded again in ASCII, which `visible` leaves valid JSON.
-        result = "" if result_of(task) is None else json.dumps(task.result)
-        row += [json.dumps(task.payload), result, failure.error if failure else ""]
+        payload, result = (
+            ENCRYPTED if task.is_encrypted else json.dumps(one) for one in (task.payload, task.result)
+        )
+        row += [payload, "" if result_of(task) is None else result, message_of(failure) if failure else ""]
     return row
 
 

@@ -23,6 +23,7 @@ from durable_queue._display import (
     describe_duration,
     describe_time,
     label,
+    message_of,
     result_of,
     visible,
 )
@@ -47,6 +48,7 @@ _CONFIDENTIAL = (
     "payload",
     "result",
     "resultTemplate",
+    "metadata",
     "key",
     "limitKey",
     "deduplicationKey",
@@ -71,12 +73,23 @@ Row: TypeAlias = Sequence[str | StateCell]
 
 
 class Output:
-    """Standard output. `record` prints only with ``--json``, and the methods for text only without it."""
+    """Standard output. `record` prints only with ``--json``, and the methods for text only without it.
+
+    Attributes:
+        encrypted: by id, the first few tasks whose contents were asked for and are encrypted.
+    """
 
     def __init__(self, *, is_json: bool, shows_payloads: bool) -> None:
         self.is_json = is_json
         self.shows_payloads = shows_payloads
         self.terminal = Terminal.of(sys.stdout)
+        self.encrypted: dict[str, StoredTask] = {}
+
+    def shows_contents_of(self, task: StoredTask) -> bool:
+        """Return whether ``--payload`` is given, and note a task for which that does not suffice."""
+        if self.shows_payloads and task.is_encrypted and len(self.encrypted) < MAX_NAMED:
+            self.encrypted[task.id] = task
+        return self.shows_payloads
 
     def record(self, data: Mapping[str, Any]) -> None:
         """Print a JSON object."""
@@ -104,7 +117,7 @@ class Output:
         data: dict[str, Any] = task.to_json() | {"name": given_name(task)}
         if task.result_text is not None and result_of(task) is None:
             data |= {"result": None, "resultTemplate": data["result"]}
-        if not self.shows_payloads:
+        if not self.shows_contents_of(task):
             for key in _CONFIDENTIAL:
                 data.pop(key, None)
             for failure in filter(None, [data["lastFailure"], *data["failures"]]):
@@ -118,11 +131,9 @@ class Output:
             return ""
         if is_job_failure(task, failure):
             return failure.error
-        return (
-            f"{failure.error_type}: {failure.error}"
-            if self.shows_payloads and failure.error
-            else failure.error_type
-        )
+        if failure.error and self.shows_contents_of(task):
+            return f"{failure.error_type}: {message_of(failure)}"
+        return failure.error_type
 
     def note(
         self,

@@ -14,9 +14,10 @@ from contextlib import suppress
 
 from durable_queue import DurableQueueError, QueueInUseError, StorageError
 from durable_queue._command.operate import changing, graph, listing, log, upkeep, watch, why
+from durable_queue._command.operate.keys import KEY_OPTION, GivenKeys
 from durable_queue._command.operate.output import Output, warn
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
-from durable_queue._display import describe_count
+from durable_queue._display import describe_count, why_undecrypted
 
 _COMMANDS: dict[str, Callable[[QueueFile, Namespace, Output], Awaitable[int]]] = {
     "backup": upkeep.backup,
@@ -28,6 +29,7 @@ _COMMANDS: dict[str, Callable[[QueueFile, Namespace, Output], Awaitable[int]]] =
     "list": listing.list_tasks,
     "log": log.log,
     "purge": upkeep.purge,
+    "reencrypt": upkeep.reencrypt,
     "release": changing.hold_or_release,
     "retry": changing.retry,
     "show": listing.show,
@@ -61,7 +63,7 @@ def perform(options: Namespace) -> int:
 
 async def _perform(options: Namespace) -> int:
     out = Output(is_json=options.json, shows_payloads=options.payload)
-    file = QueueFile(options.file)
+    file = QueueFile(options.file, GivenKeys(options.key_file))
     try:
         await file.open()
         status = await _COMMANDS[options.command](file, options, out)
@@ -71,6 +73,12 @@ async def _perform(options: Namespace) -> int:
         raise
     finally:
         await file.storage.close()
+    if out.encrypted:
+        reasons = list(filter(None, (why_undecrypted(file.queue, task) for task in out.encrypted.values())))
+        if reasons:
+            warn("the keys do not decrypt all that was asked for, such as:", *reasons)
+        else:
+            warn(f"the contents are encrypted; to read them, give the key with {KEY_OPTION}")
     if file.unreadable:
         warn(
             f"left out {describe_count(len(file.unreadable), 'unreadable record')}",

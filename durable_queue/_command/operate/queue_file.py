@@ -20,6 +20,7 @@ from durable_queue import (
     StoredTask,
     TaskStatus,
 )
+from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import name_of, state_of, warn
 from durable_queue._command.operate.shell_jobs import (
     current_group,
@@ -33,7 +34,7 @@ from durable_queue._display import describe_time, quoted, short_id, visible
 from durable_queue._finding import find_by_key
 from durable_queue._ordering import order_key
 from durable_queue.changes import Change
-from durable_queue.storage import TaskFilter
+from durable_queue.storage import QueueStorage, TaskFilter
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 
 _T = TypeVar("_T")
@@ -69,14 +70,17 @@ class QueueFile:
 
     Attributes:
         path: FILE as it was given.
+        keys: those that the command was given.
         database: the database that it stands for.
         group: for a jobs file the group of its run, which limits what is read; otherwise None.
         noun: ``job`` for a jobs file, otherwise ``task``.
         unreadable: the errors of the records that reads have left out.
+        storage: the file itself; read tasks from `records`.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, keys: GivenKeys) -> None:
         self.path = path
+        self.keys = keys
         self.is_jobs_file = _is_jobs_file(path)
         self.database = database_of(path) if self.is_jobs_file else path
         self.noun = "job" if self.is_jobs_file else "task"
@@ -84,6 +88,11 @@ class QueueFile:
         self.unreadable: set[str] = set()
         self.storage = ReadOnlySqliteStorage(self.database.absolute())
         self.queue = DurableQueue(self.storage)
+
+    @property
+    def records(self) -> QueueStorage:
+        """The storage as `queue` reads it: decrypted, as far as the keys allow."""
+        return self.queue._storage  # noqa: SLF001 - hidden from applications
 
     def require(self) -> None:
         """Raise CommandError unless the database exists."""
@@ -94,13 +103,14 @@ class QueueFile:
                 raise CommandError(f"{self.path}: there is no such file")
             raise CommandError(
                 f"{self.path} has no database {self.database}. If it ran with --db, give that file; otherwise run it:",
-                self.command("run"),
+                command_line("run", _argument(self.path)),
             )
 
     async def open(self) -> None:
         """Open the storage; the caller closes it."""
         self.require()
         await self.storage.__aenter__()
+        self.queue = await self.keys.queue_on(self.storage)
         if self.is_jobs_file and self.group is None:
             try:
                 self.group = await current_group(self.queue, self.path)
@@ -119,7 +129,7 @@ class QueueFile:
         if self.storage.is_outdated:
             async with _Rehearsal(self.storage.path) as rehearsal:
                 try:
-                    result = await work(DurableQueue(rehearsal))
+                    result = await work(await self.keys.queue_on(rehearsal))
                     if not rehearsal.would_change:
                         return result
                 except StorageError:
@@ -129,8 +139,10 @@ class QueueFile:
             return await work(queue)
 
     @asynccontextmanager
-    async def writing(self) -> AsyncIterator[tuple[DurableQueue, SqliteQueueStorage]]:
-        """Open the file for changes.
+    async def writing(
+        self, *, to_reencrypt: bool = False
+    ) -> AsyncIterator[tuple[DurableQueue, SqliteQueueStorage]]:
+        """Open the file for changes; only `to_reencrypt` can a key come into use.
 
         Raises:
             QueueInUseError: that would migrate the file under a consumer of an older release.
@@ -145,7 +157,7 @@ class QueueFile:
         async with SqliteQueueStorage(self.storage.path, shared=None) as storage:
             if self.storage.is_outdated:
                 warn(f"{self.database} now has the format of this release; upgrade the programs that open it")
-            queue = DurableQueue(storage)
+            queue = await (self.keys.queue_to_reencrypt if to_reencrypt else self.keys.queue_on)(storage)
             try:
                 yield queue, storage
             finally:
@@ -163,7 +175,7 @@ class QueueFile:
     ) -> list[StoredTask]:
         """Return tasks in order. Unlike with `get_tasks`, a damaged record does not hide the others."""
         wanted = TaskFilter(frozenset(statuses), type, self.group, only_held=held)
-        tasks = await self.storage.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
+        tasks = await self.records.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
         self.unreadable.update(map(str, await self.storage.take_unreadable()))
         return tasks
 
@@ -233,7 +245,7 @@ class QueueFile:
         if newest and is_job(newest[0]):
             group = newest[0].group or ""
             if not all(task.name for task in await self.queue.get_tasks(group=group, limit=1)):
-                run = await self.storage.get_by_group(group)
+                run = await self.records.get_by_group(group)
                 if named := [task for task in run if given_name(task) == composed]:
                     return named
         found = await self.queue.find_tasks(text) if len(text) >= MIN_SUFFIX else []
@@ -241,7 +253,7 @@ class QueueFile:
 
     async def names(self, ids: Collection[str]) -> dict[str, str]:
         """Return what to call each of these tasks; a deleted one has its short id."""
-        tasks = await self.storage.get_many(ids)
+        tasks = await self.records.get_many(ids)
         return {one: name_of(tasks[one]) if one in tasks else visible(short_id(one)) for one in ids}
 
     def is_edited_since(self, instant: datetime) -> bool:
@@ -250,7 +262,7 @@ class QueueFile:
 
     def command(self, name: str, *words: str) -> str:
         """Return a command line for this file."""
-        return command_line(name, _argument(self.path), *map(visible, words))
+        return command_line(name, _argument(self.path), *map(visible, words), *self._key_option)
 
     async def command_on(self, name: str, ids: Iterable[str], *options: str) -> str:
         """Return a command line for exactly these tasks: by name where that is unique, else by the whole id."""
@@ -261,15 +273,23 @@ class QueueFile:
             is_unique = can_be_pasted(given) and [one.id for one in await self._matches(given)] == [task_id]
             words.append(given if is_unique else task_id)
         if any(word.startswith("-") for word in words):
-            return command_line(name, *options, "--", _argument(self.path), *map(visible, words))
+            return command_line(
+                name, *options, *self._key_option, "--", _argument(self.path), *map(visible, words)
+            )
         return self.command(name, *words, *options)
+
+    @property
+    def _key_option(self) -> list[str]:
+        # A pipe cannot be read again.
+        path = self.keys.path
+        return ["--key-file", _argument(path)] if path and path.is_file() else []
 
     def run_command(self, task: StoredTask) -> str | None:
         """Return the command line that runs a job, or None for a task of a program."""
         if not is_job(task):
             return None
         if self.is_jobs_file:
-            return self.command("run")
+            return command_line("run", _argument(self.path))
         jobs = jobs_file_of(task, self.database)
         if jobs == Path("-"):
             return command_line("run", "-", "--db", _argument(self.database))

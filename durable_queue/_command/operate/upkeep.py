@@ -1,4 +1,4 @@
-"""The commands about a file as a whole: `check`, `backup` and `purge`."""
+"""The commands about a file as a whole: `check`, `backup`, `purge` and `reencrypt`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from durable_queue._command.operate.output import Output, describe_consumer, des
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.operate.shell_jobs import (
     Journal,
+    is_job,
 )
 from durable_queue._display import describe_count, describe_duration, describe_stopped
 
@@ -140,6 +141,22 @@ async def purge(file: QueueFile, options: Namespace, out: Output) -> int:
     for word, count in kept.items():
         what = describe_count(count, f"{word} {file.noun}")
         out.say(f"{verb} {what} (--status {word} deletes {'it' if count == 1 else 'them'})")
+    return 0
+
+
+async def reencrypt(file: QueueFile, options: Namespace, out: Output) -> int:
+    """Move all that is stored to the first key."""
+    if file.is_jobs_file or any(map(is_job, await file.page(newest_first=True, limit=1))):
+        raise CommandError(f"{file.database} holds shell jobs, and run cannot read an encrypted file")
+    async with file.writing(to_reencrypt=True) as (queue, storage):
+        count = await queue.reencrypt()
+        out.record({"rewritten": count})
+        out.say(f"rewrote {describe_count(count, 'task')}; only the first key is needed from now on")
+        if options.compact:
+            await storage.compact()
+        else:
+            out.say("The old texts stay in the free pages of the file. To remove them:")
+            out.command(file.command("reencrypt", "--compact"))
     return 0
 
 

@@ -132,11 +132,11 @@ async def _read(file: QueueFile, task: StoredTask | None) -> _Frame:
             tasks += await file.page([TaskStatus.FAILED], newest_first=True, limit=_ROWS)
             tasks += [one for one in await file.page(held=True, limit=_ROWS) if one not in tasks]
         elif now := await file.queue.get_task(task.id):
-            family, tasks = await family_of(file.storage, now), [now]
+            family, tasks = await family_of(file.records, now), [now]
             counts = {one: family.statuses.get(one, 0) + (one is now.status) for one in TaskStatus}
         else:
             raise CommandError(f"{name_of(task)} has been deleted")
-        related = await file.storage.get_many(related_ids(tasks))
+        related = await file.records.get_many(related_ids(tasks))
     return _Frame(counts, tasks, related, await file.queue.consumer(), family)
 
 

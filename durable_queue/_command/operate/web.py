@@ -9,7 +9,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from durable_queue import DurableQueue, DurableQueueError
+from durable_queue import DurableQueue, DurableQueueError, EncryptionError
+from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import warn
 from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._display import visible
@@ -17,7 +18,15 @@ from durable_queue._display import visible
 _HOST = "127.0.0.1"
 
 
-def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool, ask: bool = False) -> int:
+def serve(
+    file: Path,
+    *,
+    port: int,
+    read_only: bool,
+    show_payloads: bool,
+    ask: bool = False,
+    key_file: Path | None = None,
+) -> int:
     """Serve the dashboard of a database or a jobs file until a signal ends it; return the exit status."""
     try:
         import uvicorn  # noqa: PLC0415 - an extra
@@ -27,12 +36,12 @@ def serve(file: Path, *, port: int, read_only: bool, show_payloads: bool, ask: b
         from durable_queue.web._token import TokenGuard  # noqa: PLC0415
     except ImportError:
         return _fail('web needs an extra; in a clone of durable-queue, run: pip install ".[web]"')
-    queue_file = QueueFile(file)
     try:
+        queue_file = QueueFile(file, GivenKeys(key_file))
         queue_file.require()
-    except CommandError as error:
+    except (CommandError, EncryptionError) as error:
         return _fail(*error.args)
-    source = FileSource(queue_file.database, ask=ask)
+    source = FileSource(queue_file.database, queue_file.keys, ask=ask)
     app = Dashboard(source, allow_changes=not read_only, show_payloads=show_payloads)
     try:
         listener = socket.create_server((_HOST, port))

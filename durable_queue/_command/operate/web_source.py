@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from durable_queue import DurableQueue, PayloadError, StoredTask, TaskFailure
+from durable_queue._command.operate.keys import KEY_OPTION, GivenKeys
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.operate.shell_jobs import (
     given_name,
@@ -24,15 +25,18 @@ class FileSource(Source):
 
     Args:
         path: the database.
+        keys: those that the command was given.
         ask: whether to ask the consumer even where that write is exposed to SQLite's WAL-reset bug.
     """
 
     payload_option = "--payload"
+    key_option = KEY_OPTION
 
-    def __init__(self, path: Path, *, ask: bool = False) -> None:
+    def __init__(self, path: Path, keys: GivenKeys, *, ask: bool = False) -> None:
         self._ask = ask
         self.title = path.name
         self._path = path
+        self._keys = keys
         self._reading = asyncio.Lock()
         self._changing = asyncio.Lock()
         # A storage that is not live may be a copy of the whole file, so it is kept until the file changes.
@@ -51,7 +55,7 @@ class FileSource(Source):
                 self.asks_consumer = self._ask or storage.is_asking_safe
                 if storage.consumer_mailbox is not None:
                     storage.consumer_mailbox.allows_questions = self.asks_consumer
-                queue = DurableQueue(storage)
+                queue = await self._keys.queue_on(storage)
                 stack.push_async_callback(queue.close)
                 if not storage.is_live:
                     self._copy, self._copy_stack = (queue, version), stack.pop_all()
@@ -61,7 +65,7 @@ class FileSource(Source):
             return await work(queue)
 
     async def change(self, work: Work[T]) -> T:
-        file = QueueFile(self._path)
+        file = QueueFile(self._path, self._keys)
         try:
             async with self._changing, file.storage:
                 return await file.change(work)

@@ -282,7 +282,7 @@ class _Examiner:
         """Return a finding without advice."""
         file, root = self.file, told.cause or told
         ids = named_ids(told)
-        tasks = await file.storage.get_many(ids)
+        tasks = await file.records.get_many(ids)
         source = tasks.get(root.task_id)
 
         def describe_error(task_id: str, failure: TaskFailure) -> str:

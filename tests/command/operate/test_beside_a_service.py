@@ -12,6 +12,7 @@ import pytest
 
 from durable_queue import BlockingQueue, TaskStateError
 from durable_queue._command.jobs.logs import open_log
+from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue.mailbox import Request
 from durable_queue_sqlite import SqliteQueueStorage
@@ -56,7 +57,7 @@ def test_a_refused_run_does_not_migrate(jobs, reason):
 
 def test_a_change_of_the_dashboard_migrates_only_if_it_takes_effect():
     async def change(work):
-        file = QueueFile(Path("q.db"))
+        file = QueueFile(Path("q.db"), GivenKeys())
         async with file.storage:
             return await file.change(work)
 
@@ -104,7 +105,7 @@ def test_no_command_checkpoints_beside_a_consumer():
         async with SqliteQueueStorage("q.db", synchronous="NORMAL") as consumer:
             await consumer.acquire_consumer()
             before = size()
-            file = QueueFile(Path("q.db"))
+            file = QueueFile(Path("q.db"), GivenKeys())
             async with file.storage, file.writing() as (_, storage):
                 await storage.consumer_mailbox.post(Request("id", "hold", "x" * 5_000_000))
             assert size() == before
@@ -136,7 +137,7 @@ def test_the_dashboard_writes_only_where_that_is_safe_or_wanted(service, monkeyp
     store(task("a"))
     service.start(paused=True)
     before = Path("q.db-wal").read_bytes()
-    explanation, *_ = asyncio.run(source.FileSource(Path("q.db"), ask=ask).read(look))
+    explanation, *_ = asyncio.run(source.FileSource(Path("q.db"), GivenKeys(), ask=ask).read(look))
     is_asked = ask or version is SAFE
     assert (Path("q.db-wal").read_bytes() != before) is is_asked
     assert ("was not asked" not in explanation.sentence) is is_asked

@@ -1,0 +1,125 @@
+"""The keys of ``--key-file`` or ``DURABLE_QUEUE_KEY`` (S27.10). No message here repeats what was given."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+from collections.abc import Collection
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from durable_queue import DurableQueue, EncryptionError
+from durable_queue.storage import QueueStorage
+
+if TYPE_CHECKING:
+    from durable_queue.encryption import Keys
+
+VARIABLE = "DURABLE_QUEUE_KEY"
+
+KEY_OPTION = f"--key-file FILE or {VARIABLE}"
+
+_MAX_BYTES = 65_536
+_BETWEEN_KEYS = re.compile(rf"""#.*|(?:export\s+)?{VARIABLE}\s*=|[\s,;"'\[\]\ufeff]""")
+
+
+class GivenKeys:
+    """The keys that a command was given, if any.
+
+    The variable may be set for another queue, so it is looked at only for a file that is encrypted.
+
+    Args:
+        path: the key file, which goes before the variable.
+
+    Raises:
+        EncryptionError: the key file cannot be used.
+    """
+
+    def __init__(self, path: Path | None = None) -> None:
+        self.path = path
+        self._origin = VARIABLE if path is None else f"the key file {path}"
+        if path is not None:
+            self._by_id = self._checked(_read(path))
+
+    async def queue_on(self, storage: QueueStorage) -> DurableQueue:
+        """Return a queue with those of the keys that an open storage has in use, so that it adds none.
+
+        Raises:
+            EncryptionError: the storage is encrypted, and the keys are malformed or not its own.
+        """
+        if not self._are_given or not (in_use := await storage.get_keys_in_use()).current:
+            return DurableQueue(storage)
+        if in_use.current.isdisjoint(self._by_id):
+            raise self._lack_of(in_use.current)
+        return DurableQueue(storage, encryption=self._only(in_use.current | in_use.retired))
+
+    async def queue_to_reencrypt(self, storage: QueueStorage) -> DurableQueue:
+        """Return a queue with all the keys, which puts the first into use.
+
+        Raises:
+            EncryptionError: a key in use is missing, or only the variable would encrypt a plain storage.
+        """
+        in_use = await storage.get_keys_in_use()
+        if not in_use.current and self.path is None:
+            raise EncryptionError(
+                "the file is not encrypted; to encrypt it, give the key with --key-file FILE"
+            )
+        if not self._are_given:
+            raise EncryptionError(f"reencrypt needs the keys, newest first; give them with {KEY_OPTION}")
+        if lacking := (in_use.current | in_use.retired).difference(self._by_id):
+            raise self._lack_of(lacking)
+        return DurableQueue(storage, encryption=self._only(self._by_id))
+
+    @property
+    def _are_given(self) -> bool:
+        return self.path is not None or bool(os.environ.get(VARIABLE, "").strip())
+
+    @cached_property
+    def _by_id(self) -> dict[str, str | bytes]:
+        return self._checked(_split(os.environ[VARIABLE]))
+
+    def _checked(self, keys: list[str | bytes]) -> dict[str, str | bytes]:
+        try:
+            _keys_of(keys)
+        except ValueError as error:
+            reason = error if keys else "it has no key; write one on each line, newest first"
+            raise EncryptionError(f"{self._origin}: {reason}") from None
+        return {_keys_of([key]).ids[0]: key for key in keys}
+
+    def _only(self, ids: Collection[str]) -> Keys:
+        return _keys_of([key for key_id, key in self._by_id.items() if key_id in ids])
+
+    def _lack_of(self, ids: Collection[str]) -> EncryptionError:
+        return EncryptionError(
+            f"the file is encrypted with the key {', '.join(sorted(ids))}, and {self._origin} has only "
+            f"{', '.join(self._by_id)}; give the keys that the program has"
+        )
+
+
+def _keys_of(keys: list[str | bytes]) -> Keys:
+    try:
+        from durable_queue.encryption import Keys  # noqa: PLC0415 - an extra
+    except ImportError as error:
+        raise EncryptionError(str(error)) from None
+    return Keys(keys)
+
+
+def _read(path: Path) -> list[str | bytes]:
+    try:
+        with path.open("rb") as file:
+            data = file.read(_MAX_BYTES)
+    except OSError as error:
+        # Without the path, which may be the key itself.
+        raise EncryptionError(
+            f"cannot read the key file: {error.strerror}; --key-file takes the path of a file with the keys"
+        ) from None
+    # Random bytes, which `Keys` takes too, and not a password of that length.
+    if len(data) == 32 and not data.isascii():
+        return [data]
+    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return _split(data.decode("utf-16" if is_wide else "utf-8", "replace"))
+
+
+def _split(text: str) -> list[str | bytes]:
+    return [key for line in text.splitlines() for key in _BETWEEN_KEYS.split(line) if key]
