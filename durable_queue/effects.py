@@ -72,10 +72,10 @@ class MemoryEffects:
         if step := step_of(context):
             step.note_marker(is_new=self._save_step(stored_step(context, step, text)))
             return result
-        key = (task.type, context.idempotency_key)
-        if key in self._markers:
-            raise second_marker(context, self._markers[key].task_id, self._markers[key].result_text)
-        self._markers[key] = Marker(task.id, self._clock.now(), marker_result(context, text))
+        marker = Marker(task.id, self._clock.now(), marker_result(context, text))
+        # One call, because the handlers of two tasks may run in threads.
+        if (first := self._markers.setdefault((task.type, context.idempotency_key), marker)) is not marker:
+            raise second_marker(context, first.task_id, first.result_text)
         note_marker(context)
         return result
 

@@ -7,12 +7,14 @@ from datetime import timedelta
 
 import pytest
 
-from durable_queue import MemoryQueueStorage, QueueStorageFailure, TaskStatus
+from durable_queue import EffectDoneError, FakeQueueClock, MemoryQueueStorage, QueueStorageFailure, TaskStatus
+from durable_queue.effects import MemoryEffects
 from durable_queue.testing import MemoryEffects, crash
 from durable_queue_sqlite import SqliteEffects
-from tests.queue.common import NOW, SECOND, atomic_only, outcome, started, submit, tries
+from tests.queue.common import NOW, SECOND, atomic_only, memory_only, outcome, started, submit, tries
 from tests.queue.handlers import Handler, fail, succeed
 from tests.support import Other, Work
+from tests.waiting import eventually
 
 TWICE = tries(2)
 
@@ -269,3 +271,23 @@ async def test_a_marker_stays_for_a_later_task_with_its_key(queue, storage, cloc
     clock.advance(timedelta(days=1))
     assert (await queue.wait(later)).skipped
     assert purge(storage, clock) == 1
+
+
+@memory_only
+async def test_a_marker_in_memory_is_tested_and_set_at_once(make_queue, storage, handler):
+    """S17.4: another thread marks the effect while this one makes its marker."""
+
+    class Interrupting(FakeQueueClock):
+        def now(self):
+            MemoryEffects(storage).done(handler.contexts[0], "first")
+            return super().now()
+
+    queue = make_queue(max_concurrent_tasks=2, work=handler)
+    await queue.enqueue_all([Work()] * 2)
+    await queue.start()
+    await eventually(lambda: len(handler.contexts) == 2)
+    handler.contexts[1].idempotency_key = handler.contexts[0].idempotency_key
+
+    with pytest.raises(EffectDoneError):
+        MemoryEffects(storage, clock=Interrupting()).done(handler.contexts[1], "second")
+    await queue.stop(grace=NOW)
