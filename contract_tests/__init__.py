@@ -25,9 +25,12 @@ from contract_tests._base import Damage, LoseClaim, OpenStorage, WriteMarker, ma
 from contract_tests._capabilities.atomic import AtomicArea
 from contract_tests._capabilities.children import ChildrenArea
 from contract_tests._capabilities.declarations import DeclarationsArea
+from contract_tests._capabilities.encryption import EncryptionArea
 from contract_tests._capabilities.markers import MarkersArea
+from contract_tests._capabilities.metadata import MetadataArea
 from contract_tests._capabilities.read_ahead import AheadArea
 from contract_tests._capabilities.requests import MailboxArea
+from contract_tests._capabilities.rewriting import RewritingArea
 from contract_tests._capabilities.shared import SharedArea
 from contract_tests._capabilities.steps import StepsArea
 from contract_tests._methods.apply import ApplyArea
@@ -53,6 +56,9 @@ __all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteM
 class QueueStorageContract(
     WalkArea,
     # The capabilities
+    RewritingArea,
+    EncryptionArea,
+    MetadataArea,
     ChildrenArea,
     MailboxArea,
     SharedArea,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime, timedelta
@@ -155,6 +156,8 @@ _WITHOUT = {
     Capability.SHARED: "the queue does not look for the writes of other connections",
     Capability.REQUESTS: "beside a consumer, other processes only read and enqueue",
     Capability.CHILDREN: "handlers cannot return outputs or spawn tasks, and output_or is refused",
+    Capability.METADATA: "a task that has metadata is refused",
+    Capability.ENCRYPTION: "a wrong key is noticed only for each task, and reencrypt rewrites only tasks",
 }
 
 
@@ -220,6 +223,13 @@ def full_task(id: str = "full", **fields: Any) -> StoredTask:
         "schedule": ScheduleRule(name="nightly", cron="0 3 * * *", timezone="Europe/Berlin"),
     }
     return StoredTask(id=id, **{**values, **fields})
+
+
+def encrypted(key_id: str, data: bytes = b"secret", *, schedule: str | None = None) -> JsonText:
+    """Make a text with the form and length of encrypted data; no storage can tell that it does not decrypt."""
+    readable = "" if schedule is None else f',"$schedule":"{schedule}"'
+    nonce, tag = b"\xfb" * 12, b"\xff" * 16
+    return JsonText(f'{{"$encrypted":"{key_id}.{b64encode(nonce + data + tag).decode()}"{readable}}}')
 
 
 async def fill(storage: QueueStorage, *tasks: StoredTask) -> None:

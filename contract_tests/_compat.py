@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from inspect import getattr_static
 
+import pytest
+
 from durable_queue import QueueStorage
 from durable_queue.storage import Capability, ExternalChanges, ForwardingStorage
 from durable_queue.tasks import StoredTask
@@ -18,6 +20,15 @@ def is_earlier(storage: QueueStorage) -> bool:
         return True
     is_written = isinstance(getattr_static(storage, "capabilities"), (Capability, property))
     return not (is_written and isinstance(storage.capabilities, Capability))
+
+
+def needs_declared(storage: QueueStorage, capability: Capability) -> None:
+    """Skip the test for an earlier subclass, which has inherited a capability that is newer than itself."""
+    if is_earlier(storage):
+        pytest.skip(
+            f"this adapter only inherits Capability.{capability.name}, and the queue relies on it: "
+            "set capabilities, with it to have it checked, or without it"
+        )
 
 
 def take_news(storage: QueueStorage) -> list[ExternalChanges]:

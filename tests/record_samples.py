@@ -69,6 +69,7 @@ FULL = StoredTask(
     tolerated=frozenset({"d-1"}),
     children=Children(ids={"d-1", "d-2"}, tolerated={"d-2"}, own_dependencies=1),
     cancelled_with_parent=True,
+    metadata={"request": "r-1"},
 )
 FULL_JSON = {
     "id": "t-1",
@@ -102,6 +103,7 @@ FULL_JSON = {
     "tolerated": ["d-1"],
     "children": {"needed": ["d-1"], "tolerated": ["d-2"], "ownDependencies": 1},
     "cancelledWithParent": True,
+    "metadata": {"request": "r-1"},
 }
 
 REQUIRED_JSON = {"id": "t-1", "type": "mail.send", "payload": {}, "status": "pending", "createdAt": AT_TEXT}

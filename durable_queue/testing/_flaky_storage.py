@@ -14,7 +14,9 @@ from durable_queue.storage import Change, ForgetSteps, ForwardingStorage, QueueS
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
-WRITES = frozenset({"save", "update", "delete", "apply", "save_steps", "forget_steps"})
+WRITES = frozenset(
+    {"save", "update", "delete", "apply", "save_steps", "forget_steps", "set_keys_in_use", "rewrite_results"}
+)
 """The operations of a storage that change it, for `FlakyStorage`."""
 
 _COUNTED_AS = {"read_ahead": "get_ready", "borrow_consumer": "acquire_consumer"}

@@ -6,7 +6,15 @@ They use only names of those releases. Do not bring them up to date: they stand 
 import asyncio
 from datetime import UTC, datetime
 
-from durable_queue import Delete, MemoryQueueStorage, QueueInUseError, QueueStorage, Save, TaskStatus
+from durable_queue import (
+    Delete,
+    MemoryQueueStorage,
+    QueueInUseError,
+    QueueStorage,
+    Save,
+    StoredTask,
+    TaskStatus,
+)
 from durable_queue.health import Consumer
 from durable_queue.mailbox import MOST_ARRIVALS, Mailbox, News, answers, is_borrowing
 
@@ -233,6 +241,21 @@ class OverridesGetReady:
         found = (await super().get_ready(now, limit, types=types))[:1]
         self.seen += tuple(task.id for task in found)
         return found
+
+
+class JournalledMemory(MemoryQueueStorage):
+    """Durable through a list that outlives it, and that has only the fields of its time."""
+
+    def __init__(self, journal):
+        super().__init__()
+        self.journal = journal
+
+    async def __aenter__(self):
+        await self.apply([Save(StoredTask.from_json(record)) for record in self.journal])
+        return self
+
+    async def close(self):
+        self.journal[:] = [{**task.to_json(), "metadata": None} for task in await self.get_all()]
 
 
 class OwnAttributes:

@@ -1,9 +1,12 @@
 """The adapters of earlier releases pass today's contract tests with the flags that they had."""
 
+from functools import partial
+
 import pytest
 
 from contract_tests import QueueStorageContract
-from tests.compat import stores
+from durable_queue import MemoryQueueStorage
+from tests.compat import adapters, stores
 
 pytestmark = pytest.mark.slow
 
@@ -45,3 +48,17 @@ class TestWrapperAroundThirteenMethods(Earlier):
 
     store = "Wrapper-json"
     durable = True
+
+
+@pytest.mark.parametrize("test", ["test_metadata_comes_back", "test_the_keys_in_use_come_back"])
+async def test_an_inherited_capability_is_checked_once_it_is_declared(test):
+    class Durable(QueueStorageContract):
+        durable = True
+
+    class Declaring(adapters.JournalledMemory):
+        capabilities = MemoryQueueStorage.capabilities
+
+    with pytest.raises(pytest.skip.Exception, match="only inherits Capability"):
+        await getattr(Durable(), test)(partial(adapters.JournalledMemory, []))
+    with pytest.raises((AssertionError, pytest.fail.Exception)):
+        await getattr(Durable(), test)(partial(Declaring, []))

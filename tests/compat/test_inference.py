@@ -10,7 +10,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.compat import adapters, stores
 
 ALL = ~Capability.NONE
-OF_4901CAF = ALL & ~Capability.CHILDREN
+OF_4901CAF = ALL & ~(Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION)
 """Nothing shows that an adapter keeps the newer fields, unless it inherits from one of ours."""
 OF_MEMORY = MemoryQueueStorage.capabilities
 
@@ -43,9 +43,8 @@ def test_a_subclass_can_declare_fewer_than_were_inferred():
         def capabilities(self):
             return super().capabilities & ~Capability.MARKERS
 
-    assert (
-        ForwardingStorage(Declaring()).capabilities
-        == Capability.ATOMIC | Capability.STEPS | Capability.CHILDREN
+    assert ForwardingStorage(Declaring()).capabilities == OF_MEMORY & ~(
+        Capability.READ_AHEAD | Capability.MARKERS
     )
 
 

@@ -222,6 +222,9 @@ async def test_a_mutant_fails_where_the_plain_wrapper_passes(tmp_path, mutant, t
         (Capability.SHARED, "test_waiting_tasks_of_others_are_named"),
         (Capability.REQUESTS, "test_requests_are_taken_in_order"),
         (Capability.CHILDREN, "test_relations_come_back"),
+        (Capability.METADATA, "test_metadata_comes_back"),
+        (Capability.ENCRYPTION, "test_the_keys_in_use_come_back"),
+        (Capability.ENCRYPTION, "test_every_text_is_rewritten"),
     ],
 )
 async def test_a_part_is_skipped_without_its_capability(tmp_path, capability, test):

@@ -37,7 +37,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
     assert set(re.findall(r"`(\w+)`", " ".join(first_column))) == {
         *full_task().to_json(),
         *("startedAt", "attemptsReset", "name"),
-        *("key", "limitKey", "parentId", "tolerated", "children", "cancelledWithParent"),
+        *("key", "limitKey", "parentId", "tolerated", "children", "cancelledWithParent", "metadata"),
     }
 
 
@@ -56,6 +56,7 @@ def test_the_full_record_has_no_default():
         "tolerated",
         "children",
         "cancelled_with_parent",
+        "metadata_text",
     ]
 
 

@@ -23,7 +23,7 @@ from tests.sqlite.support import (
     undo_migrations,
 )
 
-FULL = attrs.evolve(record_samples.FULL, tolerated=frozenset(), children=None)
+FULL = attrs.evolve(record_samples.FULL, tolerated=frozenset(), children=None, metadata=None)
 """What every version stores."""
 
 NEWEST = len(schema.MIGRATIONS)

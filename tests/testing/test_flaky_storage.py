@@ -26,7 +26,16 @@ def test_every_method_of_a_storage_is_known():
     methods = {name for name, value in vars(QueueStorage).items() if iscoroutinefunction(value)}
 
     assert methods - {"read_ahead", "borrow_consumer"} == OPERATIONS - {"forget_steps"}
-    assert {"save", "update", "delete", "apply", "save_steps", "forget_steps"} == WRITES
+    assert {
+        "save",
+        "update",
+        "delete",
+        "apply",
+        "save_steps",
+        "forget_steps",
+        "set_keys_in_use",
+        "rewrite_results",
+    } == WRITES
 
 
 @pytest.mark.parametrize("operation", sorted(OPERATIONS))

@@ -25,7 +25,7 @@ BARE = task(
 @pytest.mark.parametrize("field", FIELDS)
 def test_every_field_is_compared_and_frozen(field):
     """S1.2: every field counts for equality, and none can be set."""
-    alias = {"payload_text": "payload", "result_text": "result"}.get(field, field)
+    alias = field.removesuffix("_text")
 
     assert attrs.evolve(FULL) == FULL
     assert attrs.evolve(FULL, **{alias: getattr(BARE, field)}) != FULL

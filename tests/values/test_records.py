@@ -78,7 +78,7 @@ def test_unknown_keys_are_ignored():
 
 
 NULLABLE = {key for key, default in MINIMAL_JSON.items() if default is None}
-ABSENT_WHEN_NONE = {"schedule", "children"}
+ABSENT_WHEN_NONE = {"schedule", "children", "metadata"}
 
 
 @pytest.mark.parametrize("key", KEYS)
@@ -89,7 +89,7 @@ def test_null_is_taken_where_nothing_is_a_value(key):
     if key in NULLABLE:
         assert StoredTask.from_json(data).to_json() == data
     elif key in ABSENT_WHEN_NONE:
-        assert getattr(StoredTask.from_json(data), key) is None
+        assert key not in StoredTask.from_json(data).to_json()
     else:
         assert corrupt(data).field == key
 
@@ -101,7 +101,7 @@ TAKEN = {
     ),
     **dict.fromkeys(["attempts", "sequence", "priority", "interruptions", "payloadVersion"], (int,)),
     **dict.fromkeys(["cancelRequested", "held", "skipped", "cancelledWithParent"], (bool,)),
-    "payload": (dict,),
+    **dict.fromkeys(["payload", "metadata"], (dict,)),
     "result": (str, int, float, bool, list, dict),
 }
 
