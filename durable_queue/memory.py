@@ -434,13 +434,18 @@ class MemoryQueueStorage(QueueStorage):
     async def rewrite_results(self, rewrite: Rewrite, after: str | None = None) -> str | None:  # noqa: ARG002
         """Replace the results of all steps and markers at once."""
         # Over copies, because the threads of handlers add to them.
-        for owner, results in list(self._steps.items()):
-            for name, text in list(results.items()):
-                results[name] = JsonText(rewrite(StoredStep(*owner, name, text)))
-        for key, marker in list(self._markers.items()):
-            if marker.result_text is not None:
-                text = JsonText(rewrite(StoredMarker(*key, marker.result_text)))
-                self._markers[key] = marker._replace(result_text=text)
+        steps = [
+            (results, name, rewrite(StoredStep(*owner, name, text)))
+            for owner, results in list(self._steps.items())
+            for name, text in list(results.items())
+        ]
+        self._markers |= {
+            key: marker._replace(result_text=JsonText(rewrite(StoredMarker(*key, marker.result_text))))
+            for key, marker in list(self._markers.items())
+            if marker.result_text is not None
+        }
+        for results, name, text in steps:
+            results[name] = JsonText(text)
         return None
 
     def _save_step(self, step: StoredStep) -> bool:

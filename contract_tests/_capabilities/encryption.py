@@ -30,7 +30,7 @@ from durable_queue import (
     TaskStatus,
     Update,
 )
-from durable_queue.storage import Capability, KeysInUse
+from durable_queue.storage import Capability, Delete, KeysInUse
 
 NEW, OTHER, RETIRED, UNKNOWN = "0123456789ab", "000000000001", "abcdefabcdef", "ffffffffffff"
 
@@ -145,6 +145,9 @@ class EncryptionArea(ContractBase):
                     await storage.save(task)
                 with pytest.raises(EncryptionError):
                     await storage.apply([*updates, Save(fitting[0]), Save(task), Save(fitting[1])])
+                if is_atomic:
+                    with pytest.raises(EncryptionError):
+                        await storage.apply([Delete(before.id), Save(attrs.evolve(task, id=before.id))])
                 assert_same_list(await storage.get_all(), [before])
 
             await fill(storage, *fitting)

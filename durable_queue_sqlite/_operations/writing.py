@@ -175,6 +175,8 @@ class _Writer:
                     if equal_is_saved and self._is_equal(task, final):
                         continue
                     raise TaskAlreadyExistsError(task.id)
+                if self._session.keys_in_use.current:
+                    self._session.keys_in_use.check_new(task)
             elif not is_stored:
                 raise TaskNotFoundError(task.id)
             final[task.id] = task
@@ -187,10 +189,7 @@ class _Writer:
             return False
 
     def _insert(self, tasks: list[tuple[Known, StoredTask]], first_row: int) -> None:
-        boundary, writer, keys = self._session.boundary, self._session.writer, self._session.keys_in_use
-        if keys.current:
-            for _, task in tasks:
-                keys.check_new(task)
+        boundary, writer = self._session.boundary, self._session.writer
         rows: list[Row] = []
         payloads: list[Row] = []
         results: list[Row] = []

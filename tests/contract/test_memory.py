@@ -34,12 +34,6 @@ class TestMemoryQueueStorage(QueueStorageContract):
     def write_marker(self):
         return mark_in_memory
 
-    @pytest.mark.xfail(
-        reason="it keeps what it has rewritten before the error", raises=AssertionError, strict=True
-    )
-    async def test_a_rewrite_that_raises_changes_nothing(self, open_storage, write_marker):
-        await super().test_a_rewrite_that_raises_changes_nothing(open_storage, write_marker)
-
 
 def can_be_judged(task, finished, stored):
     """Say what `QueueStorage.get_judgeable` says, in as many words and without an index."""

@@ -298,7 +298,6 @@ class TestUnbroken(QueueStorageContract):
     """The control: passes everything."""
 
     answers_expiry = True
-    test_a_rewrite_that_raises_changes_nothing = None  # expected to fail in `test_memory`
 
     @pytest.fixture
     def open_storage(self):

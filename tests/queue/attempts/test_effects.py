@@ -8,10 +8,9 @@ from datetime import timedelta
 import pytest
 
 from durable_queue import EffectDoneError, FakeQueueClock, MemoryQueueStorage, QueueStorageFailure, TaskStatus
-from durable_queue.effects import MemoryEffects
 from durable_queue.testing import MemoryEffects, crash
 from durable_queue_sqlite import SqliteEffects
-from tests.queue.common import NOW, SECOND, atomic_only, memory_only, outcome, started, submit, tries
+from tests.queue.common import NOW, SECOND, atomic_only, outcome, started, submit, tries
 from tests.queue.handlers import Handler, fail, succeed
 from tests.support import Other, Work
 from tests.waiting import eventually
@@ -273,13 +272,12 @@ async def test_a_marker_stays_for_a_later_task_with_its_key(queue, storage, cloc
     assert purge(storage, clock) == 1
 
 
-@memory_only
-async def test_a_marker_in_memory_is_tested_and_set_at_once(make_queue, storage, handler):
+async def test_a_marker_is_tested_and_set_at_once(make_queue, storage, handler, mark):
     """S17.4: another thread marks the effect while this one makes its marker."""
 
     class Interrupting(FakeQueueClock):
         def now(self):
-            MemoryEffects(storage).done(handler.contexts[0], "first")
+            mark(handler.contexts[0], "first")
             return super().now()
 
     queue = make_queue(max_concurrent_tasks=2, work=handler)
@@ -288,6 +286,6 @@ async def test_a_marker_in_memory_is_tested_and_set_at_once(make_queue, storage,
     await eventually(lambda: len(handler.contexts) == 2)
     handler.contexts[1].idempotency_key = handler.contexts[0].idempotency_key
 
-    with pytest.raises(EffectDoneError):
-        MemoryEffects(storage, clock=Interrupting()).done(handler.contexts[1], "second")
+    with pytest.raises(EffectDoneError), effects_of(storage, Interrupting()) as effects:
+        effects.done(handler.contexts[1], "second")
     await queue.stop(grace=NOW)
