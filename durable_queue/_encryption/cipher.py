@@ -78,8 +78,6 @@ class Cipher:
         Raises:
             DecryptionError: its key is not among these, or it is not what was stored at this place.
         """
-        from cryptography.exceptions import InvalidTag  # noqa: PLC0415 - see `_algorithms`
-
         key_id = key_id_of(stored)
         if key_id is not None and key_id not in self._keys and _is_key_id(key_id):
             raise DecryptionError(
@@ -90,7 +88,7 @@ class Cipher:
             data = binascii.a2b_base64(stored[_DATA_AT:end], strict_mode=True)
             nonce, bound = data[:_NONCE_BYTES], _bound(place, stored[end:])
             text = self._algorithms[key_id or ""].decrypt(nonce, data[_NONCE_BYTES:], bound)
-        except (InvalidTag, KeyError, ValueError):
+        except (_invalid_tag(), KeyError, ValueError):
             raise DecryptionError(f"its {place.field} was altered, or moved there from elsewhere") from None
         return JsonText(text.decode("utf-8", "surrogatepass"))
 
@@ -134,6 +132,12 @@ def decrypt_if_encrypted(cipher: Cipher, stored: str, place: Place, task_id: str
 def error_of_task(task_id: str, error: DecryptionError) -> DecryptionError:
     """Return the error of a cipher as that of a task."""
     return DecryptionError(f"task {task_id!r} does not decrypt: {error}", task_id)
+
+
+def _invalid_tag() -> type[Exception]:
+    from cryptography.exceptions import InvalidTag  # noqa: PLC0415 - see `Cipher._algorithms`
+
+    return InvalidTag
 
 
 def _derived(key: bytes, purpose: str) -> bytes:

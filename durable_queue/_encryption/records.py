@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 import attrs
 
@@ -28,8 +29,7 @@ _SCHEDULE = "$schedule"
 _NOTHING = StoredTask(id="-", type="-", payload=JsonText(""), created_at=EPOCH)
 
 
-@attrs.frozen
-class Pair:
+class Pair(NamedTuple):
     """One record in both forms."""
 
     plain: StoredTask
@@ -44,7 +44,7 @@ def encrypt(cipher: Cipher, task: StoredTask, before: Pair | None = None) -> Sto
         task: the record.
         before: an earlier state of it. What has not changed keeps its stored text, so it need not be written again.
     """
-    plain, stored = (before.plain, before.stored) if before else (_NOTHING, _NOTHING)
+    plain, stored = before or (_NOTHING, _NOTHING)
     copy = thaw(task)
     if (task.payload_text, task.type, task.schedule) == (plain.payload_text, plain.type, plain.schedule):
         copy.payload_text = stored.payload_text
@@ -90,10 +90,10 @@ def decrypt(cipher: Cipher, task: StoredTask) -> StoredTask:
 
 def has_only_key(task: StoredTask, key_id: str) -> bool:
     """Whether all that is to be encrypted of a stored record has this key."""
-    texts = [task.payload_text, task.result_text, task.metadata_text]
+    texts = [text for text in (task.payload_text, task.result_text, task.metadata_text) if text is not None]
     if task.last_failure is not None or task.failures:
         texts += [JsonText(one.error) for one in _failures_of(task) if one.is_encrypted or has_contents(one)]
-    return all(text is None or key_id_of(text) == key_id for text in texts)
+    return set(map(key_id_of, texts)) == {key_id}
 
 
 def without_contents(task: StoredTask) -> StoredTask:

@@ -203,9 +203,10 @@ class _Recent:
         return pair
 
     def put(self, pair: Pair) -> None:
-        pairs = self._pairs
-        self.take(pair.plain.id)
-        pairs[pair.plain.id] = pair
+        pairs, task_id = self._pairs, pair.plain.id
+        if task_id in pairs:
+            self.take(task_id)
+        pairs[task_id] = pair
         self._text += len(pair.plain.payload_text)
         while len(pairs) > MAX_RECENT or (self._text > MAX_RECENT_TEXT and len(pairs) > MIN_RECENT):
             self.take(next(iter(pairs)))

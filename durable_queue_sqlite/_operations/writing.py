@@ -250,7 +250,8 @@ class _Writer:
         without_edges: list[int] = []
         for old, task in tasks:
             columns = fixed_columns(task)
-            if old.fixed not in (columns, fixed_fields(task)):
+            # The columns also tell whether the payload is encrypted, or takes outputs.
+            if old.fixed != columns and (old.fixed, old.payload) != (fixed_fields(task), task.payload_text):
                 fixed.append((old.row, *columns))
                 # Several of these fields decide what an edge tolerates. The last one is `depends_on`.
                 if old.fixed[-1] or task.depends_on:

@@ -80,7 +80,6 @@ fixed_fields: Final = attrgetter(
     "tolerated",
     "children",
     "metadata_text",
-    "is_encrypted",
     "depends_on",
 )
 """Returns the fields behind `fixed_columns`, to compare them without encoding."""
