@@ -93,7 +93,7 @@ def message_of(failure: TaskFailure) -> str:
 
 def why_undecrypted(queue: DurableQueue, task: StoredTask) -> str | None:
     """Return why the keys of a queue have left a record encrypted; None if they have not, or it has none."""
-    storage = queue._encrypting.encrypted  # noqa: SLF001 - hidden from applications
+    storage = queue._encrypting.layer  # noqa: SLF001 - hidden from applications
     error = storage.error_of(task) if storage and task.is_encrypted else None
     return None if error is None else str(error)
 

@@ -179,20 +179,18 @@ class EffectDoneError(DurableQueueError):
 class EncryptionError(DurableQueueError):
     """The keys of this program, or their absence, do not fit the storage; nothing was lost.
 
-    An attempt that ends with it does not count, and its task is parked.
-    """
-
-
-class DecryptionError(EncryptionError):
-    """One stored text does not decrypt: its key is missing, or it was altered or moved.
-
     Attributes:
-        task_id: the task that it belongs to, where that is known.
+        task_id: the task that it is about, or None. An attempt of that task or of a dependent that ends with this error
+            does not count, and its task is parked.
     """
 
     def __init__(self, message: str, task_id: str | None = None) -> None:
         super().__init__(message)
         self.task_id = task_id
+
+
+class DecryptionError(EncryptionError):
+    """One stored text does not decrypt: its key is missing, or it was altered or moved."""
 
 
 class HandOffError(DurableQueueError):

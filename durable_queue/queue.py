@@ -200,7 +200,7 @@ class DurableQueue:
         retention = check_optional_delay(retention, "retention")
         self._stop_grace = check_optional_delay(stop_grace, "stop_grace")
         self._encrypting = encrypting = Encrypting(storage, encryption)
-        self._storage = storage = encrypting.encrypted or storage
+        self._storage = storage = encrypting.layer or storage
         self._clock = clock = clock or SystemQueueClock()
         self._registry = registry = Registry(
             converter,
@@ -1091,9 +1091,9 @@ class DurableQueue:
             DecryptionError: some texts could not be rewritten; all others are, and the older keys are still needed.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        if self._encrypting.encrypted is None:
+        if self._encrypting.layer is None:
             raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
-        return await self._call(operations.Reencrypt(self._encrypting.encrypted.cipher.key_ids[0]))
+        return await self._call(operations.Reencrypt(self._encrypting.layer.cipher.key_ids[0]))
 
     def preview(self) -> Preview:
         """Return a dry run: its `cancel`, `retry`, `purge` and the like tell what they would change."""

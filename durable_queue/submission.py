@@ -169,7 +169,7 @@ class Submitter:
 
     def __init__(self, queue: DurableQueue | None = None, *, encryption: Keys | None = None) -> None:
         check_kind(queue, DurableQueue, "queue", "a DurableQueue")
-        encrypted = queue and queue._encrypting.encrypted  # noqa: SLF001 - one package
+        encrypted = queue and queue._encrypting.layer  # noqa: SLF001 - one package
         self._cipher = encrypted.cipher if encrypted else None
         if encryption is not None:
             if queue is not None:

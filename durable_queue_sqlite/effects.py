@@ -98,7 +98,7 @@ class SqliteEffects(Generic[ConnectionT_co]):
             task_id, key = context.task_id, context.idempotency_key
             if (stored := marker_result(context, text)) is not None:
                 # A call on a cluster may have begun before the key was retired.
-                session.read_keys().check(stored)
+                session.read_keys().check(stored, task_id)
             if not session.database.execute(sql.ADD_MARKER, (key, made_at, stored, task_id)).rowcount:
                 found = session.fetch(queries.GET_MARKER_OF_TASK, (key, task_id))
                 if not found:

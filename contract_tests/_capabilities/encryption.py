@@ -133,7 +133,7 @@ class EncryptionArea(ContractBase):
     async def test_an_insert_needs_a_current_key(self, open_storage: OpenStorage) -> None:
         """C19.4: `save` and `apply` refuse a plain record and one with any other key, and keep nothing of the call."""
         before, fitting = make_task("before"), [_task("new", NEW), _task("other", OTHER)]
-        refused = [make_task(), make_task(schedule=_NIGHTLY), _task("task", RETIRED), _task("task", UNKNOWN)]
+        refused = [make_task(), _task("task", RETIRED), _task("task", UNKNOWN)]
         async with open_storage() as storage:
             needs_encryption(storage)
             await storage.save(before)

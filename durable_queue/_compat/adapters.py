@@ -150,6 +150,9 @@ def _infer_capabilities(storage: Any, base: type) -> Capability:
     for name, capability in _INFERRED_FROM.items():
         if _overrides(storage, base, name):
             found |= capability
+    if base.__name__ == _MEMORY and _overrides(storage, base, "apply", "save", "update"):
+        # It may keep the records in a form of its own, which has no place for a newer field.
+        found &= ~Capability.METADATA
     is_atomic = storage.atomic if _overrides(storage, base, "atomic") else Capability.ATOMIC in found
     reads = storage.reads_ahead if _overrides(storage, base, "reads_ahead") else _reads_ahead(storage, base)
     for capability, has_it in (

@@ -39,8 +39,7 @@ async def agree_as_consumer(cipher: Cipher, store: KeyStore) -> Cipher:
 async def agree(cipher: Cipher, store: KeyStore, is_consumed: Callable[[], Awaitable[bool]]) -> Cipher:
     """Return the cipher of the newest key that the consumer is sure to have, or raise EncryptionError.
 
-    A key comes into use only while nobody consumes. Until then a program with a new key goes on with an older one, so
-    the programs of a service can get it in any order.
+    A key comes into use only while nobody consumes. Until then a program with a new key goes on with an older one.
     """
     newest = cipher.key_ids[0]
     while True:

@@ -84,7 +84,7 @@ class Cipher:
                 f"its {place.field} names the key {key_id}, and this program has only {', '.join(self.key_ids)}"
             )
         try:
-            end = stored.index('"', _DATA_AT)
+            end = stored.index('"', stored.index(".", _DATA_AT - 1, _DATA_AT))
             data = binascii.a2b_base64(stored[_DATA_AT:end], strict_mode=True)
             nonce, bound = data[:_NONCE_BYTES], _bound(place, stored[end:])
             text = self._algorithms[key_id or ""].decrypt(nonce, data[_NONCE_BYTES:], bound)
@@ -92,11 +92,18 @@ class Cipher:
             raise DecryptionError(f"its {place.field} was altered, or moved there from elsewhere") from None
         return JsonText(text.decode("utf-8", "surrogatepass"))
 
+    def is_encrypted(self, stored: str) -> bool:
+        """Whether the result of a step or a marker, which may be any JSON from before, is meant to be encrypted."""
+        # By either sign, so that one altered character cannot pass it off as plain.
+        head = stored[: _DATA_AT + 1]
+        is_shaped = head.startswith(BEGINNING) and head[_DATA_AT - 1 : _DATA_AT] == "."
+        return is_shaped or any(key_id in head for key_id in self.key_ids)
+
     def rewritten(self, stored: str, place: Place) -> str:
         """Return a text, plain or encrypted, as it is stored with the key that encrypts."""
-        if (key_id := key_id_of(stored)) == self.key_id:
+        if key_id_of(stored) == self.key_id:
             return stored
-        return self.encrypt(stored if key_id is None else self.decrypt(stored, place), place)
+        return self.encrypt(self.decrypt(stored, place) if self.is_encrypted(stored) else stored, place)
 
     @cached_property
     def _algorithms(self) -> dict[str, AESGCM]:
@@ -124,7 +131,7 @@ class MarkerCipher(NamedTuple):
 def decrypt_if_encrypted(cipher: Cipher, stored: str, place: Place, task_id: str) -> JsonText:
     """Return the result of a step or a marker; DecryptionError names the task."""
     try:
-        return JsonText(stored) if key_id_of(stored) is None else cipher.decrypt(stored, place)
+        return cipher.decrypt(stored, place) if cipher.is_encrypted(stored) else JsonText(stored)
     except DecryptionError as error:
         raise error_of_task(task_id, error) from None
 

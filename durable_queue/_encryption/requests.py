@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 
 from durable_queue._encryption.cipher import Cipher, Place
-from durable_queue._util.envelope import KEY, key_id_of
+from durable_queue._util.envelope import key_id_in
 from durable_queue.capabilities import Request
 from durable_queue.errors import DecryptionError
 
@@ -20,12 +20,6 @@ class RequestCipher:
 
     cipher: Cipher
     request_id: str
-
-    @classmethod
-    def for_answer(cls, cipher: Cipher, request: Request) -> RequestCipher | None:
-        """Return the cipher with the key that a caller has used, or None if this program lacks it."""
-        key_id = key_id_of(request.body.replace(" ", "", 1))
-        return cls(cipher.using(key_id), request.id) if key_id in cipher.key_ids and key_id else None
 
     def encrypt(self, value: object, field: str) -> Any:
         """Return the value that stands for the "arguments" or the "answer"."""
@@ -46,7 +40,7 @@ def rewritten_body(cipher: Cipher, request: Request, *, is_query: bool) -> str:
     with suppress(DecryptionError, LookupError, TypeError, ValueError):
         body = json.loads(request.body)
         stored, field = (body["value"], "answer") if request.is_answered else (body, "arguments")
-        if isinstance(stored, dict) and KEY in stored:
+        if key_id_in(stored) is not None:
             text = cipher.rewritten(_compact(stored), Place(field, request.id))
             return json.dumps({"value": json.loads(text)} if request.is_answered else json.loads(text))
         if request.is_answered:

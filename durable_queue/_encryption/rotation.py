@@ -98,7 +98,11 @@ class Rotation:
                 self.left.append(f"{owner} does not decrypt: {error}")
                 return item.result_text
 
-        return await self._inner.rewrite_results(rewrite, after) if self._storage.knows_keys else None
+        if self._storage.knows_keys:
+            return await self._inner.rewrite_results(rewrite, after)
+        if self._storage.has_markers:
+            self.left.append("this storage needs Capability.ENCRYPTION to rewrite the results of its markers")
+        return None
 
     async def finish(self) -> None:
         """Forget the retired keys."""

@@ -23,27 +23,25 @@ class Encrypting:
         keys: the argument `encryption`.
 
     Attributes:
-        encrypted: what the queue uses in place of the storage; None without keys.
+        layer: what the queue uses in place of the storage; None without keys.
     """
 
     def __init__(self, storage: QueueStorage, keys: Keys | None) -> None:
-        self.encrypted: EncryptedStorage | None = None
+        self.layer: EncryptedStorage | None = None
         if keys is not None:
             from durable_queue._encryption.storage import EncryptedStorage  # noqa: PLC0415 - as below
             from durable_queue.encryption import cipher_of  # noqa: PLC0415 - most programs have no keys
 
-            self.encrypted = EncryptedStorage(storage, cipher_of(keys))
+            self.layer = EncryptedStorage(storage, cipher_of(keys))
         self._storage = storage
 
-    async def check(self, *, as_consumer: bool = False) -> None:
+    async def agree(self, *, as_consumer: bool = False) -> None:
         """Choose the key for the next contents; EncryptionError if they would be plain among encrypted ones."""
-        await (
-            self._check_plain() if self.encrypted is None else self.encrypted.agree(as_consumer=as_consumer)
-        )
+        await (self._check_plain() if self.layer is None else self.layer.agree(as_consumer=as_consumer))
 
     async def check_can_consume(self) -> None:
-        """Raise what `check` would for a consumer, and write nothing."""
-        await (self._check_plain() if self.encrypted is None else self.encrypted.check_can_consume())
+        """Raise what `agree` would for a consumer, and write nothing."""
+        await (self._check_plain() if self.layer is None else self.layer.check_can_consume())
 
     async def _check_plain(self) -> None:
         if Capability.ENCRYPTION in capabilities_of(self._storage):
@@ -53,16 +51,14 @@ class Encrypting:
 
     def error_of(self, task: StoredTask) -> DecryptionError:
         """Return why a record is still encrypted."""
-        return (self.encrypted and self.encrypted.error_of(task)) or DecryptionError(
+        return (self.layer and self.layer.error_of(task)) or DecryptionError(
             f"task {task.id!r} is encrypted, and this program has no key", task.id
         )
 
     def marker_cipher(self, task: StoredTask) -> MarkerCipher | None:
         """Return what encrypts the result of a task's marker; None without keys."""
-        return (
-            None if self.encrypted is None else self.encrypted.cipher.for_marker(task.type, effect_key(task))
-        )
+        return None if self.layer is None else self.layer.cipher.for_marker(task.type, effect_key(task))
 
     def stored_step(self, step: StoredStep) -> StoredStep:
         """Return a step as it is stored."""
-        return step if self.encrypted is None else self.encrypted.encrypted_step(step)
+        return step if self.layer is None else self.layer.encrypted_step(step)

@@ -169,7 +169,7 @@ class Lifecycle:
                 if mailbox is None or self._status.state is RunState.STANDBY
                 else acquire_with_retry(acquire, mailbox, self._gives_up_waiting)
             )
-            await self._worker.encrypting.check(as_consumer=True)
+            await self._worker.encrypting.agree(as_consumer=True)
             await self._recover()
             # Another process may have inserted waiting tasks while there was no consumer to evaluate them.
             self._worker.housekeeping.to_review += await self._storage.changes_elsewhere() or ()

@@ -98,7 +98,7 @@ class EngineHost:
         at = self.clock.now()
         if in_handler:
             return handler_outcome(task, task_type, error, self._worker.limiter, at=at, duration=None)
-        return outcome_without_failure(error) or failed_outcome(
+        return outcome_without_failure(task, error) or failed_outcome(
             task, task_type, error, at=at, kind=own_kind(error), may_retry=False
         )
 

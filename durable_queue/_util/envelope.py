@@ -1,7 +1,8 @@
 """How to tell an encrypted text, which needs no key.
 
 It is canonical JSON, so that every storage keeps it: ``{"$encrypted":"<id of the key>.<base64>"}``. That of a payload
-may have further keys, which stay readable. No parameter or field can have the name of the first.
+may have further keys, which stay readable. No parameter or field can have the name of the first, so
+the payload tells whether a record is encrypted.
 """
 
 from __future__ import annotations
@@ -19,3 +20,9 @@ WITHHELD = f'{BEGINNING}"}}'
 def key_id_of(text: str) -> str | None:
     """Return the id of the key that a text names; None for a plain one."""
     return text[len(BEGINNING) : len(BEGINNING) + KEY_ID_LENGTH] if text.startswith(BEGINNING) else None
+
+
+def key_id_in(value: object) -> str | None:
+    """Do what `key_id_of` does, for a decoded JSON value."""
+    text = value.get(KEY) if isinstance(value, dict) else None
+    return text[:KEY_ID_LENGTH] if isinstance(text, str) else None

@@ -19,15 +19,17 @@ class KeysInUse:
     current: frozenset[str] = frozenset()
     retired: frozenset[str] = frozenset()
 
-    def check(self, text: str) -> None:
-        """Raise EncryptionError unless a new payload or result may be stored."""
+    def check(self, text: str, task_id: str | None = None) -> None:
+        """Raise EncryptionError unless a new text may be stored; given a `task_id`, the error parks that attempt."""
         if self.current and (key_id := key_id_of(text)) not in self.current:
-            raise self.refusal([] if key_id is None else [key_id])
+            error = self.refusal([] if key_id is None else [key_id])
+            error.task_id = task_id
+            raise error
 
     def check_new(self, task: StoredTask) -> None:
         """Raise EncryptionError unless a record may be inserted."""
-        # A program without a key copies the payload of a schedule when it cancels a run.
-        if task.schedule is None or not task.is_encrypted:
+        # A program without a key copies the payload of a schedule, as it is stored, when it cancels a run.
+        if task.schedule is None:
             self.check(task.payload_text)
 
     def refusal(self, key_ids: list[str]) -> EncryptionError:

@@ -294,15 +294,18 @@ GET_WAITING_DEPENDENTS: Final = _records(
     "ORDER BY task.created_at, task.sequence, task.id",
 )
 
+_MAY_BE_BLOCKED: Final = "task.on_dependency_failure % 6 <> 2"
+"""Unless its policy is `run` and it has no outputs to wait for; the number is 6 higher for an encrypted task."""
+
 GET_BLOCKED_BY: Final = _records(
-    """
+    f"""
     FROM (
         SELECT DISTINCT edge.task AS "row"
         FROM json_each(?) AS ended
         CROSS JOIN edges AS edge ON edge.dependency_id = ended.value AND edge.tolerant IS NULL
     ) AS dependent
-    CROSS JOIN tasks AS task ON task."row" = dependent."row" AND task.on_dependency_failure % 6 <> 2 AND task.status = 1
-    """,
+    CROSS JOIN tasks AS task ON task."row" = dependent."row" AND {_MAY_BE_BLOCKED} AND task.status = 1
+    """,  # noqa: S608 - made of constants
     "ORDER BY task.created_at, task.sequence, task.id",
 )
 
@@ -311,15 +314,15 @@ GET_JUDGEABLE: Final = _records(
     FROM dependent
     CROSS JOIN tasks AS task ON task."row" = dependent."row" AND task.status = 1
     """,
-    """
-    WHERE (dependent.blocked AND task.on_dependency_failure % 6 <> 2)
+    f"""
+    WHERE (dependent.blocked AND {_MAY_BE_BLOCKED})
         OR NOT EXISTS (
             SELECT 1 FROM edges AS other INDEXED BY by_dependent
             WHERE other.task = dependent."row" AND other.open = 1
                 AND other.dependency_id NOT IN (SELECT id FROM ended)
         )
     ORDER BY task.created_at, task.sequence, task.id
-    """,
+    """,  # noqa: S608 - made of constants
     first="""
     WITH ended (id, blocks) AS MATERIALIZED (
         SELECT given.value, NOT EXISTS (
@@ -358,20 +361,20 @@ READ_CHAINS: Final = _records(
 )
 """Some tasks, and breadth first what follows each in single file. It walks neither a fan-out nor a join."""
 
-STRANDED: Final = """
+STRANDED: Final = f"""
 SELECT task.id FROM tasks AS task INDEXED BY by_status
 WHERE task.status = 1 AND (
     NOT EXISTS (
         SELECT 1 FROM edges AS edge INDEXED BY by_dependent WHERE edge.task = task."row" AND edge.open = 1
     )
-    OR task.on_dependency_failure % 6 <> 2 AND EXISTS (
+    OR {_MAY_BE_BLOCKED} AND EXISTS (
         SELECT 1 FROM edges AS edge INDEXED BY by_dependent
         WHERE edge.task = task."row" AND edge.open = 0
             AND NOT EXISTS (SELECT 1 FROM tasks AS other WHERE other.id = edge.dependency_id AND other.status < 5)
     )
 )
 ORDER BY task.created_at, task.sequence, task.id
-"""
+"""  # noqa: S608 - made of constants
 """Waiting tasks that can be evaluated now. They exist only if they were inserted while no consumer ran."""
 
 WAITING_FROM_ELSEWHERE: Final = """

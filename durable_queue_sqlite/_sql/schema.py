@@ -170,7 +170,7 @@ _ENCRYPTION: Final = (
     "CREATE TABLE encryption_keys (id TEXT PRIMARY KEY, is_retired INTEGER NOT NULL) STRICT, WITHOUT ROWID",
     """
     CREATE TRIGGER by_earlier_insert BEFORE INSERT ON tasks
-    WHEN new.on_dependency_failure < 6 AND EXISTS (SELECT 1 FROM encryption_keys)
+    WHEN new.on_dependency_failure < 6 AND new.group_name IS NOT '#schedules' AND EXISTS (SELECT 1 FROM encryption_keys)
     BEGIN
         SELECT RAISE(ABORT, 'the queue is encrypted; upgrade durable-queue, and give this program the key');
     END

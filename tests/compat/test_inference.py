@@ -4,10 +4,11 @@ import weakref
 
 import pytest
 
-from durable_queue import MemoryQueueStorage
+from durable_queue import DurableQueue, MemoryQueueStorage
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.compat import adapters, stores
+from tests.support import Work
 
 ALL = ~Capability.NONE
 OF_4901CAF = ALL & ~(Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION)
@@ -82,3 +83,17 @@ def test_a_stand_in_for_the_queue_in_consumed_by_is_told():
     storage.end_claim()
 
     assert (queue.losses, storage.consumed_by) == (1, None)
+
+
+async def test_a_subclass_of_memory_with_its_own_writes_refuses_metadata():
+    """S25.4: it may keep the records in a form that has no place for it."""
+
+    class Journalled(MemoryQueueStorage):
+        async def apply(self, changes):
+            await super().apply(changes)
+
+    queue = DurableQueue(Journalled())
+    queue.register(Work)
+
+    with pytest.raises(NotImplementedError, match="METADATA"):
+        await queue.enqueue(Work(), metadata={"a": "b"})

@@ -7,7 +7,7 @@ import pytest
 
 from durable_queue import Capability, DecryptionError, EncryptionError, QueueStateError, StorageError
 from durable_queue._encryption import rotation
-from durable_queue.testing import FlakyStorage, advance, run_until_idle
+from durable_queue.testing import FlakyStorage, MemoryEffects, advance, run_until_idle
 from durable_queue_sqlite._operations import encrypting
 from tests.encryption import support
 from tests.encryption.support import (
@@ -24,6 +24,7 @@ from tests.encryption.support import (
 )
 from tests.queue.common import HOUR, atomic_only, memory_only, sqlite_only
 from tests.sqlite.support import execute
+from tests.support import Work
 
 
 @pytest.fixture(autouse=True)
@@ -114,8 +115,10 @@ async def test_tasks_run_and_change_their_status_between_its_batches(make):
     ids = await make(old).enqueue_chain([echo.bind(SECRET)] * 20)
 
     async with make(both) as queue:
-        await asyncio.gather(queue.reencrypt(), queue.wait_all(ids))
+        rewritten, _ = await asyncio.gather(queue.reencrypt(), queue.wait_all(ids))
 
+    # The others had run, and so were written with the new key, before the rotation reached them.
+    assert rewritten < 20
     assert [task.result for task in await make(new).get_tasks()] == [SECRET] * 20
 
 
@@ -174,3 +177,39 @@ async def test_it_needs_the_keys(make, storage, keys, error):
     with pytest.raises(error):
         await make(keys).reencrypt()
     assert (await storage.get_all(), await storage.get_keys_in_use()) == before
+
+
+@memory_only
+async def test_markers_that_a_storage_cannot_rewrite_are_named(make, storage):
+    """S27.7."""
+
+    async def handler(task, context):
+        return MemoryEffects(storage).done(context, SECRET)
+
+    earlier = FlakyStorage(storage)
+    earlier.capabilities &= ~Capability.ENCRYPTION
+    async with make(old, storage=earlier, work=handler) as queue:
+        await queue.result(await queue.enqueue(Work()))
+
+    with pytest.raises(DecryptionError, match="results of its markers"):
+        await make(both, storage=earlier).reencrypt()
+
+
+@memory_only
+async def test_a_plain_step_that_looks_encrypted_is_data(make):
+    """S27.7."""
+    value = {"$encrypted": "abc"}
+
+    async def handler(task, context):
+        await context.step("one", lambda: value)
+        raise ConnectionError
+
+    async def again(task, context):
+        return await context.step("one", int)
+
+    async with make(None, work=handler) as queue:
+        task = await queue.wait(await queue.enqueue(Work()))
+
+    async with make(new, work=again) as queue:
+        await queue.reencrypt()
+        assert await queue.result(await queue.retry(task.id)) == value

@@ -15,6 +15,7 @@ from durable_queue import (
     TaskStatus,
 )
 from durable_queue._util import json_text
+from durable_queue.storage import KeysInUse
 from durable_queue.testing import run_until_idle
 from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, alter, echo, flipped, join, old, other, throw
@@ -182,12 +183,13 @@ async def test_a_task_that_needs_an_altered_result_is_parked(queue, storage, tak
 
 
 @sqlite_only
-async def test_a_task_with_an_altered_step_is_parked(queue, storage):
+@pytest.mark.parametrize("at", [5, 20, 27, -8], ids=["mark", "key", "dot", "data"])
+async def test_a_task_with_an_altered_step_is_parked(queue, storage, at):
     """S27.5."""
     task_id = await queue.enqueue(support.stepwise.bind(SECRET, fails=True))
     await run_all(queue)
     [(text,)] = execute(storage.path, "SELECT result FROM remembered_steps")
-    execute(storage.path, f"UPDATE remembered_steps SET result = '{flipped(text)}'")
+    execute(storage.path, f"UPDATE remembered_steps SET result = '{flipped(text, at)}'")
 
     await queue.retry(task_id)
     await run_until_idle(queue)
@@ -287,3 +289,30 @@ async def test_the_log_has_no_path_of_a_payload_error(make_queue, caplog):
     assert SECRET in task.last_failure.error
     assert "PayloadError" in caplog.text
     assert SECRET not in caplog.text
+
+
+@memory_only
+async def test_the_error_of_another_queue_is_an_ordinary_failure(make_queue, caplog):
+    """S27.5, S27.8."""
+
+    async def handler(task, context):
+        raise DecryptionError(SECRET, "a task elsewhere")
+
+    queue = make_queue(work=handler, encryption=old)
+
+    assert_task(await queue.wait(await started_with(queue, Work())), "failed", error_type="DecryptionError")
+    assert SECRET not in caplog.text
+
+
+@sqlite_only
+async def test_a_marker_under_a_retired_key_is_refused_and_its_task_parked(queue, storage):
+    """S27.5, S27.7: as for a call that was sent to a cluster before a rotation."""
+    await queue.start(paused=True)
+    task_id = await queue.enqueue(support.mark.bind(storage.path, SECRET))
+    await storage.set_keys_in_use(KeysInUse(frozenset(other.ids)), await storage.get_keys_in_use())
+
+    await queue.resume()
+    await queue.drain()
+
+    assert_task(await queue.get_task(task_id), "pending", hold_reason="parked")
+    assert execute(storage.path, "SELECT * FROM completion_markers") == []

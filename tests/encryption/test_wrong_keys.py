@@ -5,6 +5,7 @@ import json
 import pytest
 
 from durable_queue import DecryptionError, EncryptionError, RunState, TaskStateError
+from durable_queue.storage import KeysInUse
 from durable_queue.testing import advance, run_until_idle
 from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, both, echo, join, new, old, other, throw
@@ -80,7 +81,7 @@ async def test_encryption_does_not_begin_beside_a_consumer_without_keys(make, st
     assert (await storage.get(await producer.enqueue(echo.bind(SECRET)))).is_encrypted
 
 
-async def test_programs_get_a_new_key_in_any_order(make):
+async def test_a_producer_enqueues_with_a_key_that_the_consumer_has(make):
     """S27.4, S27.7."""
     consumer, early, late = make(old), make(both), make(old)
     await consumer.start()
@@ -95,7 +96,7 @@ async def test_programs_get_a_new_key_in_any_order(make):
     assert await consumer.result(await early.enqueue(echo.bind("c"))) == "c"
     with pytest.raises(EncryptionError, match=f"encrypted with the key {new.ids[0]}"):
         await late.enqueue(echo.bind("d"))
-    assert [task.result for task in await make(new).get_tasks()] == ["a", "b", "c"]
+    assert {task.result for task in await make(new).get_tasks()} == {"a", "b", "c"}
 
 
 async def test_a_queue_that_once_had_the_right_key_writes_nothing_with_it_after_a_rotation(make):
@@ -191,3 +192,29 @@ async def test_a_parent_whose_last_child_ends_without_a_key_completes_at_the_nex
     assert_task(
         await right.get_task(parent), "completed", result=[SECRET, "none"], held=False, last_failure=None
     )
+
+
+async def test_a_run_from_before_encryption_is_cancelled_without_a_key(make):
+    """S27.5."""
+    run = (await make(None).schedule("hourly", echo.bind("a"), every=HOUR)).task_id
+    await make(old).enqueue(echo.bind("b"))
+
+    await make(None).cancel(run)
+
+    assert [schedule.task_id != run for schedule in await make(old).schedules()] == [True]
+
+
+async def test_a_consumer_without_keys_that_has_missed_the_first_key_parks_what_adds_tasks(
+    make, storage, clock
+):
+    """S27.5: it has started just as another program put that key into use."""
+    plain = make(None)
+    parent, other_task = await plain.enqueue_all([support.fan_out.bind("a"), echo.bind("b")])
+    await plain.start(paused=True)
+    await storage.set_keys_in_use(KeysInUse(frozenset(old.ids)), KeysInUse())
+
+    await plain.resume()
+    await advance(plain, clock, HOUR)
+
+    assert_task(await plain.get_task(parent), "pending", hold_reason="parked", attempts=0)
+    assert await plain.result(other_task) == "b"

@@ -330,7 +330,7 @@ class Attempt:
             self.raised_at = error.place
         elif self._in_handler and task_type is not None and self._runner is None:
             self.raised_at = place_of(error, task_type.handler)
-        if other := outcome_without_failure(error):
+        if other := outcome_without_failure(self.task, error):
             return other
         if self._stopped is Stopped.GRACE:
             return Requeued()

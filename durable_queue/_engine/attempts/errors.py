@@ -35,7 +35,7 @@ def handler_outcome(
     duration: timedelta | None,
 ) -> Outcome:
     """Return the outcome of a handler's error, wherever it ran, and close the gates that `defer_on` names for it."""
-    if other := outcome_without_failure(error):
+    if other := outcome_without_failure(task, error):
         return other
     original = original_of(error)
     outcome: GateClosed | Failed
@@ -109,11 +109,12 @@ def original_of(error: BaseException) -> BaseException:
     return error.error if isinstance(error, RaisedElsewhere) else error
 
 
-def outcome_without_failure(error: BaseException) -> Completed | Parked | None:
-    """Return the outcome of an error that says that the effect is done (S17.4) or a key is missing; else None."""
+def outcome_without_failure(task: StoredTask, error: BaseException) -> Completed | Parked | None:
+    """Return the outcome of an error that says that the effect is done (S17.4) or needs a key (S27.5); else None."""
     error = original_of(error)
     leaf = leaves_of(error)[0]
-    if is_all(error, EncryptionError):
+    is_about_task = isinstance(leaf, EncryptionError) and leaf.task_id in (task.id, *task.depends_on)
+    if is_about_task and is_all(error, EncryptionError):
         return Parked(reason=storable(text_of(leaf), ERROR_TEXT_LIMIT))
     if not (isinstance(leaf, EffectDoneError) and is_all(error, EffectDoneError)):
         return None

@@ -56,17 +56,13 @@ def name_of(middleware: Middleware) -> str:
 
 def call_inside(middleware: Sequence[Middleware], backend: Backend, call: Callable[[], Any]) -> Any:
     """Return what a function returns inside the middleware of an attempt; no middleware can suppress an error."""
-    if not middleware:
-        try:
-            return call()
-        except BaseException as error:
-            backend.raise_if_timed_out(error)
-            raise
-    manager = _manager_of(middleware[0], backend)
-    if not isinstance(manager, AbstractContextManager):
-        raise _refusal(middleware[0], backend.task.type)
     suppressed: Any
     try:
+        if not middleware:
+            return call()
+        manager = _manager_of(middleware[0], backend)
+        if not isinstance(manager, AbstractContextManager):
+            raise _refusal(middleware[0], backend.task.type)
         with manager:
             try:
                 return call_inside(middleware[1:], backend, call)
@@ -74,6 +70,9 @@ def call_inside(middleware: Sequence[Middleware], backend: Backend, call: Callab
                 suppressed = error
                 raise
         raise suppressed
+    except BaseException as error:
+        backend.raise_if_timed_out(error)
+        raise
     finally:
         # The error leads back to this frame, and the cycle would keep the payload.
         suppressed = None
@@ -83,15 +82,11 @@ async def await_inside(
     middleware: Sequence[Middleware], backend: Backend, call: Callable[[], Awaitable[Any]]
 ) -> Any:
     """Do what `call_inside` does, for a coroutine function."""
-    if not middleware:
-        try:
-            return await call()
-        except BaseException as error:
-            backend.raise_if_timed_out(error)
-            raise
-    manager = _manager_of(middleware[0], backend)
     suppressed: Any
     try:
+        if not middleware:
+            return await call()
+        manager = _manager_of(middleware[0], backend)
         async with manager if isinstance(manager, AbstractAsyncContextManager) else _Awaitable(manager):
             try:
                 return await await_inside(middleware[1:], backend, call)
@@ -99,6 +94,9 @@ async def await_inside(
                 suppressed = error
                 raise
         raise suppressed
+    except BaseException as error:
+        backend.raise_if_timed_out(error)
+        raise
     finally:
         suppressed = None
 

@@ -48,9 +48,9 @@ class Bodies:
     @classmethod
     async def for_caller(cls, operation: Operation[Any], encrypting: Encrypting) -> Bodies:
         """Return those of a new request; EncryptionError if its contents would be plain among encrypted ones."""
-        storage, is_query = encrypting.encrypted, isinstance(operation, Query)
+        storage, is_query = encrypting.layer, isinstance(operation, Query)
         if operation.has_contents and not is_query:
-            await encrypting.check()
+            await encrypting.agree()
         if storage is None or not operation.has_contents:
             return cls()
         from durable_queue._encryption.requests import RequestCipher  # noqa: PLC0415 - most programs have no keys
@@ -61,15 +61,15 @@ class Bodies:
     @classmethod
     def for_consumer(cls, request: Request, encrypting: Encrypting) -> Bodies:
         """Return those of a request that is to be answered."""
-        storage = encrypting.encrypted
-        if not request.body.startswith(f'{{"{envelope.KEY}"'):
+        storage = encrypting.layer
+        if (key_id := envelope.key_id_in(_arguments_in(request))) is None:
             return cls(withholds=storage is not None)
-        if storage is None:
+        if storage is None or key_id not in storage.cipher.key_ids:
             return cls(lacks_key=True)
         from durable_queue._encryption.requests import RequestCipher  # noqa: PLC0415 - as above
 
-        cipher = RequestCipher.for_answer(storage.cipher, request)
-        return cls(cipher, lacks_key=cipher is None)
+        # The caller's key, since it may lack the newest.
+        return cls(RequestCipher(storage.cipher.using(key_id), request.id))
 
     def arguments_of(self, operation: Operation[Any]) -> Any:
         """Return the JSON value of an operation."""
@@ -83,14 +83,12 @@ class Bodies:
                 f"the consumer lacks the key of this request to {request.verb}, so nothing was changed; "
                 "give both programs the same keys"
             )
-        arguments = None
-        with suppress(ValueError):
-            arguments = json.loads(request.body)
+        arguments = _arguments_in(request)
         if self.cipher is not None:
             arguments = self.cipher.decrypt(arguments, "arguments")
         with suppress(Exception):
             kind = OPERATIONS[request.verb]
-            if arguments.keys() <= attrs.fields_dict(cast(Any, kind)).keys():  # type: ignore[union-attr]
+            if arguments.keys() <= attrs.fields_dict(cast(Any, kind)).keys():
                 return _converter().structure(arguments, kind)
         raise QueueStateError(
             f"the consumer cannot read this request to {request.verb}, so nothing was changed; "
@@ -113,6 +111,12 @@ class Bodies:
         if self.cipher is not None:
             value = self.cipher.decrypt(value, "answer")
         return cast(T, None if value is None else _converter().structure(value, operation.answer_type))
+
+
+def _arguments_in(request: Request) -> Any:
+    with suppress(ValueError, RecursionError):
+        return json.loads(request.body)
+    return None
 
 
 @cache

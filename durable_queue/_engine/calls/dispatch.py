@@ -261,7 +261,7 @@ class _CallerWithContents(Caller):
     ) -> T:
         async def check_and_decide(tx: Transaction) -> T:
             if not self._worker.is_started:
-                await self._worker.encrypting.check()
+                await self._worker.encrypting.agree()
             return await decide(tx)
 
         return await super().change(check_and_decide, on_written)

@@ -350,8 +350,8 @@ class Reencrypt(Operation[int]):
                 return request.body
             return rewritten_body(storage.cipher, request, is_query=issubclass(kind, Query))
 
-        assert encrypting.encrypted is not None
-        storage, rest = encrypting.encrypted, attrs.evolve(self)
+        assert encrypting.layer is not None
+        storage, rest = encrypting.layer, attrs.evolve(self)
         rotation = Rotation(storage, self.key_id)
         await rotation.check(is_first=self.stage == "keys")
         if self.stage == "results":

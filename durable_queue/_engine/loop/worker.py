@@ -293,7 +293,7 @@ class Worker:
             elif event is TaskFailed:
                 raised_at = attempt.raised_at if attempt else self.raised_elsewhere.get(task_id)
                 rule = self.registry.interruption_of(task.type)
-                log_failed(task, raised_at, rule, is_confidential=self.encrypting.encrypted is not None)
+                log_failed(task, raised_at, rule, is_confidential=self.encrypting.layer is not None)
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
         if self._hooks.observer is not None:

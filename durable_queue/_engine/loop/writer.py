@@ -25,7 +25,8 @@ from durable_queue._engine.notifier import Notifier
 from durable_queue.capabilities import MAX_ARRIVALS, Capability, ExternalChanges
 from durable_queue.changes import WriteConflictError
 from durable_queue.clock import QueueClock
-from durable_queue.errors import QueueClosedError, QueueStateError, StorageClosedError
+from durable_queue.errors import EncryptionError, QueueClosedError, QueueStateError, StorageClosedError
+from durable_queue.outcomes import Parked
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
 
@@ -356,6 +357,11 @@ class Writer:
         worker = self._worker
         worker.cache.clear()
         self._fail_if_locked(error)
+        if batch is not None and isinstance(error, EncryptionError):
+            # Another program has begun to encrypt while this one started without a key. Waiting would not help.
+            for attempt in batch.attempts:
+                if attempt.new_tasks is not None:
+                    attempt.outcome, attempt.new_tasks = Parked(reason=str(error)), None
         if batch is not None:
             stored = await worker.failed.find_stored(tx, batch, error, self._fail_if_locked)
         else:

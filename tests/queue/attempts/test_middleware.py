@@ -122,3 +122,30 @@ async def test_a_failure_under_middleware_leaves_no_cycle_with_the_payload(make_
         assert tasks[0]() is None
     finally:
         gc.enable()
+
+
+async def test_a_timeout_inside_one_middleware_is_a_timeout_for_the_one_around_it(make_queue, clock):
+    """S25.2: as when it waits for a connection."""
+    seen, waiting = [], asyncio.Event()
+
+    @contextmanager
+    def outer(context):
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001
+            seen.append(type(error).__name__)
+
+    @asynccontextmanager
+    async def inner(context):
+        waiting.set()
+        yield await asyncio.Event().wait()
+
+    queue = make_queue(middleware=[outer, inner])
+    queue.register(Work, succeed, timeout=1)
+    await queue.start()
+    task_id = await queue.enqueue(Work())
+    await waiting.wait()
+
+    clock.advance(1)
+
+    assert [(await queue.wait(task_id)).last_failure.error_type] == seen == ["TaskTimeoutError"]
