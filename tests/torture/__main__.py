@@ -148,6 +148,11 @@ def trees(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.torture.tree_sweep")
 
 
+def rotation_of_keys(stage: Stage) -> bool:
+    """Kill the rotation of 100,000 tasks to a new key ten times."""
+    return stage.command(sys.executable, "-m", "tests.torture.rotation", "--seed", str(stage.seed))
+
+
 STAGES: dict[str, Callable[[Stage], bool]] = {
     "writes": every_write,
     "recoveries": every_recovery,
@@ -157,6 +162,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "model": model_walks,
     "multi-process": multi_process_load,
     "pool": pools_of_processes,
+    "rotation": rotation_of_keys,
 }
 
 

@@ -69,6 +69,10 @@ class Death:
         connect = partial(sqlite3.connect, factory=partial(_Watched, self))
         sqlite3.connect = connect  # type: ignore[assignment]  # the process has no other use for it
 
+    def come_in_next_write(self, moment: Moment) -> None:
+        """Choose the write, when its number cannot be known beforehand."""
+        self._kill = Kill(self.writes + 1, moment)
+
     def passes(self, moment: Moment) -> None:
         """Die, if it is time."""
         if self._kill == Kill(self.writes, moment):
