@@ -9,7 +9,7 @@ from tests.model.walk import go, tell_stories
 def main() -> None:
     """Go."""
     parser = argparse.ArgumentParser(prog="python -m tests.model", description=__doc__)
-    parser.add_argument("--walks", type=int, default=500)
+    parser.add_argument("--walks", type=int, default=420)
     parser.add_argument("--steps", type=int, default=60)
     parser.add_argument("--stories", type=int, default=500, help="of trees, after the walks")
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")

@@ -1,4 +1,4 @@
-"""What the clauses say a queue does, on plain data and by plain loops (S3, S4, S6, S14, S18, S20, S22, S23).
+"""What the clauses say a queue does, on plain data and by plain loops (S3, S4, S6, S14, S18, S20, S22, S23, S25).
 
 Nothing here is taken from the engine, and nothing is clever: no index, no cascade, no plan. A task is an `Item`, and
 `Oracle.rest` goes over all of them again and again until no clause changes anything any more.
@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from tests.model.plans import DEFAULT, FUNCTIONS, Node, Plan, Use, nested
+from tests.model.plans import DEFAULT, FUNCTIONS, SECRET, Node, Plan, Use, nested
 
 ACTIVE = ("pending", "waiting", "running", "retryScheduled")
 REOPENABLE = ("failed", "cancelled")
@@ -95,7 +95,7 @@ class Item:
     references: tuple[str | None, ...] = ()
     reference: int | None = None
     result: Any = None
-    steps: Mapping[str, int] = attrs.Factory(dict)
+    steps: Mapping[str, str] = attrs.Factory(dict)
     steps_used: tuple[str, ...] = ()
     reason: str | None = None
     is_unstorable: bool = False
@@ -152,13 +152,16 @@ class Oracle:
         is_prompt: whether the storage can tell when the next task expires; otherwise one that has is cancelled
             when it would start or is judged (S8.2).
         keeps_children: whether the storage declares `Capability.CHILDREN`.
+        captured: what `capture` returns.
 
     Attributes:
         events: what is announced, as names of events and ids, in an order that fits.
         elapsed: the time that has passed, whatever the clock was set to (S12.4).
     """
 
-    def __init__(self, now: datetime, *, slots: int, is_prompt: bool, keeps_children: bool) -> None:
+    def __init__(
+        self, now: datetime, *, slots: int, is_prompt: bool, keeps_children: bool, captured: Mapping[str, str]
+    ) -> None:
         self.now = now
         self.items: dict[str, Item] = {}
         self.events: list[tuple[str, str]] = []
@@ -169,6 +172,7 @@ class Oracle:
         self._slots = slots
         self._is_prompt = is_prompt
         self._keeps_children = keeps_children
+        self._captured = captured
         self._newest: dict[bool, datetime] = {}
 
     def saved(self) -> dict[str, Item]:
@@ -207,7 +211,7 @@ class Oracle:
         self, plan: Plan, created: datetime, *, elsewhere: bool = False, by: Item | None = None
     ) -> dict[str, str]:
         """S2.4, S2.6, S23.5: refuse rings, then missing dependencies; store all; return the id for each name."""
-        nodes, parents = _with_inheritance(plan, by)
+        nodes, parents = _with_inheritance(plan, by, self._captured)
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
         stands_for, names = self._fold(plan, first, may_settle=self._is_prompt or not elsewhere)
         new: dict[str, Item] = {}
@@ -520,7 +524,7 @@ class Oracle:
         if item.status != "running":
             return False
         if succeeded:
-            item.result = "reported"
+            item.result = f"{SECRET} reported"
             self._end(item, "completed")
         else:
             self._fail(item, "HandOffError")
@@ -549,7 +553,7 @@ class Oracle:
                 return
         item.reference = reference
         if how == "return":
-            item.result = f"{item.id} in attempt {item.attempts}"
+            item.result = f"{SECRET} of {item.id} in attempt {item.attempts}"
             self._end(item, "completed")
         elif how == "raise":
             self._fail(item, "ValueError")
@@ -587,7 +591,7 @@ class Oracle:
         item.references += (None if item.was_set_back else f"{item.id}:{item.attempts}",)
         return len(item.references) - 1
 
-    def step(self, task_id: str, name: str, value: int | None) -> int | str:
+    def step(self, task_id: str, name: str, value: str | None) -> str:
         """S20.1: return the answer to a step whose function returns a value, or raises without one."""
         item = self.items[task_id]
         if name in item.steps_used:
@@ -811,6 +815,10 @@ class Oracle:
         """Return the next run of a schedule."""
         return next((item for item in self.items.values() if item.every and item.node.name == name), None)
 
+    def is_planned(self, task_id: str) -> bool:
+        """Whether a task is the next run of a schedule."""
+        return task_id in self.items and self.items[task_id].every is not None
+
     def _is_misplanned(self, run: Item) -> bool:
         """S12.5, S18.4: written in the future, and more than an interval away."""
         return max(run.place[0], run.written_at) > self.now and run.due > self.now + run.every
@@ -911,20 +919,24 @@ class Oracle:
         return [item for item in self.items.values() if task_id in item.depends_on]
 
 
-def _with_inheritance(plan: Plan, by: Item | None) -> tuple[dict[str, Node], dict[str, str | None]]:
-    """S22.9, S23.3: return the nodes with group and priority, and their parents; an input follows its first user."""
+def _with_inheritance(
+    plan: Plan, by: Item | None, captured: Mapping[str, str]
+) -> tuple[dict[str, Node], dict[str, str | None]]:
+    """S22.9, S23.3, S25.5: return the nodes with what they inherit, and their parents; inputs follow the first user."""
     group, priority = (by.node.group, by.node.priority) if by else (None, None)
+    metadata = (by.node.metadata or {}) if by else captured
     if by and by.is_run:
         group = f"{by.node.name}@{by.planned_for.isoformat(timespec='microseconds')}"
-    passed = {use.task: (group, priority, by.id) for use in plan.returned}
-    passed |= dict.fromkeys(plan.asked, (group, priority, None))
+    passed = {use.task: (group, priority, metadata, by.id) for use in plan.returned}
+    passed |= dict.fromkeys(plan.asked, (group, priority, metadata, None))
     nodes, parents = {}, {}
     for name, node in plan.nodes.items():
-        group, priority, parents[name] = passed[name]
+        group, priority, metadata, parents[name] = passed[name]
         group, priority = node.group or group, priority if node.priority is None else node.priority
-        nodes[name] = attrs.evolve(node, group=group, priority=priority)
+        metadata = {**metadata, **(node.metadata or {})}
+        nodes[name] = attrs.evolve(node, group=group, priority=priority, metadata=metadata)
         for use in node.inputs:
-            passed.setdefault(use.task, (group, priority, parents[name]))
+            passed.setdefault(use.task, (group, priority, metadata, parents[name]))
     return nodes, parents
 
 

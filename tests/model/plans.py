@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from hashlib import blake2b
 from typing import Any, NamedTuple
@@ -15,6 +15,12 @@ STORED_TYPES = {"free": "work", "single": "other", "rated": "anything"}
 FUNCTIONS = ("function", "limited")
 
 DEFAULT = "the default"
+
+SECRET = "7391508264137"
+"""It is in every payload, result, error, step and metadata; of digits, because some payloads take only a number."""
+
+METADATA = ({"a": f"{SECRET} first"}, {"a": f"{SECRET} second", "b": SECRET}, {"c": SECRET})
+CAPTURED = {"a": f"{SECRET} captured", "d": SECRET}
 
 
 class Use(NamedTuple):
@@ -49,6 +55,7 @@ class Node:
     key: str | None = None
     deduplication_key: str | None = None
     group: str | None = None
+    metadata: Mapping[str, str] | None = None
     delay: timedelta | None = None
     expires_in: timedelta | None = None
     most: int = 1

@@ -2,8 +2,9 @@
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
+from contextvars import ContextVar
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -21,9 +22,11 @@ from durable_queue import (
     StoredTask,
     TaskContext,
 )
+from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, CollectedEvents, FlakyStorage, collect_events, crash
 from tests.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, Oracle, RefusedError
-from tests.model.plans import FUNCTIONS, Plan
+from tests.model.plans import CAPTURED, FUNCTIONS, SECRET, Plan
+from tests.model.secrecy import Secrecy
 from tests.model.tasks import CLASSES, Tasks
 from tests.queue.common import settle
 from tests.support import Anything, Other, Work
@@ -76,8 +79,23 @@ class Fault:
 
 
 ELSEWHERE = "elsewhere"
+KEYLESS = "keyless"
 Way = Fault | str | None
-"""How a call goes: plainly, into a fault, or `ELSEWHERE`, through a second queue."""
+"""How a call goes: plainly, into a fault, `ELSEWHERE` through a second queue, or through a `KEYLESS` one."""
+
+_CONVERTER = make_converter()
+"""One for all queues, because teaching it the types takes longer than the rest of a restart."""
+
+_enclosed: ContextVar[str | None] = ContextVar("enclosed", default=None)
+
+
+@contextmanager
+def _middleware(context: TaskContext) -> Iterator[None]:
+    token = _enclosed.set(context.task_id)
+    try:
+        yield
+    finally:
+        _enclosed.reset(token)
 
 
 class Program(NamedTuple):
@@ -94,6 +112,9 @@ class Side:
 
     Args:
         is_complete: whether the storage has all capabilities, and not only the abstract methods.
+        encrypted: one of `secrecy.WHEN`.
+        has_middleware: whether its handlers run in one that changes nothing.
+        captures: whether its queues have `capture`, if the storage keeps metadata.
 
     Attributes:
         records: what was stored after the last step.
@@ -101,23 +122,41 @@ class Side:
     """
 
     def __init__(
-        self, open_storage: OpenStorage, *, slots: int, is_complete: bool, retention: timedelta | None
+        self,
+        open_storage: OpenStorage,
+        *,
+        slots: int,
+        is_complete: bool,
+        retention: timedelta | None,
+        encrypted: str,
+        has_middleware: bool,
+        captures: bool,
     ) -> None:
         self.clock = Clock()
         self.gate = ManualGate()
         self.references: defaultdict[str, list[str]] = defaultdict(list)
-        self.oracle = Oracle(self.clock.now(), slots=slots, is_prompt=is_complete, keeps_children=is_complete)
-        self.tasks = Tasks(self._work)
+        self.oracle = Oracle(
+            self.clock.now(),
+            slots=slots,
+            is_prompt=is_complete,
+            keeps_children=is_complete,
+            captured=CAPTURED if captures else {},
+        )
+        self.tasks = Tasks(self._work, with_metadata=is_complete)
+        self.secrecy = Secrecy(encrypted)
         self.records: list[StoredTask] = []
         self.standby: Program | None = None
         self._slots = slots
+        self._keeps_metadata = is_complete
+        self._middleware = [_middleware] if has_middleware else []
+        self._capture = CAPTURED.copy if captures and is_complete else None
         self._retention = retention
         self._must_go: set[str] = set()
         self._is_set_back = False
         self._open_storage = open_storage
         self._ids: deque[str] = deque()
         self._at_work: dict[str, asyncio.Queue[Order]] = {}
-        self._arguments: dict[str, Any] = {}
+        self._given: dict[str, View] = {}
 
     async def open(self) -> None:
         """Open the storage, and make the queue that is to consume it."""
@@ -135,6 +174,11 @@ class Side:
             id_generator=self._ids.popleft,
             retention=self._retention,
             standby=standby,
+            failure_history=2,
+            converter=_CONVERTER,
+            encryption=self.secrecy.keys,
+            middleware=self._middleware,
+            capture=self._capture,
         )
         queue.register(Work, self._work)
         queue.add_gate("gate", self.gate)
@@ -193,6 +237,34 @@ class Side:
             self.storage.clear()
             await self.queue.start()
 
+    async def stop(self) -> None:
+        """S7.5: stop with no grace, and leave no standby to take over."""
+        await self.close_standby()
+        await self.queue.stop(grace=timedelta(0))
+        self.oracle.put_back()
+        self.oracle.is_paused = True
+        await self.rest(is_stopped=True)
+        self.oracle.is_paused = False
+
+    async def restart(self, fault: Fault | None, *, adds_key: bool) -> None:
+        """Stop, and start another program with the keys as they are then."""
+        await self.stop()
+        if adds_key:
+            await self.secrecy.add_key(self.storage.inner)
+        await self.close()
+        self.oracle.change_queue()
+        await self.open()
+        await self.start(fault)
+
+    async def reencrypt(self, way: Way) -> None:
+        """S27.7: after a failed write, a repetition does the rest."""
+        if isinstance(way, Fault) and await self.secrecy.count_outdated(self.storage.inner):
+            self.fail_next(attrs.evolve(way, times=1))
+            await self.call(DurableQueue.reencrypt, lambda _: "StorageError")
+        outdated = await self.secrecy.count_outdated(self.storage.inner)
+        await self.call(DurableQueue.reencrypt, lambda _: outdated, way=way if way == ELSEWHERE else None)
+        self.secrecy.drop_older_keys()
+
     async def call(
         self,
         ask: Callable[[DurableQueue], Awaitable[Any]],
@@ -230,7 +302,12 @@ class Side:
         answer: Any
         try:
             is_possible = is_enqueue or self.storage.consumer_mailbox is not None
-            answer = await (self._ask_second(ask) if way == ELSEWHERE and is_possible else ask(self.queue))
+            if way == KEYLESS:
+                answer = await self._ask_keyless(ask)
+            else:
+                answer = await (
+                    self._ask_second(ask) if way == ELSEWHERE and is_possible else ask(self.queue)
+                )
         except (DurableQueueError, NotImplementedError) as error:
             answer = type(error).__name__
         agree(answer, expected)
@@ -243,6 +320,9 @@ class Side:
                 self.storage if storage is self.storage.inner else storage,
                 clock=self.clock,
                 id_generator=self._ids.popleft,
+                encryption=self.secrecy.keys,
+                capture=self._capture,
+                converter=_CONVERTER,
             )
             self._opened.push_async_callback(self._second.close)
             for kind in (*CLASSES.values(), *self.tasks.functions.values()):
@@ -259,10 +339,22 @@ class Side:
         self._announced_elsewhere += [event for event in _told(events) if event[0] != "TaskEnqueued"]
         return asking.result()
 
-    async def step(self, task_id: str, name: str, value: int | None) -> None:
+    async def _ask_keyless(self, ask: Callable[[DurableQueue], Awaitable[Any]]) -> Any:
+        """Make a call through a queue that knows neither keys nor types; the consumer must be stopped."""
+        async with self._open_storage() as storage:
+            queue = DurableQueue(storage, clock=self.clock, converter=_CONVERTER)
+            with collect_events(queue) as events:
+                try:
+                    return await ask(queue)
+                finally:
+                    await queue.close()
+                    self._announced_elsewhere += _told(events)
+                    await self.secrecy.note_keyless_writes(storage)
+
+    async def step(self, task_id: str, name: str, value: str | None) -> None:
         """Let a handler have a step whose function returns a value, or raises without one."""
 
-        async def function() -> int:
+        async def function() -> str:
             if value is None:
                 raise ConnectionError
             return value
@@ -317,7 +409,7 @@ class Side:
             # Not what an expiry at this very moment frees.
             self._must_go = self._outdated()
 
-    async def rest(self) -> None:
+    async def rest(self, *, is_stopped: bool = False) -> None:
         """Wait until the queue has nothing left to do, and hold all that it has done against the oracle."""
         if self._is_set_back:
             # The queue notices it when it next wakes up.
@@ -338,7 +430,8 @@ class Side:
         for task_id in self.references.keys() - self.oracle.items.keys():
             del self.references[task_id]
         expected = {
-            item.id: _view_of_item(item, self.references[item.id]) for item in self.oracle.items.values()
+            item.id: _view_of_item(item, self.references[item.id], self._metadata_of(item))
+            for item in self.oracle.items.values()
         }
         agree({task.id: _view_of_record(task, expected) for task in self.records}, expected)
         agree(
@@ -351,7 +444,9 @@ class Side:
             agree(_starts(announced), _starts(self.oracle.events))
         agree(sorted(self._at_work), sorted(self.oracle.running))
         await self._check_handlers()
-        agree(self.queue.run_state, RunState.PAUSED if self.oracle.is_paused else RunState.RUNNING)
+        await self.secrecy.check(self.storage.inner)
+        state = RunState.PAUSED if self.oracle.is_paused else RunState.RUNNING
+        agree(self.queue.run_state, RunState.IDLE if is_stopped else state)
         if self.standby is not None:
             agree((self.standby.queue.run_state, _told(self.standby.events)), (RunState.STANDBY, []))
         self._announced_elsewhere.clear()
@@ -377,14 +472,22 @@ class Side:
     def _outdated(self) -> set[str]:
         return set() if self._retention is None else self.oracle.outdated(self._retention)
 
+    def _metadata_of(self, item: Item) -> Mapping[str, str]:
+        return (self._keeps_metadata and item.node.metadata) or {}
+
     async def _check_handlers(self) -> None:
-        """S5.8, S9.3, S20.4, S22.9: what handlers get, as arguments and from their contexts."""
+        """S5.8, S9.3, S20.4, S22.9, S25.1, S25.5: what handlers get, as arguments and from their contexts."""
         for task in self.records:
             item, references = self.oracle.items[task.id], self.references[task.id]
             agree(len(set(references)), len(references))
             agree(references, [text or got for text, got in zip(item.references, references, strict=True)])
-            if item.holds_slot and item.node.type in FUNCTIONS:
-                agree(self._arguments[task.id], item.argument, f"the argument of {task.id}: ")
+            if item.holds_slot:
+                expected = {
+                    "argument": item.argument if item.node.type in FUNCTIONS else self.tasks.alone(item.node),
+                    "metadata": self._metadata_of(item),
+                    "enclosed": task.id if self._middleware else None,
+                }
+                agree(self._given[task.id], expected, f"the handler of {task.id}: ")
             if item.holds_slot and item.depends_on:
                 results = await self._in_handler(task.id, lambda context: context.dependency_results())
                 agree(results, self.oracle.dependency_results(task.id))
@@ -393,7 +496,11 @@ class Side:
 
     async def _work(self, argument: object, context: TaskContext) -> object:
         orders = self._at_work[context.task_id] = asyncio.Queue()
-        self._arguments[context.task_id] = argument
+        self._given[context.task_id] = {
+            "argument": argument,
+            "metadata": dict(context.metadata),
+            "enclosed": _enclosed.get(),
+        }
         try:
             while callable(order := await orders.get()):
                 await order(context)
@@ -402,12 +509,12 @@ class Side:
         how, plan = order
         outputs = plan and self.tasks.add_to(context, plan)
         if how == "raise":
-            raise ValueError("told to fail")
+            raise ValueError(f"{SECRET} told to fail")
         if how == "hand off":
             await self._hand_off(context)
         if how == "postpone":
             context.postpone(delay=POSTPONEMENT)
-        return f"{context.task_id} in attempt {context.attempt}" if outputs is None else outputs
+        return f"{SECRET} of {context.task_id} in attempt {context.attempt}" if outputs is None else outputs
 
     def fail_next(self, fault: Fault | None) -> None:
         if fault is not None:
@@ -432,7 +539,7 @@ def agree(found: object, expected: object, path: str = "") -> None:
         raise AssertionError(f"{path}{found!r}, expected {expected!r}")
 
 
-def _view_of_item(item: Item, references: Sequence[str]) -> View:
+def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, str]) -> View:
     return {
         "place": item.place,
         "status": item.status,
@@ -451,6 +558,9 @@ def _view_of_item(item: Item, references: Sequence[str]) -> View:
         "held": item.held,
         "schedule": item.every and (item.node.name, item.every),
         "result": item.result,
+        "metadata": metadata,
+        "secret in the payload": True,
+        "secret in the error": item.reason in ("ValueError", "HandOffError"),
         "reason": item.reason,
         "roots": item.roots if item.reason == "DependencyFailedError" else None,
     }
@@ -477,6 +587,9 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         "held": task.held,
         "schedule": task.schedule and (task.schedule.name, task.schedule.every),
         "result": task.result,
+        "metadata": task.metadata,
+        "secret in the payload": SECRET in task.payload_text,
+        "secret in the error": task.last_failure is not None and SECRET in task.last_failure.error,
         "reason": _reason(task),
         # One of several that ended together is named.
         "roots": known.get("roots") if cause in (known.get("roots") or ()) else cause and {cause},

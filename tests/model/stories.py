@@ -8,7 +8,7 @@ from datetime import timedelta
 from random import Random
 from typing import NamedTuple
 
-from tests.model.plans import FUNCTIONS, Node, Use
+from tests.model.plans import FUNCTIONS, METADATA, Node, Use
 from tests.model.sides import ELSEWHERE, Fault, Way
 
 HOUR = timedelta(hours=1)
@@ -19,6 +19,7 @@ REMEDIES = (
     *("cancel", "force", "cancel leaf", "cancel group", "hold", "release", "delete", "purge", "purge failed"),
     *("retry", "undo", "fresh", "retry leaf", "repair upwards", "retry causes") * 2,
     *("retry group", "replay", "report", "wait", "crash", "stop"),
+    *("encrypt", "rotate", "keyless cancel", "keyless delete", "keyless retry"),
 )
 
 
@@ -108,6 +109,7 @@ class _Dice(Random):
             key=key if key and key[0] == "k" else None,
             deduplication_key=key if key and key[0] == "d" else None,
             group=self._maybe(self._groups, "g1", "g2"),
+            metadata=self._maybe(self._groups, *METADATA),
             delay=self._maybe(self._extras / 3, HOUR, 2 * HOUR),
             expires_in=self._maybe(self._extras / 2, HOUR, 2 * HOUR),
             most=self._maybe(self._extras, 2) or 1,

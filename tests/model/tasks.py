@@ -4,76 +4,82 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from durable_queue import DependencyFailurePolicy, RetryPolicy, TaskContext, TaskGraph, task
-from tests.model.plans import DEFAULT, FUNCTIONS, Node, Plan, Use, nested
+from tests.model.plans import DEFAULT, FUNCTIONS, SECRET, Node, Plan, Use, nested
 from tests.support import Anything, Other, Work
 
 CLASSES = {"free": Work, "single": Other, "rated": Anything}
 
 
 class Tasks:
-    """The task functions of one side, which all pass their argument to a handler."""
+    """The task functions of one side, which all pass their argument to a handler.
 
-    def __init__(self, handler: Callable[[object, TaskContext], Awaitable[object]]) -> None:
-        async def function(argument, lane):
+    Args:
+        with_metadata: whether tasks get that of their nodes, which some storages refuse.
+    """
+
+    def __init__(
+        self, handler: Callable[[object, TaskContext], Awaitable[object]], *, with_metadata: bool
+    ) -> None:
+        async def function(argument, lane, secret):
             return await handler(argument, TaskContext.current())
 
-        async def limited(argument, lane):
+        async def limited(argument, lane, secret):
             return await handler(argument, TaskContext.current())
 
+        self._with_metadata = with_metadata
         self.functions = {
             "function": task(function),
-            "limited": task(max_concurrent=1, limit_by=lambda argument, lane: lane)(limited),
+            "limited": task(max_concurrent=1, limit_by=lambda argument, lane, secret: lane)(limited),
         }
 
     def alone(self, node: Node, *values: object) -> Any:
         """Return the task of a node, without its options."""
         return (
-            self.functions[node.type].bind(nested(values), node.lane)
+            self.functions[node.type].bind(nested(values), node.lane, SECRET)
             if node.type in FUNCTIONS
-            else CLASSES[node.type]()
+            else CLASSES[node.type](int(SECRET))
         )
 
     def graph_of(self, plan: Plan) -> TaskGraph:
         """Return what to enqueue."""
         graph, made = TaskGraph(), {}
         for name in plan.asked:
-            graph.add(self._task(plan, name, made), name=name, **_options_beside(plan.nodes[name]))
+            graph.add(self._task(plan, name, made), name=name, **self._options_beside(plan.nodes[name]))
         return graph
 
     def add_to(self, context: TaskContext, plan: Plan) -> Any:
         """Spawn what is asked for, and return the value with the outputs; None without any."""
         made: dict[str, Any] = {}
         for name in plan.asked:
-            context.spawn(self._task(plan, name, made), **_options_beside(plan.nodes[name]))
+            context.spawn(self._task(plan, name, made), **self._options_beside(plan.nodes[name]))
         return nested([self._output(plan, use, made) for use in plan.returned]) if plan.returned else None
 
     def _task(self, plan: Plan, name: str, made: dict[str, Any]) -> Any:
         if name not in made:
             node = plan.nodes[name]
             bare = self.alone(node, *(self._output(plan, use, made) for use in node.inputs))
-            made[name] = bare.options(**_options(node)) if node.type in FUNCTIONS else bare
+            made[name] = bare.options(**self._options(node)) if node.type in FUNCTIONS else bare
         return made[name]
 
     def _output(self, plan: Plan, use: Use, made: dict[str, Any]) -> Any:
         call = self._task(plan, use.task, made)
         return call.output_or(DEFAULT) if use.has_default else call.output
 
+    def _options_beside(self, node: Node) -> dict[str, Any]:
+        """A call carries its own."""
+        return {} if node.type in FUNCTIONS else self._options(node)
 
-def _options_beside(node: Node) -> dict[str, Any]:
-    """A call carries its own."""
-    return {} if node.type in FUNCTIONS else _options(node)
-
-
-def _options(node: Node) -> dict[str, Any]:
-    options = {
-        "priority": node.priority,
-        "depends_on": node.depends_on,
-        "on_dependency_failure": DependencyFailurePolicy(node.policy),
-        "key": node.key,
-        "deduplication_key": node.deduplication_key,
-        "group": node.group,
-        "delay": node.delay,
-        "expires_in": node.expires_in,
-        "retry_policy": RetryPolicy.fixed(max_attempts=node.most, delay=node.wait),
-    }
-    return {name: value for name, value in options.items() if value is not None}
+    def _options(self, node: Node) -> dict[str, Any]:
+        options = {
+            "priority": node.priority,
+            "depends_on": node.depends_on,
+            "on_dependency_failure": DependencyFailurePolicy(node.policy),
+            "key": node.key,
+            "deduplication_key": node.deduplication_key,
+            "group": node.group,
+            "metadata": node.metadata if self._with_metadata else None,
+            "delay": node.delay,
+            "expires_in": node.expires_in,
+            "retry_policy": RetryPolicy.fixed(max_attempts=node.most, delay=node.wait),
+        }
+        return {name: value for name, value in options.items() if value is not None}

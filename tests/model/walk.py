@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import sys
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from datetime import datetime, timedelta
 from functools import partial, wraps
 from itertools import count
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
 from unittest.mock import patch
@@ -38,8 +39,9 @@ from durable_queue import (
 )
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.model.oracle import REOPENABLE, Item, Oracle
-from tests.model.plans import FUNCTIONS, Node, Plan
-from tests.model.sides import ELSEWHERE, Fault, Side, Way, agree
+from tests.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan
+from tests.model.secrecy import WHEN
+from tests.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, agree
 from tests.model.stories import HOUR, REMEDIES, Event, Growth, story
 from tests.support import ThirteenMethodStorage
 
@@ -94,6 +96,7 @@ def options(draw: st.DrawFn) -> dict[str, Any]:
         "key": key if key in ("k1", "k2") else None,
         "deduplication_key": key if key in ("d1", "d2") else None,
         "group": draw(st.sampled_from((None, None, "g1", "g2"))),
+        "metadata": draw(st.sampled_from((None, None, *METADATA))),
         "delay": draw(st.none() | st.none() | HOURS),
         "expires_in": draw(st.none() | st.none() | HOURS),
         "most": draw(st.integers(1, 3)),
@@ -112,18 +115,42 @@ class QueueWalk(RuleBasedStateMachine):
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._folder = TemporaryDirectory()
         self._numbers, self._values = count(), count()
+        self._is_checked = False
         self.sides: dict[str, Side] = {}
 
-    @initialize(slots=st.integers(1, 3), retention=st.sampled_from((None, HOUR, 2 * HOUR)))
+    @initialize(
+        slots=st.integers(1, 3),
+        retention=st.sampled_from((None, HOUR, 2 * HOUR)),
+        encrypted=st.tuples(*[st.sampled_from(WHEN)] * 3),
+        hooks=st.booleans(),
+    )
     @noted
-    def open(self, slots: int, retention: timedelta | None, only_memory: bool = False) -> None:
-        """Begin with an empty storage of each kind, or only with the fastest."""
+    def open(
+        self,
+        slots: int,
+        retention: timedelta | None,
+        encrypted: Sequence[str],
+        hooks: bool,
+        only_memory: bool = False,
+    ) -> None:
+        """Begin with an empty storage of each kind, or only with the fastest.
+
+        Memory and SQLite have middleware both or neither, since it shows in the tracebacks that are compared.
+        """
         file = Path(self._folder.name) / "queue.db"
-        make = partial(Side, slots=slots, retention=retention)
+        make = partial(Side, slots=slots, retention=retention, captures=hooks)
+        complete = partial(make, is_complete=True, has_middleware=hooks)
         self.sides = {
-            "memory": make(_kept(MemoryQueueStorage()), is_complete=True),
-            "sqlite": make(lambda: SqliteQueueStorage(file, synchronous="NORMAL"), is_complete=True),
-            "thirteen": make(_kept(ThirteenMethodStorage()), is_complete=False),
+            "memory": complete(_kept(MemoryQueueStorage()), encrypted=encrypted[0]),
+            "sqlite": complete(
+                lambda: SqliteQueueStorage(file, synchronous="NORMAL"), encrypted=encrypted[1]
+            ),
+            "thirteen": make(
+                _kept(ThirteenMethodStorage()),
+                is_complete=False,
+                has_middleware=not hooks,
+                encrypted=encrypted[2],
+            ),
         }
         if only_memory:
             self.sides = {"memory": self.sides["memory"]}
@@ -211,18 +238,20 @@ class QueueWalk(RuleBasedStateMachine):
         group = ("g1", "g2")[which % 2]
         reason = (DeadReason.DEPENDENCY, DeadReason.ATTEMPTS, DeadReason.EXPIRED)[which % 3]
         parent = pick(lambda item: item.children)
+        leaf = pick(lambda item: item.is_active and not item.children)
         cancel = partial(self.cancel, which=parent, force=False, way=way)
         retry = partial(self.retry, dependents=False, causes=False, fresh=False, way=way)
+        delete = partial(self.delete, which=pick(lambda item: not item.is_active))
         retry_parent = partial(retry, which=pick(lambda item: item.children and item.status in REOPENABLE))
         retry_leaf = partial(retry, which=pick(lambda item: not item.children and item.status in REOPENABLE))
         {
             "cancel": cancel,
             "force": partial(cancel, force=True),
-            "cancel leaf": partial(cancel, which=pick(lambda item: item.is_active and not item.children)),
+            "cancel leaf": partial(cancel, which=leaf),
             "cancel group": partial(self.cancel_group, group=group, way=way),
             "hold": partial(self.hold, which=which, way=way),
             "release": partial(self.release, which=which, way=way),
-            "delete": partial(self.delete, which=pick(lambda item: not item.is_active), way=way),
+            "delete": partial(delete, way=way),
             "purge": partial(self.purge, status="completed", way=way),
             "purge failed": partial(self.purge, status=REOPENABLE[which % 2], way=way),
             "retry": retry_parent,
@@ -237,6 +266,13 @@ class QueueWalk(RuleBasedStateMachine):
             "wait": partial(self.let_time_pass, delta=2 * HOUR, fault=fault),
             "crash": partial(self.crash, fault=fault),
             "stop": partial(self.stop_and_start, handing_off=False, fault=fault),
+            "encrypt": partial(self.turn_encryption_on, fault=fault),
+            "rotate": partial(self.rotate, ends=("return", "raise")[: which % 3], way=way),
+            "keyless cancel": partial(self.cancel_without_a_key, which=leaf, fault=fault),
+            "keyless delete": partial(self._while_stopped, partial(delete, way=KEYLESS), fault),
+            "keyless retry": partial(
+                self.retry_without_a_key, which=which, dependents=which > 2, fresh=False, fault=fault
+            ),
         }[remedy]()
 
     @rule(
@@ -299,7 +335,7 @@ class QueueWalk(RuleBasedStateMachine):
     )
     def have_step(self, which: int, name: str, raises: bool, fault: Fault | None) -> None:
         """S20.1, S20.2: each call of a function would return another value."""
-        running, value = self._running(), None if raises else next(self._values)
+        running, value = self._running(), None if raises else f"{SECRET} {next(self._values)}"
         for side in self.sides.values():
             side.fail_next(fault)
         self._each(lambda side: side.step(running[which % len(running)], name, value))
@@ -418,8 +454,8 @@ class QueueWalk(RuleBasedStateMachine):
 
             def ask(queue: DurableQueue) -> Awaitable[bool]:
                 if succeeded:
-                    return queue.complete_hand_off(task_id, reference=reference, result="reported")
-                return queue.fail_hand_off(task_id, "told to fail", reference=reference)
+                    return queue.complete_hand_off(task_id, reference=reference, result=f"{SECRET} reported")
+                return queue.fail_hand_off(task_id, f"{SECRET} told to fail", reference=reference)
 
             await side.call(ask, lambda oracle: oracle.report(task_id, index, succeeded=succeeded), way=way)
 
@@ -533,10 +569,68 @@ class QueueWalk(RuleBasedStateMachine):
 
         self._each(again)
 
+    @precondition(lambda self: any(map(_is_still_plain, self.sides.values())))
+    @rule(fault=faults)
+    def turn_encryption_on(self, fault: Fault | None) -> None:
+        """S27.3: plain records stay as they are, and whatever is written from now on is encrypted."""
+        self._each(lambda side: side.restart(fault, adds_key=_is_still_plain(side)))
+
+    @precondition(lambda self: any(side.secrecy.is_wanted for side in self.sides.values()))
+    @rule(ends=st.lists(st.sampled_from(("return", "raise")), max_size=2), way=ways)
+    def rotate(self, ends: Sequence[str], way: Way) -> None:
+        """S27.7: a step, a restart with one more key, some outcomes, `reencrypt`, and a restart with only that key."""
+
+        async def reencrypt(side: Side) -> None:
+            if side.secrecy.is_wanted:
+                await side.reencrypt(way)
+
+        if self._running():
+            self.have_step(which=0, name="a", raises=False, fault=None)
+        self._in_turn(
+            lambda: self._each(lambda side: side.restart(None, adds_key=side.secrecy.is_wanted)),
+            *(lambda how=how: self._finish(self._running()[:1], how, None) for how in ends),
+            lambda: self._each(reencrypt),
+            lambda: self._each(lambda side: side.restart(None, adds_key=False)),
+        )
+
+    @rule(which=chances, fault=faults)
+    def cancel_without_a_key(self, which: int | str, fault: Fault | None) -> None:
+        """S27.5."""
+        task_id = self._pick(which, lambda item: item.is_active)
+        if any(
+            side.secrecy.has_plain_records and side.oracle.is_planned(task_id) for side in self.sides.values()
+        ):
+            # The next run might be a new plain record, which an encrypted storage refuses (S27.4).
+            return
+        self._while_stopped(partial(self.cancel, which=task_id, force=False, way=KEYLESS), fault)
+
+    @rule(wanted=options(), fault=faults)
+    def cancel_a_run_without_a_key(self, wanted: dict[str, Any], fault: Fault | None) -> None:
+        """S27.2: the next run gets the payload as it is stored."""
+        self._in_turn(partial(self.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None))
+        self.cancel_without_a_key(which=self._pick(0, lambda item: item.every), fault=fault)
+
+    @rule(which=chances, dependents=st.booleans(), fresh=st.booleans(), fault=faults)
+    def retry_without_a_key(self, which: int, dependents: bool, fresh: bool, fault: Fault | None) -> None:
+        """S27.5."""
+        retry = partial(
+            self.retry, which=which, dependents=dependents, causes=False, fresh=fresh, way=KEYLESS
+        )
+        self._while_stopped(retry, fault)
+
+    def _while_stopped(self, call: Callable[[], None], fault: Fault | None) -> None:
+        """What only a program with keys can do about the call happens at the start."""
+        self._each(lambda side: side.stop())
+        call()
+        self._each(lambda side: side.start(fault))
+
     @invariant()
     def everything_is_as_it_must_be(self) -> None:
         """Hold each queue against its oracle, and the queues against each other."""
+        if self._is_checked:
+            return
         self._each(lambda side: side.rest())
+        self._is_checked = True
         if len(self.sides) > 1:
             memory, sqlite, thirteen = self.sides.values()
             # A fault may have put off the purge of only one of them.
@@ -571,6 +665,7 @@ class QueueWalk(RuleBasedStateMachine):
         plans = {one: growth and Plan.of(nodes, self._numbers, growth.asked, growth.returned) for one in ids}
         for side in self.sides.values():
             side.finish(plans, how, fault)
+        self._is_checked = False
 
     def _nodes_of(self, growth: Growth) -> list[Node]:
         first, *others = growth.nodes
@@ -601,6 +696,7 @@ class QueueWalk(RuleBasedStateMachine):
                     error.add_note(f"on the storage {name!r}")
                     raise
 
+        self._is_checked = False
         self._runner.run(all_of_them())
 
     def _now(self) -> datetime:
@@ -619,8 +715,17 @@ class QueueWalk(RuleBasedStateMachine):
         return known[which % len(known)].id if known and which < 9 else "nobody"
 
 
-# So that the few tasks of a walk take several batches.
-@patch("durable_queue._core.retention.PURGE_BATCH", 2)
+@contextmanager
+def _small_batches() -> Iterator[None]:
+    """So that the few tasks of a walk take several."""
+    with (
+        patch("durable_queue._core.retention.PURGE_BATCH", 2),
+        patch("durable_queue._encryption.rotation.BATCH", 3),
+    ):
+        yield
+
+
+@_small_batches()
 def go(*, walks: int, steps: int, number: int | None = None, shrink: bool = True) -> None:
     """Go for some walks, and raise with the shortest that goes wrong.
 
@@ -646,7 +751,7 @@ def go(*, walks: int, steps: int, number: int | None = None, shrink: bool = True
     )
 
 
-@patch("durable_queue._core.retention.PURGE_BATCH", 2)
+@_small_batches()
 def tell_stories(numbers: Iterable[int]) -> None:
     """Play long stories of trees, each on empty storages; raise with what is essential of the first that goes wrong."""
 
@@ -654,7 +759,11 @@ def tell_stories(numbers: Iterable[int]) -> None:
         walk = QueueWalk()
         try:
             walk.open(
-                slots=1 + number % 3, retention=HOUR if number % 2 else None, only_memory=number % 5 > 0
+                slots=1 + number % 3,
+                retention=HOUR if number % 2 else None,
+                encrypted=Random(number).choices(WHEN, k=3),
+                hooks=number % 4 > 1,
+                only_memory=number % 5 > 0,
             )
             walk.run_tree(events=events)
         except Exception as error:  # noqa: BLE001 - raised below
@@ -673,6 +782,10 @@ def tell_stories(numbers: Iterable[int]) -> None:
                     events, error = without, shorter
             error.add_note("\n".join([f"in story {number}:", *map(str, events)]))
             raise error
+
+
+def _is_still_plain(side: Side) -> bool:
+    return side.secrecy.is_wanted and side.secrecy.keys is None
 
 
 def _comparable(records: Sequence[StoredTask]) -> dict[str, Any]:
