@@ -435,10 +435,8 @@ class Session:
     def read_keys(self) -> KeysInUse:
         """Return the stored keys in use."""
         rows = self.fetch(sql.GET_KEYS)
-        return KeysInUse(
-            frozenset(key_id for key_id, is_retired in rows if not is_retired),
-            frozenset(key_id for key_id, is_retired in rows if is_retired),
-        )
+        current, retired, plain = (frozenset(id_ for id_, state in rows if state == one) for one in range(3))
+        return KeysInUse(current, retired, bool(plain))
 
     def data_version(self) -> int:
         """Return a number that changes when another connection commits."""

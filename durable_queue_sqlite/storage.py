@@ -191,7 +191,8 @@ class SqliteQueueStorage(QueueStorage):
 
         Raises:
             QueueInUseError: another queue consumes the file, and has not taken up the request.
-            StorageError: the database has refused, for example because the disk is full; no task has changed.
+            StorageError: the database has refused, for example because the disk is full, or a reader keeps the
+                old pages of an encrypted file; no task has changed.
         """
         while True:
             with suppress(QueueInUseError):

@@ -35,7 +35,7 @@ from durable_queue.storage import Capability, Delete, KeysInUse
 NEW, OTHER, RETIRED, UNKNOWN = "0123456789ab", "000000000001", "abcdefabcdef", "ffffffffffff"
 
 _NO_KEYS = KeysInUse()
-_KEYS = KeysInUse(frozenset({NEW, OTHER}), frozenset({RETIRED}))
+_KEYS = KeysInUse(frozenset({NEW, OTHER}), frozenset({RETIRED}), has_plain_results=True)
 _ONLY_NEW = KeysInUse(frozenset({NEW}))
 _NIGHTLY = ScheduleRule(name="nightly", cron="0 3 * * *", timezone="UTC")
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
+import attrs
+
 from durable_queue._encryption.cipher import Cipher
 from durable_queue.errors import EncryptionError
-from durable_queue.storage import KeysInUse
+from durable_queue.storage import KeysInUse, QueueStorage
 
 
 class KeyStore(Protocol):
@@ -26,14 +28,17 @@ def check_reads_all(cipher: Cipher, keys: KeysInUse) -> None:
         raise keys.refusal(cipher.key_ids)
 
 
-async def agree_as_consumer(cipher: Cipher, store: KeyStore) -> Cipher:
+async def agree_as_consumer(cipher: Cipher, storage: QueueStorage) -> Cipher:
     """Put the newest key into use, and return its cipher; EncryptionError unless it can read every task."""
     newest = cipher.key_ids[0]
     while True:
-        keys = await store.get_keys_in_use()
+        keys = await storage.get_keys_in_use()
         check_reads_all(cipher, keys)
-        if newest in keys.current or await _add(store, keys, newest):
-            return cipher.using(newest)
+        wanted = _with_key(keys, newest)
+        if not (storage.has_steps or storage.has_markers):
+            wanted = attrs.evolve(wanted, has_plain_results=False)
+        if wanted == keys or await storage.set_keys_in_use(wanted, keys):
+            return cipher.using(newest, accepts_plain=wanted.has_plain_results)
 
 
 async def agree(cipher: Cipher, store: KeyStore, is_consumed: Callable[[], Awaitable[bool]]) -> Cipher:
@@ -46,10 +51,10 @@ async def agree(cipher: Cipher, store: KeyStore, is_consumed: Callable[[], Await
         keys = await store.get_keys_in_use()
         is_new = newest not in keys.current | keys.retired
         if is_new and _reads_all(cipher, keys) and not await is_consumed():
-            if await _add(store, keys, newest):
+            if await store.set_keys_in_use(_with_key(keys, newest), keys):
                 return cipher.using(newest)
         elif usable := [key_id for key_id in cipher.key_ids if key_id in keys.current]:
-            return cipher.using(usable[0])
+            return cipher.using(usable[0], accepts_plain=keys.has_plain_results)
         elif keys.current:
             raise keys.refusal(cipher.key_ids)
         else:
@@ -63,5 +68,7 @@ def _reads_all(cipher: Cipher, keys: KeysInUse) -> bool:
     return (keys.current | keys.retired).issubset(cipher.key_ids)
 
 
-def _add(store: KeyStore, keys: KeysInUse, key_id: str) -> Awaitable[bool]:
-    return store.set_keys_in_use(KeysInUse(keys.current | {key_id}, keys.retired - {key_id}), keys)
+def _with_key(keys: KeysInUse, key_id: str) -> KeysInUse:
+    return KeysInUse(
+        keys.current | {key_id}, keys.retired - {key_id}, keys.has_plain_results or not keys.current
+    )

@@ -39,30 +39,35 @@ class Cipher:
     Args:
         keys: by id, newest first.
         key_id: the one that encrypts; the newest by default.
+        accepts_plain: see `KeysInUse.has_plain_results`.
     """
 
-    def __init__(self, keys: Mapping[str, bytes], key_id: str | None = None) -> None:
+    def __init__(
+        self, keys: Mapping[str, bytes], key_id: str | None = None, accepts_plain: bool = True
+    ) -> None:
+        self.accepts_plain = accepts_plain
         self._keys = keys
         self.key_ids = list(keys)
         self.key_id = key_id or self.key_ids[0]
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Cipher, (self._keys, self.key_id)
+        return Cipher, (self._keys, self.key_id, self.accepts_plain)
 
     @classmethod
     def from_secrets(cls, secrets: Iterable[bytes]) -> Cipher:
         """Return the cipher for the keys of an application."""
         return cls({_derived(one, "id").hex()[:KEY_ID_LENGTH]: _derived(one, "texts") for one in secrets})
 
-    def using(self, key_id: str) -> Cipher:
+    def using(self, key_id: str, *, accepts_plain: bool = True) -> Cipher:
         """Return the cipher that encrypts with another of these keys."""
-        return self if key_id == self.key_id else Cipher(self._keys, key_id)
+        is_same = (key_id, accepts_plain) == (self.key_id, self.accepts_plain)
+        return self if is_same else Cipher(self._keys, key_id, accepts_plain)
 
     def for_marker(self, task_type: str, idempotency_key: str) -> MarkerCipher:
         """Return the cipher of one marker. Its keys open nothing else, so it may be sent to a cluster."""
         place = Place("marker", f"{task_type}\0{idempotency_key}")
         keys = {key_id: _derived(key, "\0".join(place)) for key_id, key in self._keys.items()}
-        return MarkerCipher(Cipher(keys, self.key_id), place)
+        return MarkerCipher(Cipher(keys, self.key_id, self.accepts_plain), place)
 
     def encrypt(self, text: str, place: Place, readable: Mapping[str, Any] | None = None) -> JsonText:
         """Return the stored form of a text; `readable` has keys that stand beside it, and are bound to it too."""
@@ -92,12 +97,14 @@ class Cipher:
             raise DecryptionError(f"its {place.field} was altered, or moved there from elsewhere") from None
         return JsonText(text.decode("utf-8", "surrogatepass"))
 
+    def is_named_in(self, stored: str) -> bool:
+        """Whether a text has the id of one of these keys where an encrypted one has, even if its mark is damaged."""
+        return stored[len(BEGINNING) : _DATA_AT - 1] in self._keys
+
     def is_encrypted(self, stored: str) -> bool:
-        """Whether the result of a step or a marker, which may be any JSON from before, is meant to be encrypted."""
-        # By either sign, so that one altered character cannot pass it off as plain.
-        head = stored[: _DATA_AT + 1]
-        is_shaped = head.startswith(BEGINNING) and head[_DATA_AT - 1 : _DATA_AT] == "."
-        return is_shaped or any(key_id in head for key_id in self.key_ids)
+        """Whether the result of a step or a marker is meant to be encrypted; one from before may be any JSON."""
+        is_shaped = stored.startswith(BEGINNING) and stored[_DATA_AT - 1 : _DATA_AT] == "."
+        return not self.accepts_plain or is_shaped or self.is_named_in(stored)
 
     def rewritten(self, stored: str, place: Place) -> str:
         """Return a text, plain or encrypted, as it is stored with the key that encrypts."""

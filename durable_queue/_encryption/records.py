@@ -18,7 +18,7 @@ from durable_queue._core.scheduling import GROUP
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._encryption.cipher import Cipher, Place, error_of_task
 from durable_queue._util import templates
-from durable_queue._util.envelope import key_id_of
+from durable_queue._util.envelope import BEGINNING, key_id_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.clock import EPOCH
 from durable_queue.errors import DecryptionError, PayloadError
@@ -88,6 +88,13 @@ def decrypt(cipher: Cipher, task: StoredTask) -> StoredTask:
     return freeze(copy)
 
 
+def with_mark(cipher: Cipher, task: StoredTask) -> StoredTask:
+    """Return a stored record with the mark of its payload mended, if that is damaged; the rest is authenticated."""
+    if not cipher.is_named_in(task.payload_text):
+        return task
+    return changed(task, payload_text=JsonText(BEGINNING + task.payload_text[len(BEGINNING) :]))
+
+
 def has_only_key(task: StoredTask, key_id: str) -> bool:
     """Whether all that is to be encrypted of a stored record has this key."""
     texts = [text for text in (task.payload_text, task.result_text, task.metadata_text) if text is not None]
@@ -151,7 +158,7 @@ def _encrypt_failure(cipher: Cipher, task: StoredTask, failure: TaskFailure) -> 
 
 
 def _decrypt_failure(cipher: Cipher, task: StoredTask, failure: TaskFailure) -> TaskFailure:
-    if not failure.is_encrypted:
+    if not (failure.is_encrypted or cipher.is_named_in(failure.error)):
         return failure
     error, trace = json.loads(cipher.decrypt(failure.error, Place("failure", task.id)))
     return attrs.evolve(failure, error=error, stack_trace=trace)

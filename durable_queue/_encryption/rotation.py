@@ -47,7 +47,9 @@ class Rotation:
                     "a program has put another key into use meanwhile; call reencrypt again"
                 )
             others = (keys.current | keys.retired) - {key_id}
-            await self._inner.set_keys_in_use(KeysInUse(frozenset({key_id}), others), keys)
+            await self._inner.set_keys_in_use(
+                KeysInUse(frozenset({key_id}), others, keys.has_plain_results), keys
+            )
 
     async def rewrite_tasks(self, after: StoredTask | None) -> tuple[int, StoredTask | None]:
         """Return how many of the next tasks were rewritten, and the last of them; None at the end."""
@@ -59,7 +61,8 @@ class Rotation:
         for task in tasks:
             try:
                 if not records.has_only_key(task, self._key_id):
-                    plain = records.decrypt(cipher, task) if task.is_encrypted else task
+                    stored = records.with_mark(cipher, task)
+                    plain = records.decrypt(cipher, stored) if stored.is_encrypted else stored
                     changes.append(Update(records.encrypt(cipher, plain)))
             except DecryptionError as error:
                 self.left.append(str(error))
@@ -91,7 +94,7 @@ class Rotation:
                 owner, own, place = f"task {item.task_id!r}", cipher, step_place(item.task_id, item.name)
             else:
                 own, place = cipher.for_marker(item.task_type, item.idempotency_key)
-                owner = f"an effect of type {item.task_type!r}"
+                owner = f"a marker of type {item.task_type!r}, which `purge` of the effects class deletes,"
             try:
                 return own.rewritten(item.result_text, place)
             except DecryptionError as error:
@@ -111,3 +114,4 @@ class Rotation:
             await self.check(is_first=False)
             if keys.current == only.current:
                 await self._inner.set_keys_in_use(only, keys)
+        await self._storage.agree(as_consumer=True)

@@ -97,7 +97,8 @@ class EncryptedStorage(ForwardingStorage):
         await super().borrow_consumer()
 
     async def apply(self, changes: Sequence[Change]) -> None:
-        if not self._is_agreed:
+        # Not for a call that only changes the state of tasks that it cannot read.
+        if not self._is_agreed and any(map(_is_plain_write, changes)):
             await self.agree()
         try:
             await adapters.apply(self.inner, [self._encrypted_change(change) for change in changes])
@@ -175,8 +176,11 @@ class EncryptedStorage(ForwardingStorage):
 
     def _plain(self, stored: _T) -> _T | StoredTask:
         """Return the plain form of a record, and any other value as it is."""
-        if not isinstance(stored, StoredTask) or not stored.is_encrypted:
+        if not isinstance(stored, StoredTask):
             return stored
+        if not stored.is_encrypted:
+            mended = records.with_mark(self.cipher, stored)
+            return self._plain(mended) if mended.is_encrypted else stored
         try:
             task = records.decrypt(self.cipher, stored)
         except DecryptionError:
@@ -184,6 +188,10 @@ class EncryptedStorage(ForwardingStorage):
         if task.status not in TERMINAL_STATUSES and records.has_only_key(stored, self.cipher.key_id):
             self._recent.put(Pair(task, stored))
         return task
+
+
+def _is_plain_write(change: Change) -> bool:
+    return isinstance(change, (Save, Update)) and not change.task.is_encrypted
 
 
 class _Recent:

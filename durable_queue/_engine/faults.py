@@ -88,7 +88,7 @@ class Faults:
             logger.warning(
                 "the storage failed in %s with %s (failure %d); trying again every %s s",
                 operation,
-                type(error).__name__,
+                type(error).__name__ + (": another connection holds its lock" if is_locked(error) else ""),
                 self._logged,
                 self.delay.total_seconds(),
             )
@@ -199,7 +199,7 @@ class Faults:
             )
 
 
-def is_locked(error: Exception) -> bool:
+def is_locked(error: BaseException) -> bool:
     """Whether a storage has failed because another program holds a lock."""
     return isinstance(error, StorageError) and error.kind == "locked"
 

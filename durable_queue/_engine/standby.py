@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from durable_queue._engine.faults import Faults
 from durable_queue.clock import QueueClock, TimerHandle
-from durable_queue.errors import QueueInUseError, StorageClosedError
+from durable_queue.errors import EncryptionError, QueueInUseError, StorageClosedError
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox
 
 logger = logging.getLogger("durable_queue")
@@ -55,7 +55,7 @@ class Standby:
 
     def __init__(self, clock: QueueClock, faults: Faults) -> None:
         self.timer: TimerHandle | None = None
-        self.is_paused = False
+        self.is_paused = self._has_named_key = False
         self._clock = clock
         self._faults = faults
         self._trying: asyncio.Task[None] | None = None
@@ -79,6 +79,9 @@ class Standby:
         try:
             await take_over()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+            if isinstance(error, EncryptionError) and not self._has_named_key:
+                self._has_named_key = True
+                logger.warning("this standby cannot take over: %s", error)
             if not isinstance(error, QueueInUseError | StorageClosedError):
                 self._faults.report("start", error)
             if self._trying is asyncio.current_task():

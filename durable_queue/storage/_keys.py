@@ -9,15 +9,18 @@ from durable_queue.tasks import StoredTask
 
 @attrs.frozen
 class KeysInUse:
-    """The ids of the keys that stored texts may be encrypted with; both are empty until a store is encrypted.
+    """The ids of the keys that stored texts may be encrypted with; there are none until a store is encrypted.
 
     Attributes:
         current: those that new texts may have. There are several while some programs lack the newest.
         retired: those that `DurableQueue.reencrypt` has begun to replace.
+        has_plain_results: whether steps and markers from before encryption may be stored. Otherwise a plain one counts
+            as altered.
     """
 
     current: frozenset[str] = frozenset()
     retired: frozenset[str] = frozenset()
+    has_plain_results: bool = False
 
     def check(self, text: str, task_id: str | None = None) -> None:
         """Raise EncryptionError unless a new text may be stored; given a `task_id`, the error parks that attempt."""

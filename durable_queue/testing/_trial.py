@@ -85,7 +85,7 @@ class Trial:
         self._check(queue)
         threads = _make_repeatable(queue)
         if not self._is_enqueued:
-            [self.record] = (await self._storage.get_many([await queue.enqueue(self._task)])).values()
+            [self.record] = (await queue._storage.get_many([await queue.enqueue(self._task)])).values()
             self._is_enqueued = True
         has_crashed, is_down = asyncio.Event(), asyncio.Event()
 
@@ -95,7 +95,7 @@ class Trial:
                 is_last = self.writes == crash_at or self.writes > MAX_WRITES
                 if after_commit or not is_last:
                     await write()
-                    self.record = await self._storage.get(self.record.id) or self.record
+                    self.record = await queue._storage.get(self.record.id) or self.record
                 if not is_last:
                     return
                 has_crashed.set()

@@ -21,8 +21,9 @@ def set_keys(session: Session, keys: KeysInUse, expected: KeysInUse) -> bool:
     if (found := session.read_keys()) != expected:
         return found == keys
     session.database.execute(sql.DELETE_KEYS)
-    for key_id in keys.current | keys.retired:
-        session.database.execute(sql.ADD_KEY, (key_id, key_id in keys.retired))
+    for state, ids in enumerate([keys.current, keys.retired, [""] * keys.has_plain_results]):
+        for key_id in ids:
+            session.database.execute(sql.ADD_KEY, (key_id, state))
     session.keys_in_use = keys
     return True
 

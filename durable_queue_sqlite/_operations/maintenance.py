@@ -259,7 +259,16 @@ def compact(session: Session) -> int:
             ) from error
         finally:
             database.execute(sql.TEMPORARY_IN_MEMORY)
-        _checkpoint(session, sql.EMPTY_LOG)
+        # Until the log is emptied the old pages are still there, which a rotation of keys must not leave unsaid.
+        if (
+            not _checkpoint(session, sql.EMPTY_LOG)
+            and session.read_keys().current
+            and session.fetch(sql.EMPTY_LOG)[0][0]
+        ):
+            raise StorageError(
+                f"{session.path}: the file is compacted, but its old texts stay until another program has ended its "
+                "read; call compact again then"
+            )
         return before - _size(session)
 
 

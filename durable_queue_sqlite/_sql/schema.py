@@ -167,7 +167,8 @@ _OUTPUTS_AND_KEYS: Final = (
 _ENCRYPTION: Final = (
     # From this version on, on_dependency_failure is 6 higher for an encrypted task, so that an earlier release which
     # still has the file open leaves that row alone too.
-    "CREATE TABLE encryption_keys (id TEXT PRIMARY KEY, is_retired INTEGER NOT NULL) STRICT, WITHOUT ROWID",
+    # state: 0 current, 1 retired; 2 for the row without an id, which says that plain results may be stored.
+    "CREATE TABLE encryption_keys (id TEXT PRIMARY KEY, state INTEGER NOT NULL) STRICT, WITHOUT ROWID",
     """
     CREATE TRIGGER by_earlier_insert BEFORE INSERT ON tasks
     WHEN new.on_dependency_failure < 6 AND new.group_name IS NOT '#schedules' AND EXISTS (SELECT 1 FROM encryption_keys)
@@ -254,7 +255,8 @@ def find_tables(database: sqlite3.Connection, path: str) -> sqlite3.Connection:
     marks = _marks(database)
     if marks.version is None:
         raise StorageError(
-            f"{path}: this is not the file of a queue; connect to the one that its storage opens"
+            f"{path}: this is not the file of a queue; connect to the one that its storage opens, and if this "
+            "is it, open the storage once first"
         )
     if marks.version > len(MIGRATIONS):
         raise SchemaTooNewError(path, marks.version, len(MIGRATIONS))

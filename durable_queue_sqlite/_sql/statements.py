@@ -201,9 +201,9 @@ SELECT EXISTS (SELECT 1 FROM completion_markers), EXISTS (SELECT 1 FROM remember
     EXISTS (SELECT 1 FROM encryption_keys)
 """
 
-GET_KEYS: Final = "SELECT id, is_retired FROM encryption_keys"
+GET_KEYS: Final = "SELECT id, state FROM encryption_keys"
 DELETE_KEYS: Final = "DELETE FROM encryption_keys"
-ADD_KEY: Final = "INSERT INTO encryption_keys (id, is_retired) VALUES (?, ?)"
+ADD_KEY: Final = "INSERT INTO encryption_keys (id, state) VALUES (?, ?)"
 
 NEXT_STEPS: Final = """
 SELECT "row", task_id, created_at, name, result FROM remembered_steps WHERE "row" > ? ORDER BY "row" LIMIT ?

@@ -124,7 +124,7 @@ async def test_an_enqueuer_encrypts_and_begins_encryption_with_its_transaction(
         with database:
             task_id = enqueuer.enqueue(echo.bind(SECRET), metadata={"a": SECRET})
 
-    assert execute(programs.path, "SELECT id FROM encryption_keys") == [(old.ids[0],)]
+    assert execute(programs.path, "SELECT id FROM encryption_keys WHERE state = 0") == [(old.ids[0],)]
     assert (await queue.get_task(task_id)).payload == {"text": SECRET}
     assert files_with_secret(programs.path.parent) == []
 

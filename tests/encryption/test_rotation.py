@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -213,3 +215,32 @@ async def test_a_plain_step_that_looks_encrypted_is_data(make):
     async with make(new, work=again) as queue:
         await queue.reencrypt()
         assert await queue.result(await queue.retry(task.id)) == value
+
+
+@sqlite_only
+async def test_a_plain_step_and_marker_serve_until_it(make, storage):
+    """S27.3."""
+    async with make(None) as queue:
+        task = await queue.wait(await queue.enqueue(support.stepwise.bind(SECRET, fails=True)))
+        await queue.result(await queue.enqueue(support.mark.bind(storage.path, "first"), idempotency_key="k"))
+
+    async with make(new) as queue:
+        assert await queue.result(await queue.retry(task.id)) == SECRET.upper()
+        again = await queue.enqueue(support.mark.bind(storage.path, "other"), idempotency_key="k")
+        assert await queue.result(again) == "first"
+
+
+@sqlite_only
+async def test_compact_tells_when_a_reader_keeps_the_old_texts(make, storage, tmp_path, monkeypatch):
+    """S27.7."""
+    await fill(make(None))
+    with closing(sqlite3.connect(storage.path)) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT count(*) FROM tasks").fetchall()
+        await make(new).reencrypt()
+        monkeypatch.setattr("durable_queue_sqlite._session.BUSY_SECONDS", 0.01)
+        with pytest.raises(StorageError, match="old texts stay"):
+            await storage.compact()
+
+    await storage.compact()
+    assert files_with_secret(tmp_path) == []

@@ -8,6 +8,7 @@ import pytest
 from durable_queue import (
     CorruptRecordError,
     DecryptionError,
+    DurableQueue,
     QueueStorageFailure,
     StoredTask,
     TaskCompleted,
@@ -16,13 +17,14 @@ from durable_queue import (
 )
 from durable_queue._util import json_text
 from durable_queue.storage import KeysInUse
-from durable_queue.testing import run_until_idle
+from durable_queue.testing import each_crash, run_until_idle
 from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, alter, echo, flipped, join, old, other, throw
 from tests.queue.common import (
     HOUR,
     SECOND,
     assert_task,
+    in_process,
     memory_only,
     run_all,
     settle,
@@ -184,8 +186,10 @@ async def test_a_task_that_needs_an_altered_result_is_parked(queue, storage, tak
 
 @sqlite_only
 @pytest.mark.parametrize("at", [5, 20, 27, -8], ids=["mark", "key", "dot", "data"])
-async def test_a_task_with_an_altered_step_is_parked(queue, storage, at):
-    """S27.5."""
+async def test_a_task_with_an_altered_step_is_parked(queue, make_queue, storage, at):
+    """S27.5: also beside a plain marker from before."""
+    async with make_queue(tasks=TASKS) as plain:
+        await plain.result(await plain.enqueue(support.mark.bind(storage.path, "plain")))
     task_id = await queue.enqueue(support.stepwise.bind(SECRET, fails=True))
     await run_all(queue)
     [(text,)] = execute(storage.path, "SELECT result FROM remembered_steps")
@@ -316,3 +320,38 @@ async def test_a_marker_under_a_retired_key_is_refused_and_its_task_parked(queue
 
     assert_task(await queue.get_task(task_id), "pending", hold_reason="parked")
     assert execute(storage.path, "SELECT * FROM completion_markers") == []
+
+
+@sqlite_only
+async def test_a_plain_step_counts_as_altered_where_there_are_none_from_before(queue, storage):
+    """S27.3, S27.7."""
+    task_id = await queue.enqueue(support.stepwise.bind(SECRET, fails=True))
+    await run_all(queue)
+    execute(storage.path, """UPDATE remembered_steps SET result = '"forged"'""")
+
+    await queue.retry(task_id)
+    await run_until_idle(queue)
+
+    assert_task(await queue.get_task(task_id), "pending", hold_reason="parked")
+    with pytest.raises(DecryptionError, match="its step was altered"):
+        await queue.reencrypt()
+
+
+@in_process
+async def test_a_damaged_mark_does_not_pass_a_payload_off_as_plain(queue, storage):
+    """S27.5."""
+    task_id = await queue.enqueue(echo.bind(SECRET))
+    await alter(storage, task_id, payload=flipped((await storage.get(task_id)).payload_text, 5))
+
+    await run_all(queue)
+
+    assert await queue.result(task_id) == SECRET
+
+
+def test_each_crash_yields_plain_records():
+    """S24.4, S27.3."""
+
+    def make_queue(storage, clock):
+        return DurableQueue(storage, clock=clock, tasks=TASKS, encryption=old)
+
+    assert {record.result for record in each_crash(make_queue, echo.bind(SECRET))} == {SECRET}

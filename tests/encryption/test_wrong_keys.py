@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from durable_queue import DecryptionError, EncryptionError, RunState, TaskStateError
+from durable_queue import DecryptionError, EncryptionError, QueueStorageFailure, RunState, TaskStateError
 from durable_queue.storage import KeysInUse
 from durable_queue.testing import advance, run_until_idle
 from tests.encryption import support
@@ -111,7 +111,8 @@ async def test_a_queue_that_once_had_the_right_key_writes_nothing_with_it_after_
     assert (await make(new).get_task(task_id)).payload == {"text": "a"}
 
 
-async def test_a_program_without_a_key_lists_explains_retries_and_cancels(make):
+@pytest.mark.parametrize("keys", [None, other], ids=["none", "other"])
+async def test_a_program_without_the_key_lists_explains_retries_and_cancels(make, keys):
     """S27.5."""
     async with make(old) as right:
         failed = await right.enqueue(throw.bind(SECRET))
@@ -120,7 +121,7 @@ async def test_a_program_without_a_key_lists_explains_retries_and_cancels(make):
             await right.enqueue(echo.bind(SECRET), delay=HOUR),
         )
         await run_until_idle(right)
-    keyless = make(None)
+    keyless = make(keys)
 
     explained = await keyless.explain(failed)
     await keyless.retry(failed)
@@ -128,7 +129,7 @@ async def test_a_program_without_a_key_lists_explains_retries_and_cancels(make):
 
     assert ("ValueError" in str(explained), explained.failure.is_encrypted) == (True, True)
     assert SECRET not in json.dumps([task.to_json() for task in await keyless.get_tasks()])
-    with pytest.raises(DecryptionError, match="is encrypted, and this program has no key"):
+    with pytest.raises(DecryptionError, match=r"and this program has (no key|only)"):
         await keyless.result(done)
     tasks = await make(old).get_tasks()
     assert [(task.status.value, task.payload) for task in tasks] == [
@@ -218,3 +219,18 @@ async def test_a_consumer_without_keys_that_has_missed_the_first_key_parks_what_
 
     assert_task(await plain.get_task(parent), "pending", hold_reason="parked", attempts=0)
     assert await plain.result(other_task) == "b"
+
+
+async def test_a_standby_that_has_come_to_lack_a_key_names_it(make, clock, caplog):
+    """S27.4."""
+    consumer, standby = make(old), make(old, standby=True)
+    await consumer.start()
+    await standby.start()
+    await consumer.stop()
+    await make(both).enqueue(echo.bind("a"))
+
+    with standby.subscribe(QueueStorageFailure) as failures:
+        clock.advance(1)
+        await anext(failures)
+
+    assert f"cannot take over: the storage is encrypted with the key {new.ids[0]}" in caplog.text

@@ -2,8 +2,12 @@
 
 from pathlib import Path
 
-from tests.encryption.support import SECRET, both, files_with_secret
+from durable_queue import BlockingQueue
+from durable_queue.encryption import Keys
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.encryption.support import NEW, OLD, OTHER, SECRET, both, files_with_secret
 from tests.handlers import cases
+from tests.handlers.conftest import LONG, only_in
 from tests.queue.common import assert_task
 from tests.sqlite.support import execute
 
@@ -37,3 +41,21 @@ def test_the_second_of_two_racing_attempts_gets_the_plain_result_of_the_first(pl
     (tmp_path / "go").touch()
 
     assert_task(place.wait(late), "completed", skipped=True, result="first")
+
+
+@only_in("dask")
+def test_a_call_that_outlasts_a_rotation_runs_again_with_the_new_key(place, tmp_path):
+    """S27.7: its marker would have the older key."""
+    task_id = place.begin(cases.mark_late, place.file, tmp_path / "go")
+    place.queue.stop()
+    storage = SqliteQueueStorage(place.file, synchronous="NORMAL")
+    with BlockingQueue(storage, encryption=Keys([OTHER, NEW, OLD])) as queue:
+        queue.register(cases.Case, cases.as_function, run_in=type(place.run_in)(place.cluster.address))
+        queue.reencrypt()
+
+        (tmp_path / "go").touch()
+
+        assert_task(queue.wait(task_id, timeout=LONG), "completed", result="paid", attempts=1)
+    # For the queue of this place.
+    with BlockingQueue(SqliteQueueStorage(place.file), encryption=Keys([NEW, OTHER])) as queue:
+        queue.reencrypt()

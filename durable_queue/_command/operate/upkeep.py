@@ -155,7 +155,9 @@ async def reencrypt(file: QueueFile, options: Namespace, out: Output) -> int:
         if options.compact:
             await storage.compact()
         else:
-            out.say("The old texts stay in the free pages of the file. To remove them:")
+            out.say(
+                "The old texts stay in the free pages of the file. Run VACUUM if it is shared, and otherwise:"
+            )
             out.command(file.command("reencrypt", "--compact"))
     return 0
 

@@ -42,7 +42,7 @@ from durable_queue._runners.dask.call import (
 from durable_queue._runners.remote import RemoteError
 from durable_queue.errors import DecryptionError, HandOffError, TaskTimeoutError
 from durable_queue.gates import ManualGate
-from durable_queue.outcomes import Completed, Parked
+from durable_queue.outcomes import Completed, Parked, Requeued
 from durable_queue.storage import pages
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -262,6 +262,9 @@ class Watch:
         if call.is_ending:
             return
         ending = Ending(self._host.outcome_of(call.record, call.type, error, in_handler=in_handler))
+        if isinstance(ending.outcome, Parked) and call.reference.series != self._series:
+            # The call has the keys of the start that sent it, and a new one gets today's.
+            ending = Ending(Requeued())
         if isinstance(error, RaisedElsewhere):
             self._end(
                 call, ending, raised_at=error.place, is_cut_off=isinstance(error.error, TaskTimeoutError)
