@@ -116,8 +116,11 @@ async def check_with_the_new_key(path: Path, before: list[StoredTask]) -> None:
                     mark.bind(str(path), "again"), idempotency_key=was.idempotency_key
                 )
                 texts[again] = was.payload["text"]
-        for task in await queue.wait_all(list(texts)):
-            assert task.result == texts[task.id], task.to_json()
+        # A wait would never end for a task that is parked.
+        await queue.drain()
+        for task_id, text in texts.items():
+            task = await queue.get_task(task_id)
+            assert task.result == text, task.to_json()
         await storage.compact()
 
 
