@@ -6,7 +6,9 @@ between begins again and finds less to do.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from durable_queue._encryption import records
 from durable_queue._encryption.cipher import step_place
@@ -15,10 +17,10 @@ from durable_queue._ordering import order_key
 from durable_queue._util.envelope import key_id_of
 from durable_queue.capabilities import Request
 from durable_queue.errors import DecryptionError, EncryptionError
-from durable_queue.storage import KeysInUse, StoredMarker, StoredStep, Update
+from durable_queue.storage import KeysInUse, QueueStorage, StoredMarker, StoredStep, Update
 from durable_queue.tasks import StoredTask, TaskStatus
 
-BATCH = 250
+BATCH, PAGE = 250, 25
 
 
 class Rotation:
@@ -53,10 +55,8 @@ class Rotation:
 
     async def rewrite_tasks(self, after: StoredTask | None) -> tuple[int, StoredTask | None]:
         """Return how many of the next tasks were rewritten, and the last of them; None at the end."""
-        # All statuses at once, because a task may change its status between two batches, but not its place.
-        pages = [await self._inner.get_by_status(status, limit=BATCH, after=after) for status in TaskStatus]
-        tasks = sorted((task for page in pages for task in page), key=order_key)[:BATCH]
-        self.left += [f"{error}" for error in await self._inner.take_unreadable()]
+        tasks = await _next_tasks(self._inner, after)
+        self.left += map(str, await self._inner.take_unreadable())
         cipher, changes = self._storage.cipher, []
         for task in tasks:
             try:
@@ -115,3 +115,19 @@ class Rotation:
             if keys.current == only.current:
                 await self._inner.set_keys_in_use(only, keys)
         await self._storage.agree(as_consumer=True)
+
+
+async def _next_tasks(storage: QueueStorage, after: StoredTask | None) -> list[StoredTask]:
+    """Return a batch in order, of all statuses: between two batches a task may change its status, but not its place."""
+    tasks: list[StoredTask] = []
+    # Short pages, because what is left of them is read again for the next batch.
+    read = partial(storage.get_by_status, limit=PAGE)
+    pages = {status: deque(page) for status in TaskStatus if (page := await read(status, after=after))}
+    while pages and len(tasks) < BATCH:
+        status = min(pages, key=lambda one: order_key(pages[one][0]))
+        tasks.append(task := pages[status].popleft())
+        if not pages[status]:
+            pages[status].extend(await read(status, after=task))
+        if not pages[status]:
+            del pages[status]
+    return tasks

@@ -32,6 +32,7 @@ from tests.support import Work
 @pytest.fixture(autouse=True)
 def _small_batches(monkeypatch):
     monkeypatch.setattr(rotation, "BATCH", 2)
+    monkeypatch.setattr(rotation, "PAGE", 1)
     monkeypatch.setattr(encrypting, "BATCH", 2)
 
 

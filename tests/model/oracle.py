@@ -815,10 +815,6 @@ class Oracle:
         """Return the next run of a schedule."""
         return next((item for item in self.items.values() if item.every and item.node.name == name), None)
 
-    def is_planned(self, task_id: str) -> bool:
-        """Whether a task is the next run of a schedule."""
-        return task_id in self.items and self.items[task_id].every is not None
-
     def _is_misplanned(self, run: Item) -> bool:
         """S12.5, S18.4: written in the future, and more than an interval away."""
         return max(run.place[0], run.written_at) > self.now and run.due > self.now + run.every

@@ -597,11 +597,6 @@ class QueueWalk(RuleBasedStateMachine):
     def cancel_without_a_key(self, which: int | str, fault: Fault | None) -> None:
         """S27.5."""
         task_id = self._pick(which, lambda item: item.is_active)
-        if any(
-            side.secrecy.has_plain_records and side.oracle.is_planned(task_id) for side in self.sides.values()
-        ):
-            # The next run might be a new plain record, which an encrypted storage refuses (S27.4).
-            return
         self._while_stopped(partial(self.cancel, which=task_id, force=False, way=KEYLESS), fault)
 
     @rule(wanted=options(), fault=faults)
