@@ -24,7 +24,7 @@ def plain_echo(text: str) -> str:
 
 
 def tables(quick):
-    count, rounds = (100, 1) if quick else (500, 15)
+    count, rounds = (100, 1) if quick else (200, 41)
     rows = []
     for measure, work, bound, section in (
         ("encrypted: enqueue, 1 async caller", _enqueue, 0.87, "features"),
@@ -36,7 +36,7 @@ def tables(quick):
             rounds, ours=partial(_rate, work, count, Keys([NEW])), plain=partial(_rate, work, count, None)
         )
         rows.append(rate_row(measure, rates["ours"], "plain", rates["plain"], bound=bound, section=section))
-    rotated = [_rate(_rotate, 20 * count, Keys([OLD])) for _ in range(1 if quick else 3)]
+    rotated = [_rate(_rotate, 50 * count, Keys([OLD])) for _ in range(1 if quick else 3)]
     rows.append(Row(measure="reencrypt", ours=per_second(median(rotated)), section="features"))
     yield Table(
         title=f"Encryption: {count:,} tasks that return their payload, FULL",
