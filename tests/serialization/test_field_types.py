@@ -231,7 +231,7 @@ class Pair(TypedDict, Generic[T]):
 @pytest.mark.parametrize("kind", [Parcel, Letter, Pair[str]])
 def test_typed_dicts_whose_annotations_are_text_know_which_keys_they_need(kind):
     """S1.11: with ``from __future__ import annotations``, as here, the class itself does not know it."""
-    for value in ({"to": "a"}, {"to": "a", "note": "b" if kind is not Pair[str] else ["b"]}):
+    for value in ({"to": "a"}, {"to": "a", "note": "b" if kind != Pair[str] else ["b"]}):
         assert round_trip(task_with(kind)(value)).field == value
     assert refused(task_with(kind)({})) == "$.field.to: is missing"
 

@@ -186,7 +186,8 @@ def test_a_worker_without_opentelemetry_runs_the_handler(recording, monkeypatch)
         (lambda context: context.hand_off(), "handed_off"),
         (lambda context: TaskCancelledError(), "cancelled"),
         (lambda context: ConnectionError(), "requeued"),
-        (lambda context: EncryptionError("no key"), "requeued"),
+        (lambda context: EncryptionError("no key", context.task_id), "requeued"),
+        (lambda context: EncryptionError("of another queue"), "failed EncryptionError"),
         (lambda context: KeyError(), "failed KeyError"),
     ],
 )

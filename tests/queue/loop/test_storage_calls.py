@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
+from itertools import groupby
 from math import ceil
 from pathlib import Path
 from typing import Any
@@ -205,8 +206,8 @@ async def test_a_step_is_five_statements(make_queue: MakeQueue, storage: Countin
     each = {"BEGIN IMMEDIATE", "PRAGMA data_version", "UPDATE tasks", "INSERT INTO", "COMMIT"}
     assert {name: more[name] for name in each} == dict.fromkeys(each, tasks)
     assert sum(more.values()) - 5 * tasks <= 3 * 4
-    # A start, and the way to idle.
-    assert sum(few.values()) <= 5 * (BATCH + 1) + 3 * 2 + AROUND
+    # A start, its look at the keys in use, and the way to idle.
+    assert sum(few.values()) <= 5 * (BATCH + 1) + 3 * 2 + AROUND + 1
 
 
 @in_a_file
@@ -238,5 +239,8 @@ async def test_an_enqueue_is_six_statements(
     await queue.enqueue(Work())
     await on_connection(storage, lambda database: database.set_trace_callback(None))
 
-    assert [text.split()[0] for text in seen] == ["BEGIN", "PRAGMA", "SELECT", "INSERT", "INSERT", "COMMIT"]
+    # SQLite reports a statement again when it enters a trigger.
+    verbs = [text.split()[0] for text, _ in groupby(seen)]
+    assert verbs == ["BEGIN", "PRAGMA", "SELECT", "INSERT", "INSERT", "COMMIT"]
+    assert len(seen) == len(verbs) + 1
     assert hops_of(flaky.calls) == flaky.calls["apply"] == 1
