@@ -169,13 +169,6 @@ _ENCRYPTION: Final = (
     # still has the file open leaves that row alone too.
     # state: 0 current, 1 retired; 2 for the row without an id, which says that plain results may be stored.
     "CREATE TABLE encryption_keys (id TEXT PRIMARY KEY, state INTEGER NOT NULL) STRICT, WITHOUT ROWID",
-    """
-    CREATE TRIGGER by_earlier_insert BEFORE INSERT ON tasks
-    WHEN new.on_dependency_failure < 6 AND new.group_name IS NOT '#schedules' AND EXISTS (SELECT 1 FROM encryption_keys)
-    BEGIN
-        SELECT RAISE(ABORT, 'the queue is encrypted; upgrade durable-queue, and give this program the key');
-    END
-    """,
 )
 
 MIGRATIONS: Final[tuple[Sequence[str], ...]] = (

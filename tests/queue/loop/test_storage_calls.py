@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from itertools import groupby
 from math import ceil
 from pathlib import Path
 from typing import Any
@@ -239,8 +238,5 @@ async def test_an_enqueue_is_six_statements(
     await queue.enqueue(Work())
     await on_connection(storage, lambda database: database.set_trace_callback(None))
 
-    # SQLite reports a statement again when it enters a trigger.
-    verbs = [text.split()[0] for text, _ in groupby(seen)]
-    assert verbs == ["BEGIN", "PRAGMA", "SELECT", "INSERT", "INSERT", "COMMIT"]
-    assert len(seen) == len(verbs) + 1
+    assert [text.split()[0] for text in seen] == ["BEGIN", "PRAGMA", "SELECT", "INSERT", "INSERT", "COMMIT"]
     assert hops_of(flaky.calls) == flaky.calls["apply"] == 1
