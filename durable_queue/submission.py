@@ -139,7 +139,6 @@ class Submission(Generic[T]):
             tx,
             self._drafts,
             self._created_at,
-            await lookups.get_max_sequence() + 1,
             ids_may_repeat=self._ids_may_repeat,
             # Only the consumer may cancel an expired holder of a key.
             overdue=Overdue.PASS_OVER,

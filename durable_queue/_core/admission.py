@@ -85,7 +85,6 @@ async def admit(
     tx: Transaction,
     drafts: Sequence[Draft],
     created_at: datetime,
-    first_sequence: int,
     *,
     ids_may_repeat: bool = False,
     overdue: Overdue = Overdue.SETTLE,
@@ -99,7 +98,6 @@ async def admit(
         tx: takes the records.
         drafts: in order, with unique names.
         created_at: the creation time of all records.
-        first_sequence: the sequence of the first; the others follow consecutively.
         ids_may_repeat: whether the ids come from the application's generator.
         overdue: what to do about a holder of a key that is past its `expires_at`.
         outputs: the names of drafts whose outputs the caller takes.
@@ -119,6 +117,7 @@ async def admit(
         _expect_unused(tx, ids.values())
     keyed = {draft.record.id for draft in drafts if draft.record.key is not None}
     holders = _Holders(tx, overdue, await _stored_among(tx, keyed) if keyed else keyed)
+    first_sequence = await tx.take_sequences(len(drafts))
     id_of: dict[str, str] = {}
     records: dict[str, StoredTask] = {}
     wanted, has_edges = [*outputs], False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -48,7 +48,6 @@ class NewTasks:
         template: that of the result, with names of drafts; None if the handler has returned no output.
         outputs: for each of these names in order, whether its failure is tolerated.
         created_at: the creation time of the records.
-        take_sequences: returns the first of so many sequence numbers.
         ids_may_repeat: whether the ids come from the application's generator.
     """
 
@@ -56,7 +55,6 @@ class NewTasks:
     template: JsonText | None
     outputs: Mapping[str, bool]
     created_at: datetime
-    take_sequences: Callable[[Transaction, int], Awaitable[int]]
     ids_may_repeat: bool
 
 
@@ -99,9 +97,8 @@ async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -
     """Put the new tasks; return the record of their parent, or None if it waits for none."""
     if not tx.keeps_children:
         raise NotImplementedError(NO_CHILDREN)
-    first = await new.take_sequences(tx, len(new.drafts))
     id_of = await admit(
-        tx, new.drafts, new.created_at, first, ids_may_repeat=new.ids_may_repeat, outputs=new.outputs
+        tx, new.drafts, new.created_at, ids_may_repeat=new.ids_may_repeat, outputs=new.outputs
     )
     if new.template is None:
         return None

@@ -51,7 +51,9 @@ async def set_up(
     if at is None or (current is not None and _is_misplanned(rule, current, tx.now)):
         at = rule.next_after(tx.now)
     draft = factory(at)
-    before = current or StoredTask(id=draft.id, type=draft.type, created_at=tx.now)
+    before = current or StoredTask(
+        id=draft.id, type=draft.type, created_at=tx.now, sequence=await tx.take_sequences()
+    )
     run = changed(
         before,
         **_content(draft),
@@ -121,20 +123,20 @@ async def plan_next_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) 
         # A deterministic id: a transaction that is repeated after a partial write finds the successor stored.
         next_id = blake2b(run.id.encode(), digest_size=16).hexdigest()
         if not await _is_stored(tx, next_id):
-            tx.put(_next_run(rule, run, next_id, tx.now, factories), TaskEnqueued)
+            # Another queue, with a count of its own, may have made the run.
+            sequence = await tx.take_sequences(above=run.sequence)
+            tx.put(
+                _next_run(rule, changed(run, id=next_id, sequence=sequence), tx.now, factories), TaskEnqueued
+            )
 
 
 def _next_run(
-    rule: ScheduleRule,
-    run: StoredTask,
-    next_id: str,
-    now: datetime,
-    factories: Mapping[str, TaskFactory],
+    rule: ScheduleRule, run: StoredTask, now: datetime, factories: Mapping[str, TaskFactory]
 ) -> StoredTask:
+    """Return a copy of a run, which has its own id and sequence already, as it is planned for the next time."""
     planned = run.next_attempt_at
     successor = changed(
         run,
-        id=next_id,
         status=TaskStatus.PENDING,
         created_at=max(now, run.created_at),
         updated_at=now,

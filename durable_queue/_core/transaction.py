@@ -13,6 +13,7 @@ import attrs
 from durable_queue import events
 from durable_queue._compat.adapters import capabilities_of
 from durable_queue._core.reads import Reads
+from durable_queue._core.sequences import Sequences
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, is_expired, order_key
 from durable_queue.capabilities import Answer, Capability, ForgetSteps
@@ -66,6 +67,7 @@ class Transaction:
 
     Args:
         conflicting: the ids that an earlier try of this write has conflicted with.
+        sequences: numbers its new tasks; by default, on from the largest stored one.
 
     Attributes:
         storage: what lies under the changes.
@@ -84,6 +86,7 @@ class Transaction:
         "_conflicting",
         "_conflicting_by_key",
         "_reads",
+        "_sequences",
         "by_dependency",
         "forgotten",
         "journal",
@@ -95,7 +98,13 @@ class Transaction:
         "used_runs",
     )
 
-    def __init__(self, storage: QueueStorage, now: datetime, conflicting: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        storage: QueueStorage,
+        now: datetime,
+        conflicting: Collection[str] = (),
+        sequences: Sequences | None = None,
+    ) -> None:
         self.storage = storage
         self.now = now.astimezone(UTC)
         self.records: dict[str, StoredTask | None] = {}
@@ -108,6 +117,7 @@ class Transaction:
         self.by_dependency: dict[str, list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
         self._reads: Reads | None = None
+        self._sequences = sequences or Sequences()
         self._conflicting = conflicting
         self._conflicting_by_key: dict[str | None, list[StoredTask]] | None = None
 
@@ -159,6 +169,10 @@ class Transaction:
             task = changed(task, schedule=None)
         return self.put(task, _FINAL_EVENTS[task.status], duration)
 
+    async def take_sequences(self, count: int = 1, *, above: int = 0) -> int:
+        """Return the first of so many consecutive sequence numbers for new tasks, all larger than `above`."""
+        return await self._sequences.take(self.storage, count, above)
+
     def remove(self, task_id: str) -> None:
         """Delete a record."""
         self.records[task_id] = None
@@ -166,7 +180,7 @@ class Transaction:
 
     def only(self, entries: Iterable[Entry]) -> Transaction:
         """Return a transaction with a part of the journal."""
-        part = Transaction(self.storage, self.now, self._conflicting)
+        part = Transaction(self.storage, self.now, self._conflicting, self._sequences)
         for task_id, task, event, duration in entries:
             if task is None:
                 part.remove(task_id)

@@ -12,7 +12,7 @@ from typing import Any
 import attrs
 
 from durable_queue._core.admission import Draft
-from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._engine.arguments import arguments_of
 from durable_queue._engine.hooks import Enqueueing, Hooks
@@ -62,7 +62,7 @@ def options_of(task: object, given: dict[str, Any]) -> dict[str, Any]:
 
 
 class Drafter:
-    """The types, the clock, the ids and the order of the new tasks of one queue.
+    """The types, the clock and the ids of the new tasks of one queue.
 
     Attributes:
         id_generator: the application's source of ids; None for random ones.
@@ -81,7 +81,6 @@ class Drafter:
         self.clock = clock
         self.id_generator = id_generator
         self._newest: datetime | None = None
-        self._next_sequence: int | None = None
 
     def created_at(self, now: datetime) -> datetime:
         """Return the `created_at` of new tasks: they must not overtake older ones when the clock is set back (S1.9)."""
@@ -92,12 +91,6 @@ class Drafter:
     def enqueueing(self, nodes: Sequence[Node]) -> AbstractContextManager[Enqueueing]:
         """Return what encloses a call with these tasks."""
         return self.hooks.enqueueing(lambda: [self.registry.of(node.task).name for node in nodes])
-
-    async def take_sequences(self, tx: Transaction, count: int) -> int:
-        """Return the first of so many consecutive sequence numbers."""
-        first = self._next_sequence or await tx.storage.get_max_sequence() + 1
-        self._next_sequence = first + count
-        return first
 
 
 class Drafting:

@@ -28,7 +28,7 @@ def draft(name, *depends_on, **fields):
 def submit(world, *drafts):
     """Decide and store; return the ids, the new records in order of the write, and the events."""
     tx = new_transaction()
-    ids = world.run(admit(tx, drafts, created_at=NOW, first_sequence=10), tx)
+    ids = world.run(admit(tx, drafts, created_at=NOW), tx)
     before = set(world.stored)
     world.write(tx)
     new = {task_id: task for task_id, task in world.stored.items() if task_id not in before}
@@ -39,14 +39,16 @@ def refused(kind, *drafts):
     """Return the error of a submission, which must have decided nothing."""
     tx = new_transaction()
     with pytest.raises(kind) as caught:
-        World().run(admit(tx, drafts, created_at=NOW, first_sequence=10), tx)
+        World().run(admit(tx, drafts, created_at=NOW), tx)
     assert (tx.records, tx.events()) == ({}, [])
     return caught.value
 
 
 def test_records_are_written_dependencies_first_and_numbered_in_order_of_add():
     """S2.6, S10.7: a name may be used before it is added; the write has dependencies first, the sequence not."""
-    ids, new, events = submit(World(), draft("c", "b"), draft("b", "a"), draft("a"))
+    ids, new, events = submit(
+        World(record("earlier", sequence=9)), draft("c", "b"), draft("b", "a"), draft("a")
+    )
     assert ids == {"a": "A", "b": "B", "c": "C"}
     assert list(new) == ["A", "B", "C"]
     assert [(task.sequence, task.depends_on, task.status) for task in new.values()] == [

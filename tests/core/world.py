@@ -65,6 +65,9 @@ class World:
         tx = Transaction(self, NOW)
         return self.run(rule(tx, *args, **options), tx)
 
+    async def get_max_sequence(self):
+        return max((task.sequence for task in self.stored.values()), default=0)
+
     async def get(self, task_id):
         if task_id in self.unreadable:
             raise CorruptRecordError("damaged", task_id=task_id)

@@ -24,9 +24,6 @@ MOST_INTERRUPTIONS = 3
 POSTPONEMENT = RATE_SPAN = timedelta(hours=2)
 RATE = 2
 
-RUN_SEQUENCE = 0
-"""The sequence of every run of a schedule."""
-
 
 class RefusedError(Exception):
     """A call is refused; the argument is the name of the error that its caller gets."""
@@ -174,6 +171,7 @@ class Oracle:
         self._keeps_children = keeps_children
         self._captured = captured
         self._newest: dict[bool, datetime] = {}
+        self._sequences: Mapping[str, int] = {}
 
     def saved(self) -> dict[str, Item]:
         """Return the tasks as they are now, to compare with or to go back to."""
@@ -275,14 +273,18 @@ class Oracle:
 
     def learn_sequences(self, sequences: Mapping[str, int]) -> None:
         """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""
-        last = {False: -1, True: -1}
+        # Kept for the runs that the queue has planned already and the oracle is about to.
+        self._sequences = sequences
+        last: dict[object, int] = {}
         for item in self.items.values():
             if item.place[1] is None:
                 item.place = (item.place[0], sequences[item.id], item.id)
             # Nor does one order the inputs of a call.
-            if not item.is_run and not item.is_input:
-                assert item.place[1] > last[item.is_from_elsewhere]
-                last[item.is_from_elsewhere] = item.place[1]
+            if not item.is_input:
+                # Either queue may plan a run, but the runs of one schedule are in order (S18.6).
+                maker = item.node.name if item.is_run else item.is_from_elsewhere
+                assert item.place[1] > last.get(maker, 0)
+                last[maker] = item.place[1]
 
     def schedule(self, node: Node, every: timedelta, task_id: str) -> datetime:
         """S18.1, S18.2: return the time of the next run; the node has the name of the schedule."""
@@ -794,7 +796,7 @@ class Oracle:
         self.items[task_id] = run = Item(
             id=task_id,
             node=node,
-            place=(created, RUN_SEQUENCE, task_id),
+            place=(created, self._sequences.get(task_id), task_id),
             is_from_elsewhere=False,
             dependencies=(),
             status="pending",

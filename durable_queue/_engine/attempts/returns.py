@@ -92,6 +92,5 @@ async def _new_tasks(
         template=None if template is None else template.text,
         outputs={} if template is None else template.outputs,
         created_at=drafter.created_at(now),
-        take_sequences=drafter.take_sequences,
         ids_may_repeat=drafter.id_generator is not None,
     )

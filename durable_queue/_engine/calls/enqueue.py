@@ -89,7 +89,6 @@ async def _store(
             tx,
             drafts,
             created_at,
-            await drafter.take_sequences(tx, len(drafts)),
             ids_may_repeat=drafter.id_generator is not None,
             overdue=Overdue.SETTLE if writer.has_consumer else overdue,
         )

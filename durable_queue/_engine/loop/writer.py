@@ -17,6 +17,7 @@ import attrs
 
 from durable_queue._compat import adapters
 from durable_queue._core.scheduling import plan_next_runs
+from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.loop.batch import Batch
@@ -84,6 +85,7 @@ class Writer:
         self._is_atomic = Capability.ATOMIC in worker.storage.capabilities
         self._on_requests = on_requests
         self._clock = clock
+        self._sequences = Sequences()
         self._worker = worker
         self._faults = faults
         self._notifier = notifier
@@ -281,7 +283,7 @@ class Writer:
     ) -> WriteConflictError | None:
         """Decide, store, publish; or return a conflict, after which nothing is stored and the batch is given back."""
         worker = self._worker
-        tx = Transaction(worker.storage, self._clock.now(), conflicting)
+        tx = Transaction(worker.storage, self._clock.now(), conflicting, self._sequences)
         if batch is not None:
             self.batch = batch
             try:

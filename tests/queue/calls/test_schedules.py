@@ -73,6 +73,36 @@ async def test_schedules_are_listed_by_their_next_time(make_queue):
     assert listed == [("soon", "other"), ("late", "work")]
 
 
+async def test_what_is_made_at_one_instant_starts_in_the_order_of_making(make_queue, clock, notes):
+    """S3.1, S18.1: also in later rounds, and whatever the ids are."""
+    falling = map(str, range(999, 0, -1))
+    queue = make_queue(work=notes, max_concurrent_tasks=1, id_generator=falling.__next__)
+    await queue.enqueue(Work(0), delay=HOUR)
+    for number in range(1, 5):
+        await queue.schedule(f"hourly {number}", Work(number), every=HOUR)
+    await queue.enqueue(Work(5), delay=HOUR)
+
+    await queue.start()
+    await advance(queue, clock, 3 * HOUR)
+
+    assert [number for _, number in notes.ran] == [0, 1, 2, 3, 4, 5, 1, 2, 3, 4, 1, 2, 3, 4]
+
+
+async def test_a_run_is_listed_after_the_one_before_it(make_queue):
+    """S18.6: also if two queues, which each count for themselves, make them at one instant."""
+    first, second = (make_queue(id_generator=lambda name=name: name) for name in "yz")
+    for queue in first, second:
+        registered(queue, None)
+    await first.enqueue(Work())
+    runs = [(await second.schedule("hourly", Work(), every=HOUR)).task_id]
+
+    for queue in second, second, first, first, second:
+        await queue.cancel(runs[-1])
+        runs += [schedule.task_id for schedule in await queue.schedules()]
+
+    assert [task.id for task in await first.get_tasks()] == ["y", *runs]
+
+
 async def test_another_task_takes_the_place_of_the_next_run_at_its_time(queue, clock, notes, hourly):
     """S18.2: type, payload and options are replaced in one step, the time stays; the same call changes nothing."""
     queue.register(Anything, notes, retry_policy=tries(2, SECOND))
