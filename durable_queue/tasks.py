@@ -483,6 +483,15 @@ class StoredTask:
             raise CorruptRecordError(error.reason, task_id=task_id, field=error.field) from None
 
 
+def _stored_metadata(data: object) -> JsonText | None:
+    if not isinstance(data, dict) or not all(isinstance(value, str) for value in data.values()):
+        raise CorruptRecordError("must be an object of strings")
+    try:
+        return _metadata_text(data)
+    except PayloadError as error:
+        raise CorruptRecordError(error.reason) from None
+
+
 def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
     created_at = reader.instant("createdAt")
     fields: dict[str, Any] = {
@@ -525,7 +534,7 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
         "tolerated": frozenset(reader.converted("tolerated", text_list, default=())),
         "children": reader.converted("children", Children.from_json, default=None),
         "cancelled_with_parent": reader.boolean("cancelledWithParent", default=False),
-        "metadata": reader.json("metadata", dict, default=None),
+        "metadata": reader.converted("metadata", _stored_metadata, default=None),
     }
     try:
         return cls(**fields)

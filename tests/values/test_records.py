@@ -101,7 +101,7 @@ TAKEN = {
     ),
     **dict.fromkeys(["attempts", "sequence", "priority", "interruptions", "payloadVersion"], (int,)),
     **dict.fromkeys(["cancelRequested", "held", "skipped", "cancelledWithParent"], (bool,)),
-    **dict.fromkeys(["payload", "metadata"], (dict,)),
+    "payload": (dict,),
     "result": (str, int, float, bool, list, dict),
 }
 
@@ -113,6 +113,9 @@ def test_a_value_of_the_wrong_type_is_refused_by_its_key(key, value):
     data = {**FULL_JSON, key: value}
     if type(value) in TAKEN.get(key, ()):
         assert StoredTask.from_json(data).to_json() == data
+        return
+    if key == "metadata" and value == {}:
+        assert StoredTask.from_json(data).metadata_text is None
         return
     if key == "dependsOn" and value in ([], ["x"]):
         assert StoredTask.from_json(data).depends_on == tuple(value)
@@ -168,6 +171,8 @@ def test_a_value_of_the_wrong_type_is_refused_by_its_key(key, value):
         ("lastFailure.failedAt", {}, "is missing"),
         ("failures.attempt", [FAILURE_JSON, {**FAILURE_JSON, "attempt": "2"}], "must be an integer, not str"),
         ("schedule", {"name": "a", "everyMicros": 0}, "every must be above zero and at most 365 days"),
+        ("metadata", {"request": 1}, "must be an object of strings"),
+        ("metadata", {"request": "\ud800"}, "a string with a lone surrogate"),
         ("schedule.name", {"cron": "0 3 * * *"}, "is missing"),
         ("children.needed", {"tolerated": [], "ownDependencies": 0}, "is missing"),
         ("children.tolerated", {**FULL_JSON["children"], "tolerated": [1]}, "must be a list of strings"),
