@@ -17,6 +17,7 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._core.family import Family
+from durable_queue._core.outputs import is_parked_parent
 from durable_queue._display import (
     SHORT_ID_LENGTH,
     describe_count,
@@ -158,7 +159,7 @@ class Output:
             return (so_far if has_consumer else "interrupted") + (
                 ", asked to stop" if task.cancel_requested else ""
             )
-        if task.status is TaskStatus.WAITING:
+        if task.status is TaskStatus.WAITING and not is_parked_parent(task):
             return (
                 f"{'needs' if task.children is None else 'waits for'} {describe_needs(task, related, family)}"
             )
@@ -237,7 +238,7 @@ def state_of(task: StoredTask) -> str:
     # A hold stops neither an attempt nor the children of a parent.
     if (
         task.held
-        and task.children is None
+        and (task.children is None or is_parked_parent(task))
         and not task.status.is_terminal
         and task.status is not TaskStatus.RUNNING
     ):

@@ -102,6 +102,16 @@ def test_the_other_commands_do_the_same_without_a_key(cli, encrypted):
     assert (states()["bad"], "done" in states()) == ("cancelled", False)
 
 
+def test_a_parent_that_lacks_only_the_key_is_listed_as_parked(cli, encrypted):
+    """S27.5."""
+    assert cli("cancel q.db late").status == 0
+
+    [line] = [line for line in cli("list q.db").lines if "parent" in line]
+
+    assert "parked" in line
+    assert "waits for" not in line
+
+
 def test_json_has_the_stored_texts_and_csv_does_not(cli, encrypted):
     """S27.10."""
     as_json = cli("export q.db --payload")
