@@ -101,7 +101,7 @@ class _CallerSession(Session):
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         super().__init__("the connection", "FULL", None)
-        self._database = connection
+        self._database = self._connection = connection
 
     def join(self, path: str | None) -> None:
         """Check that a transaction is open on the right file, and take the write lock.
@@ -136,6 +136,7 @@ class _CallerSession(Session):
             StorageError: SQLite has rolled back the whole transaction, as it does when the disk is full.
         """
         self.database.execute(sql.SAVEPOINT)
+        changes = self._connection.total_changes
         try:
             result = work(self)
         except BaseException as error:
@@ -146,7 +147,9 @@ class _CallerSession(Session):
                     kind=kind_of(error, self.path),
                 ) from error
             with suppress(sqlite3.Error):
-                self.database.execute(sql.ROLLBACK_TO_SAVEPOINT)
+                # Once the transaction has changed the schema, a rollback ends the application's open reads.
+                if self._connection.total_changes != changes:
+                    self.database.execute(sql.ROLLBACK_TO_SAVEPOINT)
                 self.database.execute(sql.RELEASE_SAVEPOINT)
             raise
         self.database.execute(sql.RELEASE_SAVEPOINT)
