@@ -64,6 +64,11 @@ def managed():
     yield blocking
     notes.append(blocking.is_closed)
 
+@contextlib.contextmanager
+def managed_async():
+    yield queue
+    notes.append(queue.is_closed)
+
 @contextlib.asynccontextmanager
 async def started():
     async with storage, queue:
@@ -150,7 +155,7 @@ def test_a_task_that_outlasts_the_grace_is_requeued(arguments, number, caplog):
     assert "task '0' is interrupted by the stop" in caplog.messages
 
 
-@pytest.mark.parametrize("name", ["queue", "blocking"])
+@pytest.mark.parametrize("name", ["queue", "blocking", "managed", "managed_async", "started"])
 @pytest.mark.parametrize(
     ("code", "told"),
     [
@@ -159,7 +164,7 @@ def test_a_task_that_outlasts_the_grace_is_requeued(arguments, number, caplog):
     ],
 )
 def test_a_queue_that_ends_without_a_signal_gives_status_1(name, code, told, capsys):
-    """S13.14: its storage is closed, or a handler exits."""
+    """S13.14: its storage is closed, or a handler exits; a factory still cleans up."""
     enqueue(("step", code))
 
     assert main(["work", f"shop:{name}"]) == 1
@@ -167,6 +172,7 @@ def test_a_queue_that_ends_without_a_signal_gives_status_1(name, code, told, cap
     error = capsys.readouterr().err
     assert error.startswith(f"durable-queue: shop:{name} has stopped: ")
     assert told in error
+    assert sys.modules["shop"].notes == ([] if name in ("queue", "blocking") else [True])
 
 
 @pytest.mark.parametrize(

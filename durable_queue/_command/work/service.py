@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import traceback
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, aclosing, closing
 from datetime import timedelta
 
 from durable_queue import (
@@ -34,7 +34,8 @@ def work(target: str, *, grace: timedelta | None, log_level: str | None) -> int:
     """Run the queue that MODULE:NAME leads to, and return the exit status."""
     service = _Service(target, grace, log_level)
     try:
-        with ExitStack() as stack:
+        # Not `with ExitStack()`: an error that is raised at a factory's `yield` would skip its cleanup.
+        with closing(ExitStack()) as stack:
             return asyncio.run(service.run(load(target, stack)))
     except KeyboardInterrupt:
         return 130
@@ -51,7 +52,7 @@ class _Service:
 
     async def run(self, made: object) -> int:
         """Run the queue that `load` has returned or promised."""
-        async with AsyncExitStack() as stack:
+        async with aclosing(AsyncExitStack()) as stack:
             queue = await resolve(self._target, made, stack)
             # Only now: a handler of ours would disable the `basicConfig` of the module or the factory.
             log.configure(self._log_level)
@@ -60,7 +61,7 @@ class _Service:
                 self._grace = inner._stop_grace  # noqa: SLF001
             try:
                 await (self._run_blocking(queue) if isinstance(queue, BlockingQueue) else self._run(queue))
-            except Exception as error:  # noqa: BLE001 - not raised at a factory's `yield`, which would skip the rest
+            except Exception as error:  # noqa: BLE001 - it is printed before the cleanup, which may fail too
                 return self.report(error)
             logger.info("%s has stopped", self._target)
             return 0
