@@ -30,17 +30,18 @@ class _Counts(NamedTuple):
     ready: int
     oldest_age: timedelta | None
     at: datetime
+    writes: int
 
 
 class Load:
     """The values of the gauges for one queue.
 
     Attributes:
-        has_changed: whether the queue has stored something since it last counted.
+        writes: how many transactions the queue has stored.
     """
 
     def __init__(self, worker: Worker, lifecycle: Lifecycle, queries: Queries, clock: QueueClock) -> None:
-        self.has_changed = False
+        self.writes = 0
         self._worker = worker
         self._lifecycle = lifecycle
         self._queries = queries
@@ -82,9 +83,10 @@ class Load:
         counts = self._counts
         if counts is None or counts.oldest_age is None:
             return None if counts is None else 0.0
-        # After a change that task may have begun.
-        since = timedelta(0) if self.has_changed else max(timedelta(0), self._clock.now() - counts.at)
-        return (counts.oldest_age + since).total_seconds()
+        if self.writes != counts.writes:
+            # That task may have begun.
+            return counts.oldest_age.total_seconds()
+        return (counts.oldest_age + max(timedelta(0), self._clock.now() - counts.at)).total_seconds()
 
     def stop(self) -> None:
         """Forget the counts, and leave nothing behind in the event loop."""
@@ -103,9 +105,9 @@ class Load:
         self._counting.add_done_callback(lambda _: counted.set())
 
     async def _count(self) -> None:
-        at, found = self._clock.now(), await self._queries.survey()
-        self._counts = _Counts(found["ready"], found["oldest_ready_age"], at) if found else None
-        self.has_changed = False
+        at, writes = self._clock.now(), self.writes
+        found = await self._queries.survey()
+        self._counts = _Counts(found["ready"], found["oldest_ready_age"], at, writes) if found else None
 
 
 def add_gauges(load: Load, meter: Meter, provider: MeterProvider | None) -> None:

@@ -101,7 +101,7 @@ class Telemetry:
 
     def stored(self, tx: Transaction) -> None:
         """Begin and end the attempts that a transaction has begun and ended."""
-        self._load.has_changed = True
+        self._load.writes += 1
         for task_id, task, event, duration in tx.journal:
             if task is None:
                 continue

@@ -84,6 +84,24 @@ async def test_the_loop_gets_the_counts_that_its_last_collection_has_asked_for(r
     assert recording.gauges() == {"ready": 1, "running": 0, "oldest_ready_age": 60}
 
 
+async def test_a_task_that_begins_during_a_count_ages_no_further(recording, queue, storage, clock):
+    """S26.6."""
+    queue.register(Work, succeed)
+    task_id = await queue.enqueue(Work())
+    await queue.start(paused=True)
+    counted = storage.gate("survey", after_commit=True)
+    recording.gauges()
+    await counted.reached()
+
+    await queue.resume()
+    await queue.wait(task_id)
+    counted.release()
+    await eventually(lambda: not [one for one in asyncio.all_tasks() if "gauges" in one.get_name()])
+    clock.advance(MINUTE)
+
+    assert recording.gauges() == {"ready": 1, "running": 0, "oldest_ready_age": 0}
+
+
 async def test_a_storage_that_stalls_or_fails_holds_up_no_collection(recording, queue, storage, monkeypatch):
     """S26.6."""
     await queue.start()
