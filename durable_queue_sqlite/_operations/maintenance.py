@@ -237,7 +237,8 @@ def compact(session: Session) -> int:
     if has_prefix(session.database):
         raise StorageError(
             f"{session.path}: the queue shares this database with an application, whose tables compact would "
-            "rewrite too; execute VACUUM through a connection of the application instead"
+            "rewrite too; execute VACUUM through a connection of the application instead, and then "
+            "PRAGMA wal_checkpoint(TRUNCATE)"
         )
     with session.consumer_lock.held():
         session.check_file()

@@ -156,7 +156,8 @@ async def reencrypt(file: QueueFile, options: Namespace, out: Output) -> int:
             await storage.compact()
         else:
             out.say(
-                "The old texts stay in the free pages of the file. Run VACUUM if it is shared, and otherwise:"
+                "The old texts stay in the free pages of the file. If it is shared, run VACUUM and then "
+                "PRAGMA wal_checkpoint(TRUNCATE); otherwise:"
             )
             out.command(file.command("reencrypt", "--compact"))
     return 0

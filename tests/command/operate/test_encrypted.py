@@ -3,9 +3,12 @@
 import asyncio
 import base64
 import csv
+import re
 import shutil
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -29,6 +32,7 @@ from tests.encryption.support import (
     throw,
     tolerant,
 )
+from tests.waiting import until
 
 HINT = "give the key with --key-file FILE or DURABLE_QUEUE_KEY"
 
@@ -248,6 +252,25 @@ def test_reencrypt_encrypts_a_plain_file_with_a_key_of_bytes(cli):
 
     assert files_with_secret(".") == []
     assert SECRET in cli("list q.db --payload --key-file text").out
+
+
+@pytest.mark.parametrize("option", ["", "--compact"])
+def test_what_reencrypt_advises_for_a_shared_database_leaves_no_plain_text(cli, option):
+    """S27.7, S27.10: also beside a consumer, which keeps the log."""
+    Path("key").write_text(OLD)
+    with closing(sqlite3.connect("q.db")) as database:
+        database.execute("PRAGMA journal_mode = WAL")
+    with closing(BlockingQueue(SqliteQueueStorage("q.db", shared=True), tasks=TASKS)) as plain:
+        plain.enqueue(echo.bind(SECRET), delay=3600)
+    consumer = BlockingQueue(SqliteQueueStorage("q.db", shared=True), tasks=TASKS, encryption=old)
+
+    with consumer, closing(sqlite3.connect("q.db", timeout=60)) as database:
+        result = cli(f"reencrypt q.db --key-file key {option}")
+        for statement in re.findall(r"VACUUM|PRAGMA \w+\(\w+\)", result.out + result.err):
+            # A checkpoint answers 'busy' while the consumer makes one.
+            until(lambda statement=statement: not any(busy for busy, *_ in database.execute(statement)))
+
+        assert files_with_secret(".") == []
 
 
 @pytest.mark.slow
