@@ -275,16 +275,18 @@ class Oracle:
         """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""
         # Kept for the runs that the queue has planned already and the oracle is about to.
         self._sequences = sequences
-        last: dict[object, int] = {}
+        last = {False: -1, True: -1}
         for item in self.items.values():
             if item.place[1] is None:
                 item.place = (item.place[0], sequences[item.id], item.id)
-            # Nor does one order the inputs of a call.
-            if not item.is_input:
-                # Either queue may plan a run, but the runs of one schedule are in order (S18.6).
-                maker = item.node.name if item.is_run else item.is_from_elsewhere
-                assert item.place[1] > last.get(maker, 0)
-                last[maker] = item.place[1]
+            if item.is_run:
+                # S18.6, whichever queue has planned the next.
+                following = sequences.get(_next_run_id(item))
+                assert following is None or following > item.place[1]
+            # No clause orders the inputs of a call.
+            elif not item.is_input:
+                assert item.place[1] > last[item.is_from_elsewhere]
+                last[item.is_from_elsewhere] = item.place[1]
 
     def schedule(self, node: Node, every: timedelta, task_id: str) -> datetime:
         """S18.1, S18.2: return the time of the next run; the node has the name of the schedule."""
@@ -784,8 +786,7 @@ class Oracle:
             due = run.due + run.every
             while due <= self.now:
                 due += run.every
-            # No clause gives this id, but it can decide the order.
-            next_id = blake2b(run.id.encode(), digest_size=16).hexdigest()
+            next_id = _next_run_id(run)
             self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
             self.items[next_id].held, run.every = run.held, None
 
@@ -964,3 +965,8 @@ def _has_ring(edges: Mapping[str, tuple[str, ...]]) -> bool:
         for task_id in free:
             del left[task_id]
     return bool(left)
+
+
+def _next_run_id(run: Item) -> str:
+    """No clause gives this id, but it can decide the order."""
+    return blake2b(run.id.encode(), digest_size=16).hexdigest()
