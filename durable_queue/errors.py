@@ -25,9 +25,11 @@ FailureKind: TypeAlias = Literal[
     "interrupted",
     "stopped",
     "parked",
+    "parked_and_held",
 ]
 """Where a `TaskFailure` comes from. "error" is what a handler raised or outside work reported, whatever its class, or a
-timeout. The others are the queue's own, and "payload" includes a result or children that cannot be stored."""
+timeout. The others are the queue's own, and "payload" includes a result or children that cannot be stored.
+"parked_and_held" is that of a parked parent that is also held on request."""
 
 
 class DurableQueueError(Exception):

@@ -13,9 +13,9 @@ from durable_queue._core.claims import MAX_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import DependencyState, read_states, state_of
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.family import Family, family_of
-from durable_queue._core.outputs import is_parked_parent
 from durable_queue._core.repairs import repair_of
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
+from durable_queue._core.transitions import is_parked_parent
 from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
 from durable_queue._sentences import record_fields, render, render_group, render_state
 from durable_queue.clock import EPOCH

@@ -11,7 +11,7 @@ from durable_queue._core.dependencies import (
     evaluate_waiting,
     settle,
 )
-from durable_queue._core.outputs import is_parked_parent, needed_outputs
+from durable_queue._core.outputs import needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import order_key
@@ -93,7 +93,7 @@ async def hold(tx: Transaction, task_id: str | None, group: str | None) -> int:
     count = 0
     for task in tasks:
         # A parked task becomes held on request, so that a program that can run it does not unpark it.
-        if task.hold_reason in (None, "parked") and not (task.status.is_terminal or is_parked_parent(task)):
+        if task.hold_reason in (None, "parked") and not task.status.is_terminal:
             tx.put(transitions.hold(task, tx.now))
             count += 1
             if count % CHECKPOINT_EVERY == 0:
@@ -121,7 +121,8 @@ async def release(tx: Transaction, task_id: str | None, group: str | None) -> in
             task.held
             and not task.status.is_terminal
             and task.hold_reason != "unplanned"
-            and not is_parked_parent(task)
+            # Only a key ends the parking of a parent.
+            and (task.children is None or task.hold_reason == "requested")
         ):
             tx.put(transitions.end_hold(task, tx.now))
             count += 1

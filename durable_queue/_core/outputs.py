@@ -49,18 +49,13 @@ async def complete_parent(tx: Transaction, task: StoredTask) -> list[StoredTask]
         data = templates.filled(task.result_text or "", results)
         text = json_text.optional_text(data.get(templates.RESULT))
     except DecryptionError as error:
-        if task.hold_reason != "parked":
+        if not transitions.is_parked_parent(task):
             tx.put(transitions.park(task, parked_failure(task, str(error), at=tx.now), tx.now))
         return []
     except (PayloadError, TaskNotFoundError) as error:
         failure = failure_of(error.with_traceback(None), at=tx.now, attempt=task.attempts, kind="payload")
         return [tx.finish(transitions.fail(task, failure, tx.now))]
     return [tx.finish(transitions.fill_in(task, text, tx.now))]
-
-
-def is_parked_parent(task: StoredTask) -> bool:
-    """Whether only a key is missing to complete a parent. The next start finds it by its hold, so that stays."""
-    return task.children is not None and task.hold_reason == "parked"
 
 
 async def _results(records: Records, task: StoredTask, ids: Collection[str]) -> dict[str, str | None]:

@@ -10,12 +10,14 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
+import attrs
+
 from durable_queue._compat.records import guess_attempts_reset
 from durable_queue._core.failures import cancelled_failure, expired_failure
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import TaskStateError
 from durable_queue.retry import RetryPolicy
-from durable_queue.tasks import Children, StoredTask, TaskFailure, TaskStatus
+from durable_queue.tasks import Children, StoredTask, TaskFailure, TaskStatus, kind_of
 
 PENDING = TaskStatus.PENDING
 WAITING = TaskStatus.WAITING
@@ -170,26 +172,42 @@ def count_interruption(task: StoredTask) -> StoredTask:
 
 def hold(task: StoredTask, now: datetime) -> StoredTask:
     """Keep a task from starting; it keeps its place and its status (S14.7)."""
-    return changed(_unparked(task), held=True, updated_at=now)
+    return _with_hold(task, now, held=True)
 
 
 def end_hold(task: StoredTask, now: datetime) -> StoredTask:
     """Let a held task start again."""
-    return changed(_unparked(task), held=False, updated_at=now)
+    return _with_hold(task, now, held=False)
+
+
+def _with_hold(task: StoredTask, now: datetime, *, held: bool) -> StoredTask:
+    record = changed(_unparked(task), held=held, updated_at=now)
+    # A parent is never claimed, so nothing would park it again.
+    return park(record, task.last_failure, now) if task.last_failure and is_parked_parent(task) else record
 
 
 def park(task: StoredTask, why: TaskFailure, now: datetime) -> StoredTask:
     """Hold a task that this program cannot run; `last_failure` moves to the end of `failures` meanwhile."""
     kept = task.failures if task.last_failure is None else (*task.failures, task.last_failure)
+    why = attrs.evolve(why, kind="parked_and_held" if task.held else "parked")
     return changed(task, held=True, updated_at=now, last_failure=why, failures=kept)
+
+
+def is_parked_parent(task: StoredTask) -> bool:
+    """Whether only a key is missing to complete a parent, which the next start finds by its hold and its failure."""
+    return task.children is not None and _is_parked(task)
+
+
+def _is_parked(task: StoredTask) -> bool:
+    return task.hold_reason == "parked" or (task.held and kind_of(task.last_failure) == "parked_and_held")
 
 
 def _unparked(task: StoredTask) -> StoredTask:
     """Undo `park`, so that a later hold is not mistaken for parking."""
-    if task.hold_reason != "parked":
+    if not _is_parked(task):
         return task
     last = task.failures[-1] if task.failures else None
-    return changed(task, held=False, last_failure=last, failures=task.failures[:-1])
+    return changed(task, held=task.hold_reason == "requested", last_failure=last, failures=task.failures[:-1])
 
 
 def reopen(

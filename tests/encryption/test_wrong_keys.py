@@ -188,11 +188,31 @@ async def test_a_parent_whose_last_child_ends_without_a_key_completes_at_the_nex
     await keyless.cancel(child.id)
 
     assert "is parked" in str(await keyless.explain(parent))
-    assert (await keyless.release(parent), await keyless.hold(parent)) == (0, 0)
+    assert await keyless.release(parent) == 0
     await run_all(right)
     assert_task(
         await right.get_task(parent), "completed", result=[SECRET, "none"], held=False, last_failure=None
     )
+
+
+@pytest.mark.parametrize("ending", ["completed", "cancelled"])
+@pytest.mark.parametrize(
+    "calls", ["hold park", "park hold", "hold park release", "park hold release", "hold park release hold"]
+)
+async def test_a_hold_and_the_parking_of_a_parent_leave_each_other_alone(make, calls, ending):
+    """S27.5, S14.7: the next start still finds the parent, and a retry would still be held."""
+    right, keyless = make(old), make(None)
+    parent = await right.enqueue(support.tolerant.bind(SECRET))
+    await run_all(right)
+    await right.stop()
+    [child] = await keyless.get_tasks(name="late")
+
+    for call in calls.split():
+        assert await (keyless.cancel(child.id) if call == "park" else getattr(keyless, call)(parent)) == 1
+
+    assert "is parked" in str(await keyless.explain(parent))
+    await (keyless.cancel(parent) if ending == "cancelled" else run_all(right))
+    assert_task(await right.get_task(parent), ending, held=not calls.endswith("release"), failures=())
 
 
 async def test_a_run_from_before_encryption_is_cancelled_without_a_key(make):

@@ -17,7 +17,7 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._core.family import Family
-from durable_queue._core.outputs import is_parked_parent
+from durable_queue._core.transitions import is_parked_parent
 from durable_queue._display import (
     SHORT_ID_LENGTH,
     describe_count,
@@ -235,10 +235,12 @@ def name_of(task: StoredTask) -> str:
 
 def state_of(task: StoredTask) -> str:
     """Return the word for a task's status, or ``held``, ``parked`` or ``postponed``."""
+    if is_parked_parent(task):
+        return "parked"
     # A hold stops neither an attempt nor the children of a parent.
     if (
         task.held
-        and (task.children is None or is_parked_parent(task))
+        and task.children is None
         and not task.status.is_terminal
         and task.status is not TaskStatus.RUNNING
     ):
