@@ -52,7 +52,8 @@ class WakeUps:
         self.release_consumer()
         self._stop_waiting()
         with self._sending:
-            self._name = None
+            # A write under way still commits, and a hint would open the socket again.
+            self._name, self._waiters = None, []
             self._sender.close()
 
     def acquire_consumer(self, wake: Callable[[], None] | None) -> None:

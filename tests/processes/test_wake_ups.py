@@ -24,7 +24,7 @@ from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteEnqueuer, SqliteQu
 from durable_queue_sqlite._wake import channels
 from durable_queue_sqlite._wake.channels import Listener, Receiver, Sender
 from durable_queue_sqlite._wake.hints import Hint
-from durable_queue_sqlite._wake.wake_ups import WAITER_NAMES
+from durable_queue_sqlite._wake.wake_ups import WAITER_NAMES, WakeUps
 from tests.platforms import needs_linux, needs_posix
 from tests.sqlite.support import HOUR, needs_fork, start_python
 from tests.support import Work
@@ -310,6 +310,20 @@ def test_a_forked_child_does_not_keep_a_name(names, name):
                 assert sender.send(name, Hint.COMMITTED)
 
         Receiver(name).close()
+
+
+def test_a_commit_that_ends_after_close_opens_no_socket(monkeypatch):
+    """S19.12: a storage closes its wake-ups before it waits for the writes under way."""
+    sent = []
+    monkeypatch.setattr(Sender, "send", lambda self, name, hint: sent.append(hint) or True)
+    with closing(WakeUps()) as wake_ups:
+        wake_ups.open((0, os.getpid()))
+        wake_ups.acquire_consumer(None)
+    assert sent == [Hint.COMMITTED] * WAITER_NAMES
+
+    wake_ups.committed(has_lock=True)
+
+    assert len(sent) == WAITER_NAMES
 
 
 def test_a_stream_of_hints_is_passed_on_with_pauses(name, monkeypatch):
