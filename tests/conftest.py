@@ -1,6 +1,7 @@
 """What every test may count on, however the suite was started."""
 
 import gc
+import secrets
 import signal
 from pathlib import Path
 
@@ -12,6 +13,7 @@ INTEGRATION_FOLDERS = {
         "cluster",
         "dashboard",
         "desktop",
+        "postgres",
         "pydantic_models",
         "sqlalchemy_sessions",
         "telemetry",
@@ -95,3 +97,20 @@ def long_query_timeout(request, monkeypatch):
     """Give a consumer more than the second of S19.7 for an answer, which a loaded machine may take."""
     if not request.node.get_closest_marker("real_query_timeout"):
         monkeypatch.setattr("durable_queue._engine.calls.dispatch.QUERY_SECONDS", 4.0)
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    """A PostgreSQL server for this process; a test that uses it has the marker `integration`."""
+    from tests.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
+
+    with Server() as server:
+        yield server
+
+
+@pytest.fixture
+def schema(postgres):
+    """The name of a schema on that server which does not exist yet."""
+    name = f"queue_{secrets.token_hex(4)}"
+    yield name
+    postgres.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE")

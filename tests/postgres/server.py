@@ -1,0 +1,149 @@
+"""A throw-away PostgreSQL server on loopback, for tests, torture and benchmarks.
+
+Its database sorts like German and lives in a time zone with an odd offset, so that nothing can rely on the defaults.
+``POSTGRES_BIN`` names the folder of the programs; otherwise Debian's newest are taken, or those on the PATH.
+"""
+
+import os
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+import psycopg
+
+USER = "tester"
+
+SETTINGS = {"timezone": "Pacific/Chatham", "datestyle": "German", "unix_socket_directories": ""}
+WITHOUT_SYNC = {"fsync": "off"}
+"""Commits still survive the end of the server; only a loss of power would take them back."""
+
+
+def find_programs():
+    """Return the folder of `initdb` and `postgres`."""
+    if given := os.environ.get("POSTGRES_BIN"):
+        return Path(given)
+    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: float(path.parts[-3]))
+    if found := debian[-1] if debian else shutil.which("initdb"):
+        return Path(found).resolve().parent
+    raise FileNotFoundError("these tests need PostgreSQL: run make system-packages, or set POSTGRES_BIN")
+
+
+class Server:
+    """``with Server() as server`` makes and starts it, and deletes it at the end.
+
+    Args:
+        settings: those of postgresql.conf.
+        folder: where its files go; the folder for temporary files by default.
+    """
+
+    def __init__(self, settings=WITHOUT_SYNC, folder=None):
+        self.programs = find_programs()
+        self.password = secrets.token_hex(8)
+        self.folder = Path(tempfile.mkdtemp(prefix="durable-queue-postgres-", dir=folder))
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port = free.getsockname()[1]
+        self.settings = {**SETTINGS, "listen_addresses": "127.0.0.1", "port": self.port, **settings}
+        self._process = None
+        # PostgreSQL refuses to run as root.
+        self.as_owner = {"cwd": self.folder}
+        if os.name == "posix" and os.geteuid() == 0:
+            shutil.chown(self.folder, "nobody")
+            self.as_owner |= {"user": "nobody", "group": 65534, "extra_groups": []}
+
+    def __enter__(self):
+        try:
+            self.create()
+            self.start()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_):
+        self.stop()
+        shutil.rmtree(self.folder)
+
+    @property
+    def dsn(self):
+        """The address of the superuser, with the password."""
+        return self.dsn_of()
+
+    def dsn_of(self, user=USER, password=None, *, port=None, database="postgres"):
+        """Return the address for another role, port or database."""
+        return f"postgresql://{user}:{password or self.password}@127.0.0.1:{port or self.port}/{database}"
+
+    def execute(self, statement, parameters=None):
+        """Run a statement as the superuser, and return its rows."""
+        with psycopg.connect(self.dsn, autocommit=True) as connection:
+            cursor = connection.execute(statement, parameters)
+            return cursor.fetchall() if cursor.description else []
+
+    def create(self):
+        """Make the files."""
+        (self.folder / "password").write_text(self.password)
+        (self.folder / "password").chmod(0o644)
+        options = [
+            "--locale=C",
+            "--locale-provider=icu",
+            "--icu-locale=de-DE",
+            "--encoding=UTF8",
+            "--no-sync",
+        ]
+        access = [f"--username={USER}", "--pwfile=password", "--auth=scram-sha-256"]
+        self.run("initdb", *options, *access, "data")
+
+    def run(self, program, *arguments):
+        """Run one of PostgreSQL's programs in the folder of the server."""
+        done = subprocess.run(
+            [self.programs / program, *arguments],
+            capture_output=True,
+            text=True,
+            check=False,
+            **self.as_owner,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    def start(self):
+        """Start it, and wait until it answers."""
+        options = [f"--{name}={value}" for name, value in self.settings.items()]
+        with (self.folder / "log").open("ab") as log:
+            self._process = subprocess.Popen(
+                [self.programs / "postgres", "-D", "data", *options], stdout=log, stderr=log, **self.as_owner
+            )
+        deadline = time.monotonic() + 60
+        while self._process.poll() is None and time.monotonic() < deadline:
+            with suppress(psycopg.OperationalError):
+                self.execute("SELECT")
+                return
+            time.sleep(0.02)
+        raise RuntimeError(f"PostgreSQL has not started:\n{(self.folder / 'log').read_text()[-2000:]}")
+
+    def stop(self):
+        """Shut it down as an administrator does: sessions are ended with an error."""
+        if self._process is not None:
+            self._process.send_signal(signal.SIGINT)
+            self._process.wait()
+            self._process = None
+
+    def kill(self):
+        """Kill all its processes at once, so that the next start has to recover."""
+        self._process.send_signal(signal.SIGSTOP)
+        children = psutil.Process(self._process.pid).children()
+        for child in children:
+            with suppress(psutil.NoSuchProcess):
+                child.kill()
+        self._process.kill()
+        self._process.wait()
+        self._process = None
+        # They keep the shared memory until they have ended, and nothing may reap them.
+        for child in children:
+            with suppress(psutil.NoSuchProcess):
+                while child.status() != psutil.STATUS_ZOMBIE:
+                    time.sleep(0.005)
