@@ -188,7 +188,7 @@ class Downloads:
         self.notice = str(await self.queue.explain(task_id))
 
     async def finish(self, grace: timedelta = GRACE) -> None:
-        """Close the queue after the running downloads; a second call interrupts them."""
+        """Close the queue after the running downloads; a second call requeues them."""
         grace = NO_GRACE if self.is_finishing else grace
         self.is_finishing, self.notice = True, FINISHING
         await self.queue.stop(grace=grace)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from collections import Counter
 from pathlib import Path
 
@@ -39,6 +40,22 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
                 left.append(target)
 
     assert sorted(name_of(page) for page in set(PAGES) - reached) == []
+
+
+def test_the_readme_lists_the_pages_in_the_order_of_the_navigation() -> None:
+    """The overview of the API stands for its generated pages."""
+    navigation = re.findall(r'"([^"]+\.md)"', (ROOT / "zensical.toml").read_text("utf-8"))
+    _, _, contents = (ROOT / "README.md").read_text("utf-8").partition("\n## Documentation\n")
+
+    assert re.findall(r"\(([^()]+\.md)\)", contents) == [
+        name for name in navigation if name != "README.md" and not name.startswith("docs/reference/api/")
+    ]
+
+
+def test_the_changelog_has_a_section_for_the_version() -> None:
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+
+    assert f"## {version}" in (ROOT / "CHANGELOG.md").read_text("utf-8").splitlines()
 
 
 @pytest.mark.parametrize("name", ["semantics.md", "storage-contract.md"])
