@@ -228,6 +228,12 @@ class StorageClosedError(StorageError):
     """The storage was closed, or never opened, by the program itself; nothing is wrong with it."""
 
 
+class RecordLockedError(StorageError):
+    """An open transaction holds a task or a key that a write needs, so nothing was stored; other writes can go on."""
+
+    kind: StorageErrorKind = "locked"
+
+
 class CorruptRecordError(StorageError):
     """One stored record cannot be read; the others can.
 

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import platform
+import sys
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import Enum
+from pathlib import Path
 from typing import Any
 
 import attrs
 
+from durable_queue.clock import SystemQueueClock
 from durable_queue.explanations import Explanation as Explanation
 from durable_queue.explanations import ExplanationReason as ExplanationReason
 from durable_queue.explanations import GroupExplanation as GroupExplanation
@@ -81,6 +86,33 @@ class Consumer:
     is_stopped: bool = False
     outage: Outage | None = None
     is_confirmed: bool = True
+
+    @classmethod
+    def of_this_process(cls, *, is_borrowed: bool = False) -> Consumer:
+        """Return what a storage records when it takes the lock."""
+        return cls(
+            pid=os.getpid(),
+            host=platform.node(),
+            since=SystemQueueClock().now(),
+            program=Path(sys.argv[0].removesuffix("__main__.py") if sys.argv else sys.executable).name,
+            is_borrowed=is_borrowed,
+        )
+
+    @classmethod
+    def from_json(cls, data: Mapping[str, Any]) -> Consumer:
+        """Return the holder that `to_json` has encoded; an unknown process if that is malformed."""
+        try:
+            return cls(
+                pid=data["pid"],
+                host=data["host"],
+                since=datetime.fromisoformat(data["since"]),
+                program=data["program"],
+                is_borrowed=data["borrowed"],
+                is_stopped=data.get("stopped", False),
+                outage=Outage.from_json(data["outage"]) if "outage" in data else None,
+            )
+        except (ValueError, LookupError, TypeError):
+            return cls()
 
     def __str__(self) -> str:
         if not self.is_confirmed:

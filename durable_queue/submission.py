@@ -1,13 +1,13 @@
 """Support for adapters that enqueue inside a transaction of the application.
 
 The adapter passes the call to a `Submitter`, which validates it and returns a `Submission`. Inside the transaction it
-calls `Submission.decide` or `decide_async`, and inserts the records. The rules are those of `DurableQueue.enqueue`.
-For an example see `durable_queue_sqlite.SqliteEnqueuer`.
+calls `Submission.store`; or, if it has locked the whole store, `Submission.decide`, and inserts the records. The rules
+are those of `DurableQueue.enqueue`. `durable_queue.transactional.Enqueuer` has the methods that applications call.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast
 
@@ -18,12 +18,15 @@ from durable_queue._engine.calls.enqueue import FIRST, chained_nodes, ids_of, li
 from durable_queue._engine.calls.register import RegisterOptions as RegisterOptions
 from durable_queue._engine.calls.register import declared_options
 from durable_queue._engine.drafting import Drafter, Drafting, Node
+from durable_queue._engine.loop.writer import MAX_REPEATED_CONFLICTS
 from durable_queue._engine.registry import Registry
 from durable_queue._options import EnqueueOptions as EnqueueOptions
 from durable_queue._options import SharedOptions as SharedOptions
 from durable_queue._ordering import is_expired
 from durable_queue._util.checks import check_kind
+from durable_queue._util.loops import run_sync
 from durable_queue.calls import Call
+from durable_queue.changes import Preconditions, WriteConflictError
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.functions import TaskFunction
@@ -31,7 +34,7 @@ from durable_queue.graph import TaskGraph, graph_nodes
 from durable_queue.queue import DurableQueue
 from durable_queue.serialization import Task
 from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, QueueStorage
-from durable_queue.tasks import StoredTask
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 if TYPE_CHECKING:
     from durable_queue._encryption.cipher import Cipher
@@ -116,7 +119,7 @@ class Submission(Generic[T]):
 
     def decide(self, lookups: Lookups) -> tuple[list[StoredTask], T]:
         """Do what `decide_async` does, for lookups that never wait; it needs no event loop."""
-        return _run_sync(self.decide_async(lookups))
+        return run_sync(self.decide_async(lookups))
 
     async def decide_async(self, lookups: Lookups) -> tuple[list[StoredTask], T]:
         """Return the records to insert. Call it inside the transaction, with the write lock held.
@@ -130,11 +133,45 @@ class Submission(Generic[T]):
         Raises:
             Exception: as `DurableQueue.enqueue` and the others raise; nothing is to be inserted then.
         """
+        tasks, _, answer = await self._decide(lookups, ())
+        return tasks, answer
+
+    async def store(
+        self, lookups: Lookups, insert: Callable[[list[StoredTask], Preconditions], Awaitable[object]]
+    ) -> T:
+        """Decide and insert until no other transaction has come between, and return the result of the call.
+
+        Args:
+            lookups: reads what the transaction sees; it need not pass over expired records.
+            insert: inserts records, of which there may be none, and sees to it that the preconditions hold until the
+                commit. If they do not hold now, it inserts nothing and raises `WriteConflictError`.
+
+        Raises:
+            Exception: as `DurableQueue.enqueue` and the others raise; nothing is inserted then.
+        """
+        conflicting: set[str] = set()
+        repeats = 0
+        while True:
+            tasks, preconditions, answer = await self._decide(lookups, conflicting)
+            try:
+                if tasks or preconditions:
+                    await insert(tasks, preconditions or Preconditions())
+            except WriteConflictError as conflict:
+                repeats += conflicting.issuperset(conflict.task_ids)
+                conflicting.update(conflict.task_ids)
+                if repeats > MAX_REPEATED_CONFLICTS:
+                    raise
+            else:
+                return answer
+
+    async def _decide(
+        self, lookups: Lookups, conflicting: Collection[str]
+    ) -> tuple[list[StoredTask], Preconditions | None, T]:
         if not self._drafts:
-            return [], self._answer({})
+            return [], None, self._answer({})
         # `admit` reads nothing else of a storage while it passes expired holders over.
         reader = cast(TransactionReader, with_defaults(lookups, TransactionReader))
-        tx = Transaction(cast(QueueStorage, reader), self._now)
+        tx = Transaction(cast(QueueStorage, reader), self._now, conflicting)
         ids = await admit(
             tx,
             self._drafts,
@@ -143,10 +180,15 @@ class Submission(Generic[T]):
             # Only the consumer may cancel an expired holder of a key.
             overdue=Overdue.PASS_OVER,
         )
+        for draft in self._drafts:
+            holder = ids.get(draft.name) if draft.record.deduplication_key else None
+            if holder and not draft.deduplicate_running and holder not in tx.new:
+                # The caller counts on a run that sees what its transaction has changed (S2.10).
+                tx.reads.expect_status(holder, ACTIVE_STATUSES - {TaskStatus.RUNNING})
         tasks = [task for task in tx.records.values() if task is not None]
         if self._cipher is not None:
             tasks = await _encrypted(tasks, self._cipher, reader)
-        return tasks, self._answer(ids_of(self._nodes, ids))
+        return tasks, tx.preconditions(), self._answer(ids_of(self._nodes, ids))
 
 
 async def _encrypted(tasks: list[StoredTask], cipher: Cipher, reader: TransactionReader) -> list[StoredTask]:
@@ -226,13 +268,3 @@ class Submitter:
         if self._queue is not None and self._queue.is_closed:
             raise QueueClosedError("the queue is closed; make a new DurableQueue over the same storage")
         return Submission(self._drafter, nodes, answer, self._cipher)
-
-
-def _run_sync(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that suspends only at checkpoints, without an event loop."""
-    while True:
-        try:
-            coroutine.send(None)
-        except StopIteration as stop:
-            value: T = stop.value
-            return value

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from enum import Enum
@@ -23,6 +24,9 @@ from durable_queue.schedules import ScheduleRule
 
 _MICROSECOND = timedelta(microseconds=1)
 _NO_RETRY = RetryPolicy.none()
+_ABSENT: tuple[object, ...] = (None, 0, [])
+"""Values that a missing key stands for; False is among them."""
+_encode_fields = json.JSONEncoder(separators=(",", ":")).encode
 _FAILURE_KINDS: dict[str | None, FailureKind] = {kind: kind for kind in get_args(FailureKind)}
 
 
@@ -424,10 +428,39 @@ class StoredTask:
 
     def to_json(self) -> dict[str, Any]:
         """Return the canonical JSON object: every field, camelCase keys, ISO-8601 UTC with microseconds."""
+        data = self._fields_to_json()
+        data["payload"], data["result"] = self.payload, _maybe(json_text.decode, self.result_text)
+        return data if self.metadata_text is None else {**data, "metadata": self.metadata}
+
+    def to_texts(self) -> tuple[str, JsonText, JsonText | None, JsonText | None]:
+        """Return the record as four texts: its other fields as JSON, its payload, its result and its metadata.
+
+        Unlike `to_json` this decodes nothing, so the last three come back from `from_texts` as they are (C2.5).
+        """
+        fields = {key: value for key, value in self._fields_to_json().items() if value not in _ABSENT}
+        if not self.payload_version:
+            fields["payloadVersion"] = 0
+        return _encode_fields(fields), self.payload_text, self.result_text, self.metadata_text
+
+    @classmethod
+    def from_texts(cls, fields: str, payload: str, result: str | None, metadata: str | None) -> StoredTask:
+        """Read what `to_texts` has returned.
+
+        Raises:
+            CorruptRecordError: `fields` is malformed; the message names the key. The other texts are not looked at.
+        """
+        try:
+            data = json.loads(fields)
+        except (ValueError, RecursionError):
+            raise CorruptRecordError("is not JSON") from None
+        texts = {"payload": payload, "result": result, "metadata": metadata}
+        return _read(cls, data, {name: _maybe(JsonText, text) for name, text in texts.items()})
+
+    def _fields_to_json(self) -> dict[str, Any]:
         return {
             "id": self.id,
             "type": self.type,
-            "payload": self.payload,
+            "payload": None,
             "status": self.status.value,
             "attempts": self.attempts,
             "retryPolicy": policy_to_json(self.retry_policy),
@@ -446,7 +479,7 @@ class StoredTask:
             "handOffReference": self.hand_off_reference,
             "handOffDeadline": _maybe(format_instant, self.hand_off_deadline),
             "expiresAt": _maybe(format_instant, self.expires_at),
-            "result": _maybe(json_text.decode, self.result_text),
+            "result": None,
             "interruptions": self.interruptions,
             "payloadVersion": self.payload_version,
             "failures": [failure.to_json() for failure in self.failures],
@@ -463,7 +496,6 @@ class StoredTask:
             **({"tolerated": sorted(self.tolerated)} if self.tolerated else {}),
             **({} if self.children is None else {"children": self.children.to_json()}),
             **({"cancelledWithParent": True} if self.cancelled_with_parent else {}),
-            **({} if self.metadata_text is None else {"metadata": self.metadata}),
         }
 
     @classmethod
@@ -473,14 +505,7 @@ class StoredTask:
         Raises:
             CorruptRecordError: a value is malformed; the message names its key.
         """
-        record = as_object(data)
-        task_id = record.get("id")
-        try:
-            return _read(cls, Reader(record))
-        except CorruptRecordError as error:
-            if error.task_id is not None or not isinstance(task_id, str):
-                raise
-            raise CorruptRecordError(error.reason, task_id=task_id, field=error.field) from None
+        return _read(cls, data, None)
 
 
 def _stored_metadata(data: object) -> JsonText | None:
@@ -492,12 +517,22 @@ def _stored_metadata(data: object) -> JsonText | None:
         raise CorruptRecordError(error.reason) from None
 
 
-def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
+def _read(cls: type[StoredTask], data: object, texts: dict[str, JsonText | None] | None) -> StoredTask:
+    record = as_object(data)
+    task_id, reader = record.get("id"), Reader(record)
+    try:
+        return _build(cls, reader, texts)
+    except CorruptRecordError as error:
+        if error.task_id is not None or not isinstance(task_id, str):
+            raise
+        raise CorruptRecordError(error.reason, task_id=task_id, field=error.field) from None
+
+
+def _build(cls: type[StoredTask], reader: Reader, texts: dict[str, JsonText | None] | None) -> StoredTask:
     created_at = reader.instant("createdAt")
     fields: dict[str, Any] = {
         "id": reader.text("id"),
         "type": reader.text("type"),
-        "payload": reader.json("payload", dict),
         "status": reader.choice("status", TaskStatus),
         "attempts": reader.integer("attempts", default=0),
         "retry_policy": reader.converted("retryPolicy", policy_from_json, default=_NO_RETRY),
@@ -518,7 +553,6 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
         "hand_off_reference": reader.text("handOffReference", default=None),
         "hand_off_deadline": reader.instant("handOffDeadline", default=None),
         "expires_at": reader.instant("expiresAt", default=None),
-        "result": reader.json("result", object, default=None),
         "interruptions": reader.integer("interruptions", default=0),
         "payload_version": reader.integer("payloadVersion", default=1),
         "failures": reader.converted("failures", _failures, default=()),
@@ -534,6 +568,10 @@ def _read(cls: type[StoredTask], reader: Reader) -> StoredTask:
         "tolerated": frozenset(reader.converted("tolerated", text_list, default=())),
         "children": reader.converted("children", Children.from_json, default=None),
         "cancelled_with_parent": reader.boolean("cancelledWithParent", default=False),
+    }
+    fields |= texts or {
+        "payload": reader.json("payload", dict),
+        "result": reader.json("result", object, default=None),
         "metadata": reader.converted("metadata", _stored_metadata, default=None),
     }
     try:

@@ -9,12 +9,12 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Generic, TypeAlias, TypeVar
+from typing import Any, Generic, TypeAlias, TypeVar
 
 import aiosqlite
 
 from durable_queue.errors import StorageError
-from durable_queue_sqlite import _sqlalchemy
+from durable_queue.transactional import AsyncAlchemy, SyncAlchemy, is_sqlalchemy, run_with_sqlalchemy
 from durable_queue_sqlite._connection import run_in_thread
 from durable_queue_sqlite._errors import error_for, kind_of
 from durable_queue_sqlite._file.consumer_lock import ConsumerLock
@@ -23,8 +23,8 @@ from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.schema import find_tables
 
-SyncConnection: TypeAlias = sqlite3.Connection | _sqlalchemy.SyncAlchemy
-AsyncConnection: TypeAlias = aiosqlite.Connection | _sqlalchemy.AsyncAlchemy
+SyncConnection: TypeAlias = sqlite3.Connection | SyncAlchemy
+AsyncConnection: TypeAlias = aiosqlite.Connection | AsyncAlchemy
 ConnectionT_co = TypeVar("ConnectionT_co", bound=SyncConnection | AsyncConnection, covariant=True)
 _Result = TypeVar("_Result")
 
@@ -42,8 +42,7 @@ class CallerTransaction(Generic[ConnectionT_co]):
 
     def __init__(self, connection: ConnectionT_co, path: str | None = None) -> None:
         if not (
-            isinstance(connection, sqlite3.Connection | aiosqlite.Connection)
-            or _sqlalchemy.is_supported(connection)
+            isinstance(connection, sqlite3.Connection | aiosqlite.Connection) or is_sqlalchemy(connection)
         ):
             raise TypeError(
                 "connection must be a sqlite3.Connection, an aiosqlite.Connection, or a session or connection of "
@@ -70,7 +69,22 @@ class CallerTransaction(Generic[ConnectionT_co]):
             return self._run_here(connection, name, work)
         if isinstance(connection, aiosqlite.Connection):
             return self._run_in_thread(connection, name, work)
-        return _sqlalchemy.run_in_transaction(connection, lambda inner: self._run_here(inner, name, work))
+        return run_with_sqlalchemy(connection, "sqlite", lambda inner: self._run_below(inner, name, work))
+
+    def _run_below(self, connection: Any, name: str, work: Callable[[Session], _Result]) -> _Result:
+        # SQLAlchemy commits only a transaction that it knows of. A statement makes it begin one, with the application's
+        # listeners, or refuse one that has failed or ended. This one takes no lock.
+        connection.exec_driver_sql("SELECT 1").close()
+        pooled = connection.connection
+        driver = pooled.driver_connection
+        if isinstance(driver, sqlite3.Connection):
+            return self._run_here(driver, name, work)
+        if isinstance(driver, aiosqlite.Connection):
+            result: _Result = pooled.dbapi_connection.run_async(
+                lambda _: self._run_in_thread(driver, name, work)
+            )
+            return result
+        raise StorageError(f"the engine's driver is {type(driver).__module__}; use sqlite3 or aiosqlite")
 
     async def _run_in_thread(
         self, connection: aiosqlite.Connection, name: str, work: Callable[[Session], _Result]

@@ -2,27 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection, Iterable
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
+from collections.abc import Awaitable, Collection
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from durable_queue import BlockingQueue, DurableQueue, StoredTask, TaskGraph
-from durable_queue.calls import Call, TaskId
-from durable_queue.functions import TaskFunction
-from durable_queue.serialization import Task
+from durable_queue import BlockingQueue, DurableQueue, StoredTask
 from durable_queue.storage import Capability, KeysInUse
 from durable_queue.submission import (
-    EnqueueOptions,
-    RegisterOptions,
-    SharedOptions,
     Submission,
-    Submitter,
     TransactionReader,
 )
+from durable_queue.transactional import Enqueuer
 from durable_queue_sqlite._caller_transaction import (
-    AsyncConnection,
     CallerTransaction,
     ConnectionT_co,
-    SyncConnection,
 )
 from durable_queue_sqlite._file.opening import identity
 from durable_queue_sqlite._operations import encrypting, reading, step_rows, writing
@@ -37,7 +29,7 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 
 
-class SqliteEnqueuer(Generic[ConnectionT_co]):
+class SqliteEnqueuer(Enqueuer[ConnectionT_co]):
     """Enqueues within the application's own transaction, in the file of the queue.
 
         with db:
@@ -66,109 +58,15 @@ class SqliteEnqueuer(Generic[ConnectionT_co]):
         *,
         encryption: Keys | None = None,
     ) -> None:
-        self._submitter = Submitter(
-            queue.asynchronous if isinstance(queue, BlockingQueue) else queue, encryption=encryption
-        )
-        storage = self._submitter.storage
+        super().__init__(queue, encryption)
+        storage = self.storage
         self._transaction = CallerTransaction(
             connection, storage.path if isinstance(storage, SqliteQueueStorage) else None
         )
 
-    def register(
-        self, task_class: type[Task] | TaskFunction[..., Any, Any], **options: Unpack[RegisterOptions]
-    ) -> None:
-        """Register a task class or a task function, when no queue was given.
+    def submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
+        """Store a validated call, with the write lock held."""
 
-        Args:
-            task_class: the class, or the function with the options of its `task`.
-            options: those of `DurableQueue.register` that matter to an enqueue: ``type``, and the ``retry_policy`` that
-                the queue has for the type.
-
-        Raises:
-            DuplicateTaskTypeError: the class or the type name is registered already.
-            QueueStateError: a queue was given: register there.
-        """
-        self._submitter.register(task_class, **options)
-
-    @overload
-    def enqueue(
-        self: SqliteEnqueuer[SyncConnection], task: Call[_T], **options: Unpack[EnqueueOptions]
-    ) -> TaskId[_T]: ...
-    @overload
-    def enqueue(
-        self: SqliteEnqueuer[AsyncConnection], task: Call[_T], **options: Unpack[EnqueueOptions]
-    ) -> Awaitable[TaskId[_T]]: ...
-    @overload
-    def enqueue(
-        self: SqliteEnqueuer[SyncConnection], task: Task, **options: Unpack[EnqueueOptions]
-    ) -> str: ...
-    @overload
-    def enqueue(
-        self: SqliteEnqueuer[AsyncConnection], task: Task, **options: Unpack[EnqueueOptions]
-    ) -> Awaitable[str]: ...
-    def enqueue(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> Any:
-        """Store a task in the transaction that is open; see `DurableQueue.enqueue`.
-
-        Raises:
-            Exception: as `DurableQueue.enqueue` does; the transaction is as it was before then.
-            StorageError: no transaction is open, the connection is not to the queue's file, or the database has
-                refused.
-        """
-        return self._store(self._submitter.enqueue(task, options))
-
-    @overload
-    def enqueue_all(
-        self: SqliteEnqueuer[SyncConnection],
-        tasks: Iterable[Task | Call[Any]],
-        **options: Unpack[SharedOptions],
-    ) -> list[str]: ...
-    @overload
-    def enqueue_all(
-        self: SqliteEnqueuer[AsyncConnection],
-        tasks: Iterable[Task | Call[Any]],
-        **options: Unpack[SharedOptions],
-    ) -> Awaitable[list[str]]: ...
-    def enqueue_all(self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]) -> Any:
-        """Store several independent tasks; see `enqueue` and `DurableQueue.enqueue_all`."""
-        return self._store(self._submitter.enqueue_all(tasks, options))
-
-    @overload
-    def enqueue_chain(
-        self: SqliteEnqueuer[SyncConnection],
-        tasks: Iterable[Task | Call[Any]],
-        **options: Unpack[SharedOptions],
-    ) -> list[str]: ...
-    @overload
-    def enqueue_chain(
-        self: SqliteEnqueuer[AsyncConnection],
-        tasks: Iterable[Task | Call[Any]],
-        **options: Unpack[SharedOptions],
-    ) -> Awaitable[list[str]]: ...
-    def enqueue_chain(self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]) -> Any:
-        """Store several tasks, each after the one before; see `enqueue` and `DurableQueue.enqueue_chain`."""
-        return self._store(self._submitter.enqueue_chain(tasks, options))
-
-    @overload
-    def enqueue_graph(
-        self: SqliteEnqueuer[SyncConnection],
-        graph: TaskGraph,
-        *,
-        key: str | None = None,
-        group: str | None = None,
-    ) -> dict[str, str]: ...
-    @overload
-    def enqueue_graph(
-        self: SqliteEnqueuer[AsyncConnection],
-        graph: TaskGraph,
-        *,
-        key: str | None = None,
-        group: str | None = None,
-    ) -> Awaitable[dict[str, str]]: ...
-    def enqueue_graph(self, graph: TaskGraph, *, key: str | None = None, group: str | None = None) -> Any:
-        """Store a graph of tasks; see `enqueue` and `DurableQueue.enqueue_graph`."""
-        return self._store(self._submitter.enqueue_graph(graph, key=key, group=group))
-
-    def _store(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
         def store(session: Session) -> _T:
             tasks, answer = submission.decide(_Lookups(session, submission))
             if tasks:

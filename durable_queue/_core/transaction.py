@@ -17,7 +17,7 @@ from durable_queue._core.sequences import Sequences
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, is_expired, order_key
 from durable_queue.capabilities import Answer, Capability, ForgetSteps
-from durable_queue.changes import Change, Delete, KnownDependents, Save, TaskChange, Update
+from durable_queue.changes import Change, Delete, KnownDependents, Preconditions, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
 from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
 from durable_queue.mailbox import Request
@@ -215,11 +215,15 @@ class Transaction:
         if updates:
             changes += map(Update, updates.values() if self.is_atomic else _safe_order(updates))
         changes += deletes
-        if changes and self._reads and (needed := self._reads.preconditions(self.records, self._by_key)):
+        if changes and self._reads and (needed := self.preconditions()):
             changes[0] = attrs.evolve(changes[0], preconditions=needed)
         if self.requests or self.forgotten:
             return [*changes, *map(Answer, self.requests.values()), *map(ForgetSteps, self.forgotten)]
         return changes
+
+    def preconditions(self) -> Preconditions | None:
+        """Return what the write relies on, or None."""
+        return self.reads.preconditions(self.records, self._by_key)
 
     def events(self) -> list[QueueEvent]:
         """Return the events to publish after the write, in causal order."""

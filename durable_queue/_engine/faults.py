@@ -14,7 +14,13 @@ from durable_queue._core.failures import trace_of
 from durable_queue._engine.hooks import Hooks
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
 from durable_queue.clock import QueueClock, within
-from durable_queue.errors import CorruptRecordError, DecryptionError, StorageClosedError, StorageError
+from durable_queue.errors import (
+    CorruptRecordError,
+    DecryptionError,
+    RecordLockedError,
+    StorageClosedError,
+    StorageError,
+)
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
@@ -200,8 +206,12 @@ class Faults:
 
 
 def is_locked(error: BaseException) -> bool:
-    """Whether a storage has failed because another program holds a lock."""
-    return isinstance(error, StorageError) and error.kind == "locked"
+    """Whether a storage has failed because another program holds a lock that every write would meet."""
+    return (
+        isinstance(error, StorageError)
+        and error.kind == "locked"
+        and not isinstance(error, RecordLockedError)
+    )
 
 
 def _clear_tracebacks(error: BaseException) -> None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
 
 from durable_queue.clock import running_loop as running_loop
+
+_T = TypeVar("_T")
 
 
 def is_in(loop: asyncio.AbstractEventLoop) -> bool:
@@ -21,3 +24,13 @@ def call_in(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *a
         return
     with contextlib.suppress(RuntimeError):
         loop.call_soon_threadsafe(callback, *arguments)
+
+
+def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
+    """Return the result of a coroutine that waits for nothing, without an event loop."""
+    while True:
+        try:
+            coroutine.send(None)
+        except StopIteration as stop:
+            value: _T = stop.value
+            return value

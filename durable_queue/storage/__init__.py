@@ -9,6 +9,7 @@ never leaves half of it done. The queue treats any exception as a fault of the s
 The numbered clauses are in ``docs/reference/storage-contract.md``; `contract_tests.QueueStorageContract` checks them.
 """
 
+from durable_queue._ordering import can_be_claimed, can_expire, ready_since
 from durable_queue._util.exports import set_module
 from durable_queue.capabilities import Answer, Capability, ExternalChanges, ForgetSteps, StorageListener
 from durable_queue.changes import (
@@ -22,6 +23,7 @@ from durable_queue.changes import (
     WriteConflictError,
 )
 from durable_queue.health import Survey
+from durable_queue.storage._folding import fold_changes
 from durable_queue.storage._forwarding import ForwardingStorage
 from durable_queue.storage._inline import run_inline
 from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
@@ -55,8 +57,12 @@ __all__ = [
     "TaskFilter",
     "Update",
     "WriteConflictError",
+    "can_be_claimed",
+    "can_expire",
     "check_limit",
+    "fold_changes",
     "pages",
+    "ready_since",
     "run_inline",
 ]
 

@@ -32,7 +32,7 @@ class KeysInUse:
     def check_new(self, task: StoredTask) -> None:
         """Raise EncryptionError unless a record may be inserted."""
         # A program without a key copies the payload of a schedule, as it is stored, when it cancels a run.
-        if task.schedule is None:
+        if self.current and task.schedule is None:
             self.check(task.payload_text)
 
     def refusal(self, key_ids: list[str]) -> EncryptionError:

@@ -10,7 +10,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from threading import Lock, Thread
 from typing import TYPE_CHECKING, Any, Final
@@ -142,19 +141,7 @@ class ConsumerLock:
         return note
 
     def _read_note(self) -> Consumer:
-        note = self._load_note()
-        try:
-            return Consumer(
-                pid=note["pid"],
-                host=note["host"],
-                since=datetime.fromisoformat(note["since"]),
-                program=note["program"],
-                is_borrowed=note["borrowed"],
-                is_stopped=note.get("stopped", False),
-                outage=Outage.from_json(note["outage"]) if "outage" in note else None,
-            )
-        except (ValueError, LookupError, TypeError):
-            return Consumer()
+        return Consumer.from_json(self._load_note())
 
     def _is_locked(self) -> bool:
         try:
@@ -180,14 +167,8 @@ class ConsumerLock:
             self._write_note()
 
     def _write_note(self) -> None:
-        self._note = attrs.evolve(
-            self._note,
-            pid=os.getpid(),
-            host=platform.node(),
-            since=self._note.since or datetime.now(UTC),
-            program=Path(sys.argv[0].removesuffix("__main__.py") if sys.argv else sys.executable).name,
-            is_borrowed=self._is_borrowed,
-        )
+        if self._note.since is None:
+            self._note = Consumer.of_this_process(is_borrowed=self._is_borrowed)
         # The lock holds without it, for example on a full disk.
         with suppress(OSError), Path(self._lock_path).open("r+b") as file:
             # Padded instead of truncated, so that a reader never finds the end of a longer note after it.

@@ -8,7 +8,8 @@ from itertools import chain
 from typing import Final
 
 from durable_queue.changes import Change, Delete, ForgetSteps, Save, TaskChange, Update
-from durable_queue.errors import CorruptRecordError, StorageError, TaskAlreadyExistsError, TaskNotFoundError
+from durable_queue.errors import CorruptRecordError, StorageError
+from durable_queue.storage import fold_changes
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 from durable_queue_sqlite._operations import preconditions
 from durable_queue_sqlite._operations.reading import as_json, get
@@ -102,7 +103,12 @@ class _Writer:
         updated: list[tuple[Known, StoredTask]] = []
         opened: list[str] = []
         closed: list[str] = []
-        final = self._fold(changes, known, equal_is_saved)
+        final = fold_changes(
+            changes,
+            is_stored=lambda task_id: known[task_id].row,
+            equals_stored=lambda task: equal_is_saved and self._equals_stored(task),
+            keys=self._session.keys_in_use,
+        )
         if self._session.has_steps:
             self._delete_steps(final)
         if self._session.links:
@@ -159,32 +165,9 @@ class _Writer:
             return bool(self._session.fetch(sql.IS_KNOWN, ids * 2))
         return bool(self._session.fetch(sql.IS_ANY_KNOWN, (as_json(ids),)))
 
-    def _fold(
-        self, changes: Sequence[TaskChange], known: Mapping[str, Known], equal_is_saved: bool
-    ) -> dict[str, StoredTask | None]:
-        """Return the final record of each id, None for a deleted one; raise for the first invalid change."""
-        final: dict[str, StoredTask | None] = {}
-        for change in changes:
-            if isinstance(change, Delete):
-                final[change.task_id] = None
-                continue
-            task = change.task
-            is_stored = final.get(task.id, known[task.id].row)
-            if isinstance(change, Save):
-                if is_stored:
-                    if equal_is_saved and self._is_equal(task, final):
-                        continue
-                    raise TaskAlreadyExistsError(task.id)
-                if self._session.keys_in_use.current:
-                    self._session.keys_in_use.check_new(task)
-            elif not is_stored:
-                raise TaskNotFoundError(task.id)
-            final[task.id] = task
-        return final
-
-    def _is_equal(self, task: StoredTask, final: Mapping[str, StoredTask | None]) -> bool:
+    def _equals_stored(self, task: StoredTask) -> bool:
         try:
-            return task == (final.get(task.id) or get(self._session, task.id))
+            return task == get(self._session, task.id)
         except CorruptRecordError:
             return False
 

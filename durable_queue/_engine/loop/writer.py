@@ -26,7 +26,13 @@ from durable_queue._engine.notifier import Notifier
 from durable_queue.capabilities import MAX_ARRIVALS, Capability, ExternalChanges
 from durable_queue.changes import WriteConflictError
 from durable_queue.clock import QueueClock
-from durable_queue.errors import EncryptionError, QueueClosedError, QueueStateError, StorageClosedError
+from durable_queue.errors import (
+    EncryptionError,
+    QueueClosedError,
+    QueueStateError,
+    RecordLockedError,
+    StorageClosedError,
+)
 from durable_queue.outcomes import Parked
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
@@ -38,6 +44,9 @@ CALLS_PER_WRITE = 256
 
 MAX_REPEATED_CONFLICTS = 20
 """How often a write may conflict with tasks that it has read again; more means a fault of the storage."""
+
+LOCKED_TRIES, LOCKED_PAUSE = 6, 0.5
+"""How often a call is tried while it meets a locked record, and how many real seconds apart."""
 
 _CLOSED = "the queue was closed before the storage had answered"
 
@@ -51,6 +60,7 @@ class _Call:
     needs_consumer: bool
     on_written: Callable[[Any], object] | None
     answer: Any = None
+    refusals: int = 0
 
 
 class Writer:
@@ -371,10 +381,12 @@ class Writer:
                 stored = await tx.stored_ids()
                 refused = calls if len(calls) == 1 else []
             except Exception:  # noqa: BLE001 - the callers get the first error
-                stored, refused = set(), calls
+                stored, refused = set(), []
+                for call in calls:
+                    self._fail(call.future, error)
                 worker.invalidate()
             for call in refused:
-                self._fail(call.future, error)
+                self._refuse(call, error)
         if stored and len(stored) == len(tx.records):
             return True
         if stored and not self._is_atomic:
@@ -386,6 +398,22 @@ class Writer:
         if len(calls) > 1 or (batch is not None and not batch.is_single):
             await self._write_one_by_one(calls)
         return False
+
+    def _refuse(self, call: _Call, error: Exception) -> None:
+        """Fail a call; but one that needs a locked record waits aside for a while, so that other writes go on."""
+
+        def try_again() -> None:
+            if self.is_closing:
+                self._fail(call.future, error)
+            else:
+                self._calls.append(call)
+                self.wake()
+
+        call.refusals += 1
+        if isinstance(error, RecordLockedError) and call.refusals < LOCKED_TRIES:
+            call.future.get_loop().call_later(LOCKED_PAUSE, try_again)
+        else:
+            self._fail(call.future, error)
 
     def _publish(self, tx: Transaction) -> None:
         """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""

@@ -1,4 +1,4 @@
-"""Reach the SQLite connection behind a session or connection of SQLAlchemy.
+"""Reach the transaction of a session or connection of SQLAlchemy.
 
 SQLAlchemy is never imported: whoever has one of its objects has loaded the class. Nor is it imported for type
 checkers, which would accept anything as a connection where it is not installed.
@@ -6,15 +6,11 @@ checkers, which would accept anything as a connection where it is not installed.
 
 from __future__ import annotations
 
-import sqlite3
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeVar
 
-import aiosqlite
-
 from durable_queue.errors import StorageError
-from durable_queue_sqlite._connection import run_in_thread
 
 _Result = TypeVar("_Result")
 
@@ -27,71 +23,66 @@ _SCOPED: Final = ("sqlalchemy.orm.scoped_session", "sqlalchemy.ext.asyncio.async
 class SyncAlchemy(Protocol):
     """What tells a type checker a `Session`, `scoped_session` or `Connection`."""
 
-    def begin_nested(self) -> object: ...
-    def commit(self) -> None: ...
+    def begin_nested(self) -> object:
+        """Never called."""
+
+    def commit(self) -> None:
+        """Never called."""
 
 
 class AsyncAlchemy(Protocol):
     """What tells a type checker an `AsyncSession`, `async_scoped_session` or `AsyncConnection`."""
 
-    def begin_nested(self) -> object: ...
-    async def commit(self) -> None: ...
+    def begin_nested(self) -> object:
+        """Never called."""
+
+    async def commit(self) -> None:
+        """Never called."""
 
 
-def is_supported(owner: object) -> bool:
-    """Whether `run_in_transaction` takes this object."""
+def is_sqlalchemy(owner: object) -> bool:
+    """Whether `run_with_sqlalchemy` takes this object."""
     return _is_instance(owner, _SESSION, _CONNECTION, *_ASYNC, *_SCOPED)
 
 
-def run_in_transaction(
-    owner: Any, function: Callable[[sqlite3.Connection], _Result]
+def run_with_sqlalchemy(
+    owner: Any, dialect: str, function: Callable[[Any], _Result]
 ) -> _Result | Awaitable[_Result]:
-    """Call a function with the connection of the present transaction, which is begun as a statement would begin it.
+    """Call a function with the `Connection` of a session or connection; its methods block, also for an async one.
+
+    Args:
+        owner: a session, scoped session or connection of SQLAlchemy.
+        dialect: the name of the one that the queue's database has.
+        function: what to call.
 
     Returns:
         What the function returns; for an asynchronous owner, an awaitable of it.
 
     Raises:
-        StorageError: the owner has no one database, or does not reach it through sqlite3 or aiosqlite.
-        Exception: what SQLAlchemy would raise for a statement, such as `PendingRollbackError`.
+        StorageError: the owner has no one database, or one of another dialect.
     """
     if _is_instance(owner, *_SCOPED):
         # Now, because the result may be awaited in another asyncio task, which has another session.
         owner = owner()
     if _is_instance(owner, *_ASYNC):
-        result: Awaitable[_Result] = owner.run_sync(_run, function)
+        result: Awaitable[_Result] = owner.run_sync(lambda inner: function(_connection_of(inner, dialect)))
         return result
-    return _run(owner, function)
+    return function(_connection_of(owner, dialect))
 
 
-def _run(owner: Any, function: Callable[[sqlite3.Connection], _Result]) -> _Result:
-    connection = _connection_of(owner)
-    # SQLAlchemy commits only a transaction that it knows of. A statement makes it begin one, with the application's
-    # listeners, or refuse one that has failed or ended. This one takes no lock.
-    connection.exec_driver_sql("SELECT 1").close()
-    pooled = connection.connection
-    driver = pooled.driver_connection
-    if isinstance(driver, sqlite3.Connection):
-        return function(driver)
-    if isinstance(driver, aiosqlite.Connection):
-        result: _Result = pooled.dbapi_connection.run_async(lambda _: run_in_thread(driver, function))
-        return result
-    raise StorageError(f"the engine's driver is {type(driver).__module__}; use sqlite3 or aiosqlite")
-
-
-def _connection_of(owner: Any) -> Any:
+def _connection_of(owner: Any, dialect: str) -> Any:
     is_session = _is_instance(owner, _SESSION)
     try:
         bind = owner.get_bind() if is_session else owner
     except _loaded("sqlalchemy.exc.UnboundExecutionError") as error:
         raise StorageError(
-            "the session has no default engine; give it one, or pass its connection to the queue's file: "
+            "the session has no default engine; give it one, or pass its connection to the queue's database: "
             'session.connection(bind_arguments={"mapper": YourModel})'
         ) from error
-    if bind.dialect.name != "sqlite":
+    if bind.dialect.name != dialect:
         raise StorageError(
-            f"the engine is for {bind.dialect.name}, so its transaction cannot include the queue's SQLite file; "
-            "use an engine for that file, or enqueue through the queue after the commit"
+            f"the engine is for {bind.dialect.name}, so its transaction cannot include the queue's {dialect} "
+            "database; use an engine for that, or enqueue through the queue after the commit"
         )
     return owner.connection(bind_arguments={"bind": bind}) if is_session else owner
 

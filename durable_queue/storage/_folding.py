@@ -1,0 +1,49 @@
+"""`fold_changes`: the rules of `QueueStorage.apply` for a list of changes, without a store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from durable_queue.changes import Change, Delete, Save, Update
+from durable_queue.errors import TaskAlreadyExistsError, TaskNotFoundError
+from durable_queue.storage._keys import KeysInUse
+from durable_queue.tasks import StoredTask
+
+
+def fold_changes(
+    changes: Iterable[Change],
+    *,
+    is_stored: Callable[[str], object],
+    equals_stored: Callable[[StoredTask], bool],
+    keys: KeysInUse,
+) -> dict[str, StoredTask | None]:
+    """Return the final record of each id that a list changes, None for a deleted one (C9.2 to C9.4, C19.4).
+
+    Args:
+        changes: in order; those that are not about a task are passed over.
+        is_stored: says whether an id is stored, readable or not.
+        equals_stored: says whether a record equals the stored one, so that its `Save` counts as done.
+        keys: those in use, which each insert has to fit.
+
+    Raises:
+        EncryptionError: a new record does not fit the keys.
+        TaskAlreadyExistsError: a `Save` finds another record under its id.
+        TaskNotFoundError: an `Update` finds none.
+    """
+    final: dict[str, StoredTask | None] = {}
+    for change in changes:
+        if isinstance(change, Update):
+            task = change.task
+            if not (final[task.id] if task.id in final else is_stored(task.id)):
+                raise TaskNotFoundError(task.id)
+            final[task.id] = task
+        elif isinstance(change, Save):
+            task = change.task
+            if not (final[task.id] if task.id in final else is_stored(task.id)):
+                keys.check_new(task)
+                final[task.id] = task
+            elif not (final[task.id] == task if task.id in final else equals_stored(task)):
+                raise TaskAlreadyExistsError(task.id)
+        elif isinstance(change, Delete):
+            final[change.task_id] = None
+    return final

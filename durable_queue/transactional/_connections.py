@@ -1,0 +1,23 @@
+"""The two kinds of connection: with one the methods return their results, with the other they are awaited."""
+
+from __future__ import annotations
+
+from typing import Protocol, TypeVar
+
+from durable_queue._util.loops import run_sync as run_sync
+
+ConnectionT_co = TypeVar("ConnectionT_co", covariant=True)
+
+
+class SyncConnection(Protocol):
+    """What tells a type checker a connection that blocks."""
+
+    def commit(self) -> None:
+        """Never called."""
+
+
+class AsyncConnection(Protocol):
+    """What tells a type checker a connection that is awaited."""
+
+    async def commit(self) -> None:
+        """Never called."""

@@ -1,0 +1,139 @@
+"""`Enqueuer`: tasks that are stored with the application's own changes, or not at all."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Iterable
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
+
+from durable_queue.blocking import BlockingQueue
+from durable_queue.calls import Call, TaskId
+from durable_queue.functions import TaskFunction
+from durable_queue.graph import TaskGraph
+from durable_queue.queue import DurableQueue
+from durable_queue.serialization import Task
+from durable_queue.storage import QueueStorage
+from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
+from durable_queue.transactional._connections import AsyncConnection, ConnectionT_co, SyncConnection
+
+if TYPE_CHECKING:
+    from durable_queue.encryption import Keys
+
+_T = TypeVar("_T")
+
+
+class Enqueuer(ABC, Generic[ConnectionT_co]):
+    """The base class of enqueuers; a subclass implements `submit`.
+
+    Args:
+        queue: whose types, clock, ids and keys are used; None for types that are registered here.
+        encryption: the keys of an encrypted queue, where no queue is given.
+
+    Raises:
+        TypeError: `queue` has another type.
+    """
+
+    def __init__(self, queue: DurableQueue | BlockingQueue | None, encryption: Keys | None) -> None:
+        self._submitter = Submitter(
+            queue.asynchronous if isinstance(queue, BlockingQueue) else queue, encryption=encryption
+        )
+
+    @property
+    def storage(self) -> QueueStorage | None:
+        """The storage of the queue that was given, without any `ForwardingStorage` around it; or None."""
+        return self._submitter.storage
+
+    @abstractmethod
+    def submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
+        """Store a validated call in the open transaction; return its result, or an awaitable of that."""
+
+    def register(
+        self, task_class: type[Task] | TaskFunction[..., Any, Any], **options: Unpack[RegisterOptions]
+    ) -> None:
+        """Register a task class or a task function, when no queue was given.
+
+        Args:
+            task_class: the class, or the function with the options of its `task`.
+            options: those of `DurableQueue.register` that matter to an enqueue: ``type``, and the ``retry_policy`` that
+                the queue has for the type.
+
+        Raises:
+            DuplicateTaskTypeError: the class or the type name is registered already.
+            QueueStateError: a queue was given: register there.
+        """
+        self._submitter.register(task_class, **options)
+
+    @overload
+    def enqueue(
+        self: Enqueuer[SyncConnection], task: Call[_T], **options: Unpack[EnqueueOptions]
+    ) -> TaskId[_T]: ...
+    @overload
+    def enqueue(
+        self: Enqueuer[AsyncConnection], task: Call[_T], **options: Unpack[EnqueueOptions]
+    ) -> Awaitable[TaskId[_T]]: ...
+    @overload
+    def enqueue(self: Enqueuer[SyncConnection], task: Task, **options: Unpack[EnqueueOptions]) -> str: ...
+    @overload
+    def enqueue(
+        self: Enqueuer[AsyncConnection], task: Task, **options: Unpack[EnqueueOptions]
+    ) -> Awaitable[str]: ...
+    def enqueue(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> Any:
+        """Store a task in the transaction that is open; see `DurableQueue.enqueue`.
+
+        Raises:
+            Exception: as `DurableQueue.enqueue` does; the transaction is as it was before then.
+            StorageError: no transaction is open, the connection is not to the queue's database, or that has refused.
+        """
+        return self.submit(self._submitter.enqueue(task, options))
+
+    @overload
+    def enqueue_all(
+        self: Enqueuer[SyncConnection],
+        tasks: Iterable[Task | Call[Any]],
+        **options: Unpack[SharedOptions],
+    ) -> list[str]: ...
+    @overload
+    def enqueue_all(
+        self: Enqueuer[AsyncConnection],
+        tasks: Iterable[Task | Call[Any]],
+        **options: Unpack[SharedOptions],
+    ) -> Awaitable[list[str]]: ...
+    def enqueue_all(self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]) -> Any:
+        """Store several independent tasks; see `enqueue` and `DurableQueue.enqueue_all`."""
+        return self.submit(self._submitter.enqueue_all(tasks, options))
+
+    @overload
+    def enqueue_chain(
+        self: Enqueuer[SyncConnection],
+        tasks: Iterable[Task | Call[Any]],
+        **options: Unpack[SharedOptions],
+    ) -> list[str]: ...
+    @overload
+    def enqueue_chain(
+        self: Enqueuer[AsyncConnection],
+        tasks: Iterable[Task | Call[Any]],
+        **options: Unpack[SharedOptions],
+    ) -> Awaitable[list[str]]: ...
+    def enqueue_chain(self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]) -> Any:
+        """Store several tasks, each after the one before; see `enqueue` and `DurableQueue.enqueue_chain`."""
+        return self.submit(self._submitter.enqueue_chain(tasks, options))
+
+    @overload
+    def enqueue_graph(
+        self: Enqueuer[SyncConnection],
+        graph: TaskGraph,
+        *,
+        key: str | None = None,
+        group: str | None = None,
+    ) -> dict[str, str]: ...
+    @overload
+    def enqueue_graph(
+        self: Enqueuer[AsyncConnection],
+        graph: TaskGraph,
+        *,
+        key: str | None = None,
+        group: str | None = None,
+    ) -> Awaitable[dict[str, str]]: ...
+    def enqueue_graph(self, graph: TaskGraph, *, key: str | None = None, group: str | None = None) -> Any:
+        """Store a graph of tasks; see `enqueue` and `DurableQueue.enqueue_graph`."""
+        return self.submit(self._submitter.enqueue_graph(graph, key=key, group=group))
