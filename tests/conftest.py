@@ -3,6 +3,7 @@
 import gc
 import secrets
 import signal
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -43,7 +44,9 @@ def pytest_ignore_collect(collection_path, config):
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     for item in items:
-        if item.path.parent in INTEGRATION_FOLDERS:
+        if "postgres" in getattr(item, "fixturenames", ()):
+            item.add_marker(pytest.mark.postgres)
+        if item.path.parent in INTEGRATION_FOLDERS or item.get_closest_marker("postgres"):
             item.add_marker(pytest.mark.integration)
         elif item.path.parent in SLOW_FOLDERS:
             item.add_marker(pytest.mark.slow)
@@ -101,7 +104,7 @@ def long_query_timeout(request, monkeypatch):
 
 @pytest.fixture(scope="session")
 def postgres():
-    """A PostgreSQL server for this process; a test that uses it has the marker `integration`."""
+    """A PostgreSQL server for this process; a test that uses it has the markers `postgres` and `integration`."""
     from tests.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
 
     with Server() as server:
@@ -114,3 +117,11 @@ def schema(postgres):
     name = f"queue_{secrets.token_hex(4)}"
     yield name
     postgres.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE")
+
+
+@pytest.fixture
+def open_postgres(postgres, schema):
+    """A function that returns a new storage for that schema, not yet open."""
+    from durable_queue.postgres import PostgresQueueStorage  # noqa: PLC0415 - as above
+
+    return partial(PostgresQueueStorage, postgres.dsn, schema=schema)

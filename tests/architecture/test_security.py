@@ -56,6 +56,10 @@ def test_statements_are_made_of_literals_constants_and_integers():
     """
     for package in PACKAGES:
         sources = {module_name(file): file.read_text("utf-8") for file in files(package)}
+        # Its statements have the name of the schema; tests/postgres/test_hostile_texts.py checks them.
+        sources = {
+            name: text for name, text in sources.items() if not name.startswith("durable_queue.postgres")
+        }
         assert SqlText(sources).built_from_data() == []
 
 

@@ -1,4 +1,4 @@
-"""By default a queue test runs on the memory reference, on SQLite, and on an adapter of thirteen methods."""
+"""By default a queue test runs on the memory reference, on SQLite, on PostgreSQL and on an adapter of thirteen methods."""
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -15,13 +15,23 @@ from tests.support import Other, ThirteenMethodStorage, Work
 MakeQueue = Callable[..., DurableQueue]
 
 
-@pytest.fixture(params=["memory", "sqlite", pytest.param("thirteen", marks=pytest.mark.slow)])
+@pytest.fixture(
+    params=[
+        "memory",
+        "sqlite",
+        pytest.param("thirteen", marks=pytest.mark.slow),
+        pytest.param("postgres", marks=pytest.mark.postgres),
+    ]
+)
 async def storage(request):
     """An empty storage of each kind."""
     if request.param == "sqlite":
         file = request.getfixturevalue("tmp_path") / "queue.db"
         # No test here cuts the power, so a commit need not wait for the disk.
         async with SqliteQueueStorage(file, synchronous="NORMAL") as opened:
+            yield opened
+    elif request.param == "postgres":
+        async with request.getfixturevalue("open_postgres")() as opened:
             yield opened
     else:
         yield ThirteenMethodStorage() if request.param == "thirteen" else MemoryQueueStorage()

@@ -1,0 +1,17 @@
+"""A PostgreSQL storage, with enqueues and effect markers in the application's transaction.
+
+It uses only public names of `durable_queue`. To read it as an example of an adapter, begin with ``_storage.py`` and
+``migrations/1.sql``.
+"""
+
+try:
+    import psycopg  # noqa: F401 - for the message
+except ImportError as error:
+    raise ImportError(
+        'PostgreSQL needs psycopg; in a clone of durable-queue, run: pip install ".[postgres]"'
+    ) from error
+
+from durable_queue.postgres._application import PostgresEffects, PostgresEnqueuer
+from durable_queue.postgres._storage import PostgresQueueStorage
+
+__all__ = ["PostgresEffects", "PostgresEnqueuer", "PostgresQueueStorage"]

@@ -1,0 +1,133 @@
+"""`Client`: all that a storage has while it is open."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any
+
+from durable_queue.errors import CorruptRecordError, StorageError
+from durable_queue.postgres._address import Address
+from durable_queue.postgres._background import Background
+from durable_queue.postgres._connection import CLOSE_SECONDS, Connection
+from durable_queue.postgres._consumer_lock import ConsumerLock
+from durable_queue.postgres._link import Row
+from durable_queue.postgres._news import News
+from durable_queue.postgres._rows import read_task
+from durable_queue.postgres._watchers import Watchers
+from durable_queue.storage import KeysInUse, QueueStorage
+from durable_queue.tasks import StoredTask
+
+
+class Client:
+    """The sessions of one storage, each made at its first use, and what it remembers between two calls.
+
+    Attributes:
+        connection: for writes and the reads of the queue's work.
+        reports: for counts and lists, which may take long and must not hold up a claim.
+        lock: the consumer lock, held or not.
+        watchers: the callers that wait for the consumer.
+        news: what others have written.
+        keys: those in use at the last look.
+        unreadable: by id, the errors of the records that queries have left out.
+        promoted_at: when due tasks were last promoted, by the clock of the event loop.
+    """
+
+    def __init__(self, address: Address, storage: QueueStorage) -> None:
+        self._address = address
+        self._loop, self._process = asyncio.get_running_loop(), os.getpid()
+        self._backgrounds: list[Background] = []
+        # Nothing in the background may keep the storage alive: one that is dropped has to lose its lock.
+        background, owner = partial(_first_of, self._backgrounds), weakref.ref(storage)
+        self.connection = Connection(address, background)
+        self.reports = Connection(address, background)
+        self.lock = ConsumerLock(
+            address, self.connection, background, wake=partial(_wake, owner), on_lost=partial(_depose, owner)
+        )
+        self.watchers = Watchers(address, background)
+        self.news = News()
+        self.keys = KeysInUse()
+        self.unreadable: dict[str, CorruptRecordError] = {}
+        self.promoted_at = 0.0
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a fork of the one that has opened it."""
+        return os.getpid() != self._process
+
+    def check_usable(self) -> None:
+        """Raise StorageError in another process or event loop."""
+        if self.is_inherited:
+            raise StorageError(
+                f"{self._address}: the storage was opened in another process, the one that this was forked from; "
+                "open a new storage in this process"
+            )
+        if self._loop is not asyncio.get_running_loop():
+            raise StorageError(
+                f"{self._address}: the storage was opened in another event loop; close it there before it is used here"
+            )
+
+    def call(self, function: str, *arguments: Any) -> Awaitable[list[Row]]:
+        """Return the rows of a function of the schema; only within an operation of `connection`."""
+        return self.connection.fetch(*call_of(function, arguments))
+
+    def readable(self, rows: Iterable[Row]) -> list[StoredTask]:
+        """Return the records that can be read, and remember the others."""
+        tasks = []
+        for row in rows:
+            try:
+                tasks.append(read_task(row))
+            except CorruptRecordError as error:
+                self.unreadable[row[0]] = error
+        return tasks
+
+    async def close(self, is_working: Callable[[], bool] | None) -> None:
+        """End all sessions; that of the lock only once `is_working` returns False (S7.12)."""
+        ending = [self.watchers.stop()]
+        try:
+            await self.connection.close()
+            await self.reports.close()
+        finally:
+            keeps_lock = is_working is not None and is_working()
+            ending.append(self.lock.drop(is_working))
+            ended = [listener.ended for listener in ending if listener is not None]
+            try:
+                if ended and not keeps_lock:
+                    await asyncio.wait(map(asyncio.wrap_future, ended), timeout=CLOSE_SECONDS)
+            finally:
+                while self._backgrounds:
+                    (background := self._backgrounds.pop()).stop()
+                    background.join()
+
+    def abandon(self) -> None:
+        """End the lock and the thread of a storage that was dropped without a close; from any thread."""
+        if not self.is_inherited:
+            self.lock.drop()
+            self.watchers.stop()
+            while self._backgrounds:
+                self._backgrounds.pop().stop()
+
+
+def call_of(function: str, arguments: Iterable[Any]) -> tuple[str, dict[str, Any]]:
+    """Return the statement that calls a function, and its parameters."""
+    parameters = {str(number): value for number, value in enumerate(arguments)}
+    return f"SELECT * FROM {function}({', '.join(f'%({name})s' for name in parameters)})", parameters  # noqa: S608
+
+
+def _first_of(backgrounds: list[Background]) -> Background:
+    if not backgrounds:
+        backgrounds.append(Background())
+    return backgrounds[0]
+
+
+def _wake(owner: weakref.ref[QueueStorage]) -> None:
+    if (storage := owner()) is not None and (listener := storage.consumer_listener) is not None:
+        listener.wake()
+
+
+def _depose(owner: weakref.ref[QueueStorage]) -> None:
+    if (storage := owner()) is not None:
+        storage.notify_lock_lost(stays_open=True)

@@ -1,0 +1,111 @@
+"""`Connection`: operations one after the other, on a session that is made again whenever it is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from typing import Any, Final, TypeVar
+
+import psycopg
+
+from durable_queue.errors import StorageClosedError
+from durable_queue.postgres._address import Address
+from durable_queue.postgres._background import Background
+from durable_queue.postgres._errors import READ_ONLY, error_for
+from durable_queue.postgres._link import Link, Row
+
+_T = TypeVar("_T")
+
+CLOSE_SECONDS: Final = 2.0
+"""How long `close` waits for the operation under way."""
+
+
+def runs_psycopg(loop: asyncio.AbstractEventLoop) -> bool:
+    """Whether an event loop can wait for a socket that it has not made."""
+    return not (sys.platform == "win32" and isinstance(loop, asyncio.ProactorEventLoop))
+
+
+class Connection:
+    """Belongs to the event loop that has made it.
+
+    Args:
+        address: where it connects, at the first operation.
+        background: returns where the statements run if this loop cannot run them.
+
+    Attributes:
+        sessions: how many it has made.
+    """
+
+    def __init__(self, address: Address, background: Callable[[], Background]) -> None:
+        self.sessions = 0
+        self._address = address
+        self._background = None if runs_psycopg(asyncio.get_running_loop()) else background()
+        self._link: Link | None = None
+        self._turn = asyncio.Lock()
+        self._operation: asyncio.Task[Any] | None = None
+        self._is_closed = False
+
+    async def run(self, name: str, operation: Callable[[], Awaitable[_T]]) -> _T:
+        """Return the result of an operation that calls `fetch`.
+
+        Once it has begun it goes on when its caller is cancelled, and the next one waits for it (C1.4).
+
+        Raises:
+            StorageError: the server cannot be reached, or has refused.
+        """
+        await self._turn.acquire()
+        self._operation = task = asyncio.Task(self._perform(name, operation), name="durable_queue postgres")
+        task.add_done_callback(self._end_turn)
+        return await asyncio.shield(task)
+
+    async def query(self, name: str, statement: str, /, **parameters: Any) -> list[Row]:
+        """Return the rows of an operation that is one statement."""
+        return await self.run(name, lambda: self.fetch(statement, parameters))
+
+    def fetch(self, statement: str, parameters: Mapping[str, Any] | None = None) -> Awaitable[list[Row]]:
+        """Return the rows of a statement; only for the operation under way. It raises psycopg's errors."""
+        assert self._link is not None  # noqa: S101 - `_perform` has connected
+        return self._where_possible(self._link.fetch(statement, parameters))
+
+    async def close(self) -> None:
+        """End the session; operations that have not begun raise StorageClosedError."""
+        self._is_closed = True
+        operation = self._operation
+        if operation is not None and operation.get_loop() is asyncio.get_running_loop():
+            await asyncio.wait([operation], timeout=CLOSE_SECONDS)
+            if not operation.done() and self._link is not None:
+                self._link.abort()
+            await asyncio.wait([operation])
+        await self.disconnect()
+
+    async def disconnect(self) -> None:
+        """End the session; the next operation makes another."""
+        link, self._link = self._link, None
+        if link is not None:
+            await link.close()
+
+    async def _perform(self, name: str, operation: Callable[[], Awaitable[_T]]) -> _T:
+        if self._is_closed:
+            raise StorageClosedError(f"{self._address}: the storage is closed")
+        try:
+            if self._link is None or self._link.has_ended():
+                await self.disconnect()
+                self._link = await self._where_possible(Link.open(self._address))
+                self.sessions += 1
+            return await operation()
+        except (psycopg.Error, UnicodeError) as error:
+            if getattr(error, "sqlstate", None) == READ_ONLY:
+                # After a failover the same name leads to another server.
+                await self.disconnect()
+            raise error_for(self._address, name, error)  # noqa: B904 - it has its cause
+
+    def _where_possible(self, coroutine: Coroutine[Any, Any, _T]) -> Awaitable[_T]:
+        return coroutine if self._background is None else self._background.run(coroutine)
+
+    def _end_turn(self, operation: asyncio.Task[Any]) -> None:
+        self._operation = None
+        self._turn.release()
+        if not operation.cancelled():
+            # Nobody may be waiting for it.
+            operation.exception()

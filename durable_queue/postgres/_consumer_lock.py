@@ -1,0 +1,259 @@
+"""The consumer lock: an advisory lock that says who may consume, and a row that fences off whoever has lost it.
+
+The lock is held by a session of its own in the background, so it lasts while the application blocks its event loop. It
+ends with its process, or once the server has heard nothing for `SERVER_TIMEOUT`. Each holder writes a new *tenure* into
+the table `consumer`, and each of its writes checks that in its own transaction.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import secrets
+import weakref
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from typing import Final, NoReturn, TypeVar
+
+import attrs
+import psycopg
+
+from durable_queue.errors import QueueInUseError, RecordLockedError
+from durable_queue.health import Consumer, Outage
+from durable_queue.postgres._address import Address
+from durable_queue.postgres._background import Background
+from durable_queue.postgres._connection import Connection
+from durable_queue.postgres._errors import DEPOSED, UNLOCKED, error_for
+from durable_queue.postgres._listener import Listener
+from durable_queue.postgres._rows import to_json
+
+_T = TypeVar("_T")
+
+GIVE_UP_AFTER = 15.0
+"""Seconds without an answer after which a consumer stops its handlers; before the server lets another take over."""
+
+_HOLDER: Final = "SELECT get_consumer()"
+_BEGIN_TENURE: Final = """
+UPDATE consumer SET tenure = %(tenure)s, locker = %(locker)s, writer = pg_backend_pid(), holder = %(holder)s
+"""
+_GO_ON: Final = """
+UPDATE consumer SET locker = %(locker)s, writer = pg_backend_pid() WHERE tenure = %(tenure)s
+RETURNING (SELECT fields FROM tasks WHERE key = shortened(%(witness)s))
+"""
+_END_OWN_SESSION: Final = """
+SELECT pg_terminate_backend(locker, 2000) FROM consumer WHERE tenure = %(tenure)s AND locker = locker()
+"""
+_PUBLISH: Final = "UPDATE consumer SET holder = %(holder)s WHERE tenure = %(tenure)s"
+
+
+class ConsumerLock:
+    """The lock of one open storage.
+
+    Args:
+        address: the queue.
+        connection: the one that writes.
+        background: returns where the lock is held.
+        wake: tells the queue to look at the store; any thread may call it.
+        on_lost: tells the queue that the lock is lost for good.
+
+    Attributes:
+        tenure: names the time for which it holds the lock; None without the lock.
+    """
+
+    def __init__(
+        self,
+        address: Address,
+        connection: Connection,
+        background: Callable[[], Background],
+        *,
+        wake: Callable[[], None],
+        on_lost: Callable[[], None],
+    ) -> None:
+        self.tenure: str | None = None
+        self._address = address
+        self._connection = connection
+        self._background = background
+        self._wake, self._on_lost = wake, on_lost
+        self._loop = asyncio.get_running_loop()
+        self._holder = Consumer()
+        self._listener: Listener | None = None
+        self._locker: int | None = None
+        self._session = 0
+        self._was_lost = self._is_acquiring = False
+        self._deadline: asyncio.TimerHandle | None = None
+        # An id, and what its row may be unless the server has lost writes that it has acknowledged.
+        self._witness: tuple[str, list[str | None]] = ("", [None])
+
+    async def holder(self) -> Consumer | None:
+        """Return who holds the lock, or None."""
+        for (text,) in await self._connection.query("consumer", _HOLDER):
+            return Consumer.from_json(json.loads(text))
+        return None
+
+    async def acquire(self, *, is_borrowed: bool) -> None:
+        """Take the lock, or raise QueueInUseError."""
+        if self.tenure is not None or self._is_acquiring:
+            raise QueueInUseError(f"{self._address}: a live queue consumes it through this object already")
+        self._is_acquiring = True
+        try:
+            # Asked first, because a standby tries twice a second, and each try would be a new session.
+            holder = await self.holder()
+            self._holder = Consumer.of_this_process(is_borrowed=is_borrowed)
+            if holder is not None or not await self._try_lock():
+                raise QueueInUseError(
+                    f"{self._address}: {holder or 'another queue'} consumes it; stop that, or start with standby=True"
+                )
+            tenure, described = secrets.token_hex(16), to_json(self._holder.to_json())
+            await self._connection.query(
+                "acquire_consumer", _BEGIN_TENURE, tenure=tenure, locker=self._locker, holder=described
+            )
+        except BaseException as error:
+            self.drop()
+            if isinstance(error, RecordLockedError):
+                raise QueueInUseError(f"{self._address}: the last consumer is still writing") from error
+            raise
+        finally:
+            self._is_acquiring = False
+        self.tenure, self._session, self._was_lost = tenure, self._connection.sessions, False
+        self._witness = ("", [None])
+
+    async def release(self) -> None:
+        """Release the lock; a no-op without it."""
+        self._was_lost = False
+        if self.tenure is not None and (listener := self.drop()):
+            await asyncio.shield(asyncio.wrap_future(listener.ended))
+
+    def drop(self, after: Callable[[], bool] | None = None) -> Listener | None:
+        """Begin to release the lock, at once or when `after` returns False, and return its session."""
+        listener, self._listener, self.tenure = self._listener, None, None
+        self._cancel_deadline()
+        if listener is not None:
+            listener.stop(after)
+        return listener
+
+    async def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
+        """Change what others read about this holder."""
+        self._holder = attrs.evolve(self._holder, is_stopped=is_stopped, outage=outage)
+        await self._connection.query(
+            "publish", _PUBLISH, tenure=self.tenure, holder=to_json(self._holder.to_json())
+        )
+
+    async def run(
+        self, name: str, operation: Callable[[str | None], Awaitable[_T]], *, needs_lock: bool = True
+    ) -> _T:
+        """Return the result of an operation that passes the tenure to the function `fence`.
+
+        Args:
+            name: its name in errors.
+            operation: it is called again if the lock had to be taken again.
+            needs_lock: whether it fails once the lock is lost; otherwise it goes on without a tenure.
+
+        Raises:
+            QueueInUseError: the lock is lost (C11.8).
+        """
+        # Now: what was decided under one tenure must not be written under the next, or under none.
+        tenure, was_lost = self.tenure, self._was_lost
+
+        async def fenced() -> _T:
+            is_unlocked = False
+            while tenure is not None and await self._is_held(tenure, is_unlocked=is_unlocked):
+                try:
+                    return await operation(tenure)
+                except psycopg.Error as error:
+                    if error.sqlstate not in (DEPOSED, UNLOCKED):
+                        raise
+                    if error.sqlstate == DEPOSED:
+                        self._lose(tenure)
+                    is_unlocked = True
+            if needs_lock and (tenure is not None or was_lost):
+                self._refuse(name)
+            return await operation(None)
+
+        return await self._connection.run(name, fenced)
+
+    def note_write(self, fields: Mapping[str, str | None], *, is_acknowledged: bool) -> None:
+        """Remember something of a write, given `Write.fields`, by which to tell later that the server still has it."""
+        if is_acknowledged and fields:
+            task_id = next(iter(fields))
+            self._witness = (task_id, [fields[task_id]])
+        elif self._witness[0] in fields and fields[self._witness[0]] not in self._witness[1]:
+            self._witness[1].append(fields[self._witness[0]])
+
+    async def _is_held(self, tenure: str, *, is_unlocked: bool) -> bool:
+        """Restore what a lost session has taken away, unless another queue has had the lock since."""
+        if tenure != self.tenure:
+            return False
+        needs_lock = is_unlocked or self._listener is None or self._listener.is_lost
+        if not needs_lock and self._session == self._connection.sessions:
+            return True
+        if needs_lock:
+            # The server may not have noticed yet that the session is lost.
+            await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure})
+        if not needs_lock or (tenure == self.tenure and await self._try_lock()):
+            self._session = 0
+            # This waits for a write of the lost session that is under way, and fences off one that arrives later.
+            values = {"tenure": tenure, "locker": self._locker, "witness": self._witness[0]}
+            rows = await self._connection.fetch(_GO_ON, values)
+            # After a failover the last writes may be gone. Only a recovery finds the tasks that are running again.
+            if rows and rows[0][0] in self._witness[1] and tenure == self.tenure:
+                self._session = self._connection.sessions
+                self._cancel_deadline()
+                self._notice_loss()
+                return True
+        self._lose(tenure)
+        return False
+
+    async def _try_lock(self) -> bool:
+        # The session must not keep a storage alive that was dropped.
+        notice_loss, loop, wake = weakref.WeakMethod(self._notice_loss), self._loop, self._wake
+
+        def on_lost() -> None:
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(notice_loss() or wake)
+            wake()
+
+        if self._listener is not None:
+            self._expect_silence()
+            self._listener.stop()
+        first = (
+            "SELECT try_consumer_lock(false)"
+            if self._holder.is_borrowed
+            else "SELECT try_consumer_lock(true)"
+        )
+        listener = self._listener = Listener(
+            self._background(), self._address, first, on_notice=wake, on_lost=on_lost
+        )
+        try:
+            self._locker = await asyncio.wrap_future(listener.started)
+        except BaseException as error:
+            listener.stop()
+            self._listener = None
+            if isinstance(error, psycopg.Error):
+                raise error_for(self._address, "acquire_consumer", error) from error
+            raise
+        return self._locker is not None
+
+    def _notice_loss(self) -> None:
+        # It may have been taken again by now.
+        if self._listener is not None and self._listener.is_lost:
+            self._expect_silence()
+
+    def _expect_silence(self) -> None:
+        """Give the lock up unless it is taken again in time: another queue may run the same tasks soon."""
+        if self._deadline is None and self._listener is not None and self.tenure is not None:
+            left = GIVE_UP_AFTER - self._listener.silence
+            self._deadline = self._loop.call_later(left, self._lose, self.tenure)
+
+    def _cancel_deadline(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
+
+    def _lose(self, tenure: str) -> None:
+        if tenure == self.tenure:
+            self.drop()
+            self._was_lost = True
+            self._on_lost()
+
+    def _refuse(self, name: str) -> NoReturn:
+        raise QueueInUseError(f"{self._address}: {name} changed nothing, because the consumer lock is lost")

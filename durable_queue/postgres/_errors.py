@@ -1,0 +1,69 @@
+"""The errors of psycopg as `StorageError`, with its kind and a way out."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import psycopg
+
+from durable_queue.errors import RecordLockedError, StorageError, StorageErrorKind
+
+DEPOSED: Final = "DQ001"
+UNLOCKED: Final = "DQ002"
+"""What the function `fence` raises."""
+
+READ_ONLY: Final = "25006"
+
+_LOCKED: Final = ("55P03", "40P01")
+_NO_QUEUE: Final[tuple[StorageErrorKind, str]] = (
+    "missing",
+    "check the database and the schema, and open a PostgresQueueStorage there once to make the queue's tables",
+)
+_BY_SQLSTATE: Final[dict[str | None, tuple[StorageErrorKind, str]]] = {
+    "42501": (
+        "denied",
+        (
+            "the role needs USAGE on the schema and SELECT, INSERT, UPDATE and DELETE on its tables; "
+            "to make them, CREATE on the schema or the database"
+        ),
+    ),
+    READ_ONLY: ("denied", "connect to the primary, with a role that may write"),
+    "3F000": _NO_QUEUE,
+    "42883": _NO_QUEUE,
+    "42P01": _NO_QUEUE,
+    "42P07": ("other", "give the queue a schema of its own"),
+    "53100": ("full", "make room on the disk of the server"),
+    "XX001": ("damaged", "restore a backup"),
+    "XX002": ("damaged", "run REINDEX on the schema"),
+}
+
+
+def error_for(place: object, name: str, error: psycopg.Error | UnicodeError) -> StorageError:
+    """Return the error to raise, without task data in its message or its cause.
+
+    Args:
+        place: what names the queue.
+        name: the operation.
+        error: what psycopg has raised.
+    """
+    if isinstance(error, UnicodeError):
+        wrapped = StorageError(f"{place}: {name} failed: a string with a lone surrogate cannot be stored")
+    elif error.sqlstate in _LOCKED:
+        wrapped = RecordLockedError(
+            f"{place}: {name} failed: an open transaction holds a task or a key that it needs; "
+            "commit soon after an enqueue, and try again"
+        )
+    else:
+        kind, advice = _BY_SQLSTATE.get(error.sqlstate, ("other", ""))
+        # The further lines may quote a row.
+        said = error.diag.message_primary or first_line(error)
+        wrapped = StorageError(f"{place}: {name} failed: {said}{advice and '; '}{advice}", kind=kind)
+        if not isinstance(error, psycopg.DataError | psycopg.IntegrityError):
+            wrapped.__cause__ = error
+    wrapped.__suppress_context__ = True
+    return wrapped
+
+
+def first_line(error: Exception) -> str:
+    """Return what an error says, without hints and details."""
+    return " ".join(str(error).partition("\n")[0].split())

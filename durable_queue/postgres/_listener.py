@@ -1,0 +1,118 @@
+"""`Listener`: a session that holds an advisory lock and gets notifications, for as long as this process answers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Final
+
+import psycopg
+
+from durable_queue.errors import StorageError
+from durable_queue.postgres._address import Address
+from durable_queue.postgres._background import Background
+from durable_queue.postgres._link import Link
+
+HEARTBEAT = 3.0
+"""Seconds between two signs of life, and how long the server has to answer one."""
+
+SERVER_TIMEOUT = 20.0
+"""Seconds without one after which the server ends the session. Keepalives alone would not get past a proxy."""
+
+_EXPECT_HEARTBEATS: Final = "SELECT set_config('idle_session_timeout', %(milliseconds)s, false)"
+_UNLOCK: Final = "SELECT pg_advisory_unlock_all()"
+
+
+class Listener:
+    """Connects in the background, and stays connected until it is stopped or the connection is lost.
+
+    Args:
+        background: where it runs.
+        address: where it connects.
+        first: a statement that listens, and returns whether it has got its lock; otherwise the session ends.
+        on_notice: called in the background for each notification.
+        on_lost: called there if the session is lost after it had the lock.
+
+    Attributes:
+        started: gets the backend of the session if it has the lock, otherwise None; or the error.
+        ended: done when the session is closed.
+        is_lost: whether `on_lost` was called.
+    """
+
+    def __init__(
+        self,
+        background: Background,
+        address: Address,
+        first: str,
+        *,
+        on_notice: Callable[[], None],
+        on_lost: Callable[[], None],
+    ) -> None:
+        self.started: Future[int | None] = Future()
+        # So that a caller who gives up does not cancel it.
+        self.started.set_running_or_notify_cancel()
+        self.is_lost = False
+        self._loop = background.loop
+        self._confirmed_at = self._loop.time()
+        self._on_notice, self._on_lost = on_notice, on_lost
+        self._is_needed: Callable[[], bool] = lambda: True
+        self._pause: float | None = None
+        self._attention = asyncio.Event()
+        self.ended = background.start(self._run(address, first))
+
+    @property
+    def silence(self) -> float:
+        """The seconds since the server has last been known to keep the session."""
+        return self._loop.time() - self._confirmed_at
+
+    def stop(self, after: Callable[[], bool] | None = None) -> None:
+        """Release the lock and close the session, at once or when `after` returns False; from any thread."""
+        self._is_needed, self._pause = after or (lambda: False), 0.1
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._attention.set)
+
+    async def _run(self, address: Address, first: str) -> None:
+        link = None
+        try:
+            link = await Link.open(address)
+            await link.fetch(_EXPECT_HEARTBEATS, {"milliseconds": str(int(SERVER_TIMEOUT * 1000))})
+            self._confirmed_at = self._loop.time()
+            [(has_lock,)] = await link.fetch(first)
+            self.started.set_result(link.backend if has_lock else None)
+            if has_lock:
+                await self._listen(link)
+                # The server releases it by itself, but only a moment after the close.
+                await link.fetch(_UNLOCK, seconds=HEARTBEAT)
+        except (StorageError, psycopg.Error) as error:
+            if not self.started.done():
+                self.started.set_exception(error)
+            elif self._is_needed():
+                self.is_lost = True
+                self._on_lost()
+        finally:
+            if link is not None:
+                await link.close()
+
+    async def _listen(self, link: Link) -> None:
+        link.connection.add_notify_handler(lambda _: self._on_notice())
+        while self._is_needed():
+            if (left := HEARTBEAT - self.silence) > 0:
+                await self._wait(link, self._pause or left)
+            else:
+                sent_at = self._loop.time()
+                await link.fetch("SELECT", seconds=HEARTBEAT)
+                self._confirmed_at = sent_at
+
+    async def _wait(self, link: Link, seconds: float) -> None:
+        """Wait for input or a stop. Not with psycopg's `notifies`, which a stop could not interrupt."""
+        socket, timer = link.connection.fileno(), self._loop.call_later(seconds, self._attention.set)
+        self._loop.add_reader(socket, self._attention.set)
+        await self._attention.wait()
+        self._attention.clear()
+        self._loop.remove_reader(socket)
+        timer.cancel()
+        link.connection.pgconn.consume_input()
+        if list(iter(link.connection.pgconn.notifies, None)):
+            self._on_notice()

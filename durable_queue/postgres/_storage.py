@@ -1,0 +1,633 @@
+"""`PostgresQueueStorage`: tasks in one schema of a PostgreSQL database."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from itertools import count
+from types import TracebackType
+from typing import Any, Final, Self
+
+from durable_queue.clock import check_instant
+from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
+from durable_queue.postgres import _queries as queries
+from durable_queue.postgres import _rewriting, _schema
+from durable_queue.postgres._address import DEFAULT_SCHEMA, Address
+from durable_queue.postgres._client import Client, call_of
+from durable_queue.postgres._connection import Connection
+from durable_queue.postgres._link import Row
+from durable_queue.postgres._mailbox import PostgresMailbox
+from durable_queue.postgres._rows import (
+    keys_from_text,
+    keys_to_text,
+    names_to_json,
+    read_task,
+    searchable,
+    to_json,
+)
+from durable_queue.postgres._writing import Write
+from durable_queue.serialization import JsonText
+from durable_queue.storage import (
+    Capability,
+    Change,
+    Delete,
+    KeyHeads,
+    KeysInUse,
+    QueueStorage,
+    ReadyHead,
+    Rewrite,
+    Save,
+    StoredStep,
+    Survey,
+    TaskFilter,
+    Update,
+    check_limit,
+)
+from durable_queue.tasks import StoredTask, TaskStatus, effect_key
+
+LOCK_TIMEOUT = "500ms"
+"""How long a write waits for a transaction of the application. It is below the server's `deadlock_timeout`, so that in
+a deadlock the queue gives way."""
+
+MAX_AHEAD_BYTES: Final = 4 * 1024 * 1024
+"""Reading ahead stops after so much payload."""
+
+PROMOTE_EVERY: Final = 0.1
+PROMOTE_BATCH: Final = 1000
+"""How many seconds apart the consumer moves due tasks into the indexes of ready ones, and how many at once."""
+
+
+class PostgresQueueStorage(QueueStorage):
+    """Keeps tasks in PostgreSQL 15 or newer, where programs on any machine can enqueue, steer and stand by.
+
+    ``async with PostgresQueueStorage(dsn) as storage`` opens and closes it. A closed storage can be opened again, in
+    another event loop too. A connection that is lost is made again at the next call.
+
+    Args:
+        dsn: ``postgresql://user:password@host:port/database``, or whatever else libpq takes; what it leaves out comes
+            from ``PGPASSWORD``, ``~/.pgpass`` and the like. It must not lead to a pooler in transaction mode.
+        schema: where the tables are. Each schema is one queue, with one consumer.
+        migrate: whether opening makes the schema and brings it up to date, if that is needed; otherwise it raises.
+
+    Raises:
+        ValueError: `dsn` or `schema` is malformed.
+    """
+
+    capabilities = (
+        Capability.ATOMIC
+        | Capability.READ_AHEAD
+        | Capability.MARKERS
+        | Capability.STEPS
+        | Capability.SHARED
+        | Capability.REQUESTS
+        | Capability.CHILDREN
+        | Capability.METADATA
+        | Capability.ENCRYPTION
+    )
+
+    def __init__(self, dsn: str, *, schema: str = DEFAULT_SCHEMA, migrate: bool = True) -> None:
+        self._address = Address(dsn, schema)
+        self._may_migrate = migrate
+        self._opened: Client | None = None
+        self.consumer_mailbox = PostgresMailbox(self._client)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._address}>"
+
+    @property
+    def schema(self) -> str:
+        """The name of the schema."""
+        return self._address.schema
+
+    # Opening and closing
+
+    async def __aenter__(self) -> Self:
+        """Connect, and check or migrate the schema.
+
+        Raises:
+            SchemaTooNewError: a newer release has migrated it; it is left as it is.
+            StorageError: the server cannot be reached, or the role lacks a right.
+        """
+        if self._opened is not None:
+            self._opened.check_usable()
+            return self
+        client = Client(self._address, self)
+
+        async def prepare() -> Row:
+            await _schema.prepare(client.connection.fetch, self._address, may_migrate=self._may_migrate)
+            [(news,)] = await client.call("news", None)
+            client.news.take_in(news)
+            return (await client.call("get_store"))[0]
+
+        try:
+            _, self.identity, keys, _ = await client.connection.run("open", prepare)
+            if self._opened is None:
+                client.keys, self._opened = keys_from_text(keys), client
+                self._finalizer = weakref.finalize(self, client.abandon)
+                self._finalizer.atexit = False
+        finally:
+            # It has failed, or a concurrent call was quicker.
+            if self._opened is not client:
+                await client.close(None)
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Release the consumer lock and close the connections; closing twice is a no-op.
+
+        While a handler of its queue still runs, the lock is kept (S7.12). In a process that was forked from the one
+        that opened it, nothing happens.
+        """
+        client = self._opened
+        if client is not None and not client.is_inherited:
+            self._opened = None
+            self._finalizer.detach()
+            await client.close(self.notify_lock_lost())
+
+    async def compact(self) -> int:
+        """Rewrite the tables with ``VACUUM FULL``, and return the number of bytes saved.
+
+        Every other use of the queue waits meanwhile, and fails if that takes seconds. Autovacuum lets new tasks reuse
+        free space anyway, so call this only after a large purge, or after `reencrypt` to remove the earlier texts.
+
+        Raises:
+            StorageError: the role does not own the tables, or a transaction that uses them stays open.
+        """
+        query = partial(self._client().reports.query, "compact")
+        # VACUUM would only warn.
+        if await query(queries.OWNS_TABLES) != [(True,)]:
+            raise StorageError(f"{self._address}: compact needs the role that owns the tables", kind="denied")
+        [(before,)] = await query(queries.SIZE)
+        await query(queries.COMPACT)
+        [(after,)] = await query(queries.SIZE)
+        return max(0, int(before - after))
+
+    # Writing
+
+    async def save(self, task: StoredTask) -> None:
+        """Insert a new record."""
+        await self._write("save", [Save(task)], equal_is_saved=False)
+
+    async def update(self, task: StoredTask) -> None:
+        """Replace the record of an existing id."""
+        await self._write("update", [Update(task)])
+
+    async def delete(self, task_id: str) -> None:
+        """Remove a record, readable or not; a no-op when it is gone."""
+        await self._write("delete", [Delete(task_id)])
+
+    async def apply(self, changes: Sequence[Change]) -> None:
+        """Carry out all changes in their order in one transaction, or none."""
+        await self._write("apply", list(changes))
+
+    async def _write(self, name: str, changes: Sequence[Change], *, equal_is_saved: bool = True) -> None:
+        client = self._client()
+
+        async def write(tenure: str | None) -> None:
+            job = Write(client.call, changes, client.keys, equal_is_saved=equal_is_saved)
+            is_following = tenure is not None and client.news.seen is not None
+            seen = {"seen": client.news.seen} if is_following else {}
+            answer = None
+            try:
+                answer = await job.run(tenure=tenure, lock_timeout=LOCK_TIMEOUT, **seen)
+            finally:
+                client.keys = job.keys
+                client.lock.note_write(job.fields, is_acknowledged=answer is not None)
+            self._take_in(client, answer)
+
+        if changes:
+            # Any connection may enqueue; only the consumer changes what is stored (S7.13).
+            only_inserts = all(isinstance(change, Save) for change in changes)
+            await client.lock.run(name, write, needs_lock=not only_inserts)
+
+    # The consumer
+
+    async def acquire_consumer(self) -> None:
+        """Take the consumer lock of the schema, for this object alone among all machines."""
+        await self._acquire(is_borrowed=False)
+
+    async def borrow_consumer(self) -> None:
+        """Take the consumer lock for one call."""
+        await self._acquire(is_borrowed=True)
+
+    async def release_consumer(self) -> None:
+        """Release the consumer lock; a no-op without it."""
+        await self._client().lock.release()
+
+    async def _acquire(self, *, is_borrowed: bool) -> None:
+        client = self._client()
+        await client.lock.acquire(is_borrowed=is_borrowed)
+        client.news.seen = None
+        try:
+            # Since the last write, others may have run tasks.
+            client.news.take_in((await self._call("acquire_consumer", "news", None))[0][0])
+        except BaseException:
+            client.lock.drop()
+            raise
+
+    async def changes_elsewhere(self) -> list[str] | None:
+        """Return the ids of waiting tasks that others have inserted; None if none of them has written."""
+        client = self._client()
+        fetch = client.connection.fetch
+
+        async def poll(tenure: str | None) -> None:
+            if tenure is None:
+                return
+            if client.news.seen is None:
+                await fetch(queries.FORGET_ARRIVALS, {"tenure": tenure})
+                client.news.begin([task_id for (task_id,) in await fetch(queries.STRANDED)])
+            [(answer,)] = await fetch(queries.POLL, {"tenure": tenure, "seen": client.news.seen})
+            self._take_in(client, answer)
+
+        await client.lock.run("changes_elsewhere", poll)
+        return client.news.take_waiting()
+
+    def _take_in(self, client: Client, answer: Mapping[str, Any]) -> None:
+        if (changes := client.news.take_in(answer)) and (listener := self.consumer_listener):
+            listener.announce(changes)
+
+    # Records by id, status and group
+
+    async def get(self, task_id: str) -> StoredTask | None:
+        """Return the current record, or None."""
+        rows = await self._call("get", "get_tasks", names_to_json([task_id]))
+        return read_task(rows[0]) if rows else None
+
+    async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
+        """Return the stored records among these ids, by id."""
+        return {
+            task.id: task for task in await self._call_for_tasks("get_many", "get_tasks", names_to_json(ids))
+        }
+
+    async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
+        """Return the first active record, in order, with this key."""
+        holders = await self._call_for_tasks(
+            "find_active_by_deduplication_key", "get_holders", searchable(key)
+        )
+        return holders[0] if holders else None
+
+    async def get_max_sequence(self) -> int:
+        """Return the largest stored `sequence`, or 0."""
+        return int((await self._call("get_max_sequence", "get_store"))[0][3])
+
+    async def get_all(self) -> list[StoredTask]:
+        """Return every record, in order."""
+        return await self._matching(self._client().reports, "get_all", TaskFilter())
+
+    async def get_pending(self) -> list[StoredTask]:
+        """Return every pending record, in order."""
+        return await self.get_by_status(TaskStatus.PENDING)
+
+    async def get_by_status(
+        self, status: TaskStatus, *, limit: int | None = None, after: StoredTask | None = None
+    ) -> list[StoredTask]:
+        """Return the records of one status, in order."""
+        wanted = TaskFilter(frozenset({status}))
+        return await self._matching(
+            self._client().connection, "get_by_status", wanted, limit=limit, after=after
+        )
+
+    async def get_by_group(self, group: str, *, status: TaskStatus | None = None) -> list[StoredTask]:
+        """Return the records of a group, in order, all or those of one status."""
+        wanted = TaskFilter(frozenset(TaskStatus if status is None else {status}), group=group)
+        return await self._matching(self._client().connection, "get_by_group", wanted)
+
+    async def get_matching(
+        self,
+        wanted: TaskFilter,
+        *,
+        newest_first: bool = False,
+        limit: int | None = None,
+        after: StoredTask | None = None,
+    ) -> list[StoredTask]:
+        """Return the records that match a filter, in order or in reverse."""
+        return await self._matching(
+            self._client().connection,
+            "get_matching",
+            wanted,
+            newest_first=newest_first,
+            limit=limit,
+            after=after,
+        )
+
+    async def _matching(
+        self,
+        connection: Connection,
+        name: str,
+        wanted: TaskFilter,
+        *,
+        newest_first: bool = False,
+        limit: int | None = None,
+        after: StoredTask | None = None,
+    ) -> list[StoredTask]:
+        parameters: dict[str, Any] = {"statuses": to_json([status.value for status in wanted.statuses])}
+        for part, value in ("type", wanted.type), ("group", wanted.group), ("name", wanted.name):
+            parameters[part] = value and searchable(value)
+        if after is not None:
+            parameters |= {"created_at": after.created_at, "sequence": after.sequence, "id": after.id}
+        statement = queries.matching(wanted, newest_first=newest_first, has_after=after is not None)
+        return await self._first(connection, name, statement, limit, parameters)
+
+    async def get_held_ids(self, error_type: str) -> Collection[str]:
+        """Return the ids of the active held records whose last failure is of this type."""
+        return await self._column("get_held_ids", queries.HELD_IDS, error_type=searchable(error_type))
+
+    async def take_unreadable(self) -> list[CorruptRecordError]:
+        """Return, and forget, which records queries have had to leave out since the last call."""
+        client = self._client()
+        errors, client.unreadable = client.unreadable, {}
+        return list(errors.values())
+
+    # Readiness and expiry
+
+    async def get_next_ready(self, now: datetime) -> StoredTask | None:
+        """Return the first record in ready order that is eligible at `now`, or None."""
+        head = await self.get_ready(now, 1)
+        return head[0] if head else None
+
+    async def get_ready(
+        self, now: datetime, limit: int, *, types: Collection[str] | None = None
+    ) -> list[StoredTask]:
+        """Return the next records in ready order that are eligible at `now`, never walking another type's backlog."""
+        statement = queries.GET_READY if types is None else queries.GET_READY_OF_TYPES
+        parameters = {"now": await self._promote(now), "types": names_to_json(types or ())}
+        return await self._first(self._client().connection, "get_ready", statement, limit, parameters)
+
+    async def read_ahead(self, now: datetime, limit: int) -> ReadyHead:
+        """Return the records of `get_ready`, with the facts that the queue needs to cache them."""
+        check_limit(limit)
+        now, client = await self._promote(now), self._client()
+        asked = limit
+        while True:
+            rows = await client.connection.query(
+                "read_ahead", queries.READ_AHEAD, now=now, limit=asked, bytes=MAX_AHEAD_BYTES * asked // limit
+            )
+            *_, found, until = rows[0]
+            tasks = client.readable(rows if found else ())
+            is_all = not found or len(rows) == found < asked
+            if tasks or is_all:
+                return ReadyHead(
+                    tasks=tasks[:limit],
+                    is_all=is_all and len(tasks) <= limit,
+                    until=until,
+                    with_dependents={row[0] for row in rows if row[5]},
+                )
+            # None of them can be read.
+            asked *= 2
+
+    async def get_ready_types(self, now: datetime) -> Collection[str]:
+        """Return the type names of the records that are eligible at `now`."""
+        return await self._column("get_ready_types", queries.READY_TYPES, now=await self._promote(now))
+
+    async def get_key_heads(
+        self, now: datetime, task_type: str, since: tuple[int, datetime] | None = None
+    ) -> KeyHeads:
+        """Return where the eligible records of each `limit_key` of a type begin."""
+        parameters = {"now": await self._promote(now), "type": searchable(task_type)}
+        if since is not None:
+            parameters |= {"mark": str(since[0]), "since": since[1]}
+        statement = queries.KEY_HEADS if since is None else queries.KEY_HEADS_SINCE
+        rows = await self._client().connection.query("get_key_heads", statement, **parameters)
+        *_, mark, until = rows[0]
+        heads = [
+            (key, (-priority, at, sequence, id_)) for key, priority, at, sequence, id_, *_ in rows if id_
+        ]
+        return KeyHeads(heads=heads, until=until, mark=int(mark))
+
+    async def get_ready_of_keys(
+        self, now: datetime, limit: int, task_type: str, keys: Collection[str]
+    ) -> list[StoredTask]:
+        """Return the first eligible records of each of these keys, never walking another key's backlog."""
+        check_limit(limit)
+        parameters = {
+            "now": await self._promote(now),
+            "type": searchable(task_type),
+            "keys": names_to_json(keys),
+        }
+        client, skipped = self._client(), 0
+        while True:
+            rows = await client.connection.query(
+                "get_ready_of_keys", queries.GET_READY_OF_KEYS, limit=limit + skipped, **parameters
+            )
+            tasks = client.readable(rows)
+            if len(rows) - len(tasks) <= skipped:
+                break
+            skipped = len(rows) - len(tasks)
+        places = {key: count() for key in keys}
+        return [task for task in tasks if next(places[str(task.limit_key)]) < limit]
+
+    async def _promote(self, now: datetime) -> datetime:
+        """Check an instant, and as the consumer keep the due tasks few that queries have to sort."""
+        now, client, time = check_instant(now, "now"), self._client(), asyncio.get_running_loop().time()
+
+        async def promote(tenure: str | None) -> bool:
+            parameters = {"now": now, "limit": PROMOTE_BATCH, "tenure": tenure}
+            return await client.connection.fetch(queries.PROMOTE, parameters) == [(PROMOTE_BATCH,)]
+
+        if client.lock.tenure is not None and time >= client.promoted_at + PROMOTE_EVERY:
+            client.promoted_at = time
+            while await client.lock.run("get_ready", promote):
+                pass
+        return now
+
+    async def get_next_wake_at(self) -> datetime | None:
+        """Return the earliest `next_attempt_at` among the records that can be claimed, overdue ones included."""
+        first: datetime | None = (await self._column("get_next_wake_at", queries.NEXT_WAKE))[0]
+        return first
+
+    async def get_expired(self, now: datetime, limit: int) -> list[StoredTask]:
+        """Return at most `limit` records that have not started and whose `expires_at` is not after `now`."""
+        parameters = {"now": check_instant(now, "now")}
+        return await self._first(
+            self._client().connection, "get_expired", queries.GET_EXPIRED, limit, parameters
+        )
+
+    async def get_next_expiry_at(self) -> datetime | None:
+        """Return the earliest `expires_at` of the records that have not started, or None."""
+        first: datetime | None = (await self._column("get_next_expiry_at", queries.NEXT_EXPIRY))[0]
+        return first
+
+    # Dependents
+
+    async def get_dependents(self, task_id: str) -> list[StoredTask]:
+        """Return the records of any status that depend on this id, in order."""
+        return await self._dependents("get_dependents", [task_id])
+
+    async def get_waiting_dependents(self, task_id: str) -> list[StoredTask]:
+        """Return the waiting records that depend on this id, in order."""
+        return await self.get_waiting_dependents_of([task_id])
+
+    async def get_waiting_dependents_of(self, ids: Collection[str]) -> list[StoredTask]:
+        """Return the waiting records that depend on any of these ids, each once, in order."""
+        return await self._dependents("get_waiting_dependents", ids, only_waiting=True)
+
+    async def get_blocked_by(self, ids: Collection[str]) -> list[StoredTask]:
+        """Return exactly the waiting dependents that do not tolerate the failure of one of these ids."""
+        return await self._dependents("get_blocked_by", ids, only_waiting=True, only_blocked=True)
+
+    async def _dependents(
+        self, name: str, ids: Collection[str], *, only_waiting: bool = False, only_blocked: bool = False
+    ) -> list[StoredTask]:
+        return await self._call_for_tasks(
+            name, "get_dependents", names_to_json(ids), only_waiting, only_blocked
+        )
+
+    async def get_judgeable(self, ids: Collection[str]) -> list[StoredTask]:
+        """Return the waiting dependents of these ids that can be decided now, without reading a wide join each time."""
+        parameters = {"ids": names_to_json(ids)}
+        return await self._first(
+            self._client().connection, "get_judgeable", queries.GET_JUDGEABLE, None, parameters
+        )
+
+    async def get_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
+        """Return the ids of the records of any status that depend on any of these ids, each once."""
+        return await self._column("get_dependent_ids", queries.GET_DEPENDENT_IDS, ids=names_to_json(ids))
+
+    # Counts
+
+    async def count_by_status(self) -> dict[TaskStatus, int]:
+        """Return how many records there are of each status."""
+        return _counts(await self._client().reports.query("count_by_status", queries.COUNT_BY_STATUS))
+
+    async def count_group(self, group: str) -> dict[TaskStatus, int]:
+        """Return how many records of a group there are of each status."""
+        return _counts(
+            await self._client().reports.query("count_group", queries.COUNT_GROUP, group=searchable(group))
+        )
+
+    async def get_groups(self, limit: int, after: str | None = None) -> list[str]:
+        """Return the first names of groups after this one."""
+        check_limit(limit)
+        return await self._column(
+            "get_groups", queries.GROUPS, limit=limit, after=(after or "").partition("\0")[0]
+        )
+
+    async def get_ids_ending(self, suffix: str, limit: int) -> Collection[str]:
+        """Return up to `limit` of the ids that end with a suffix; it scans the table."""
+        if "\0" in suffix:
+            return []
+        rows = await self._client().reports.query(
+            "get_ids_ending", queries.IDS_ENDING, suffix=suffix, limit=limit
+        )
+        return [task_id for (task_id,) in rows]
+
+    async def survey(self, now: datetime) -> Survey:
+        """Return how many unfinished records there are of each kind, and since when one has been ready."""
+        [row] = await self._client().reports.query("survey", queries.SURVEY, now=check_instant(now, "now"))
+        names = "ready", "scheduled", "waiting", "running", "handed_off", "held", "ready_since"
+        return Survey(**dict(zip(names, row, strict=True)))
+
+    # Markers and steps
+
+    @property
+    def has_markers(self) -> bool:
+        """Whether any effect was marked as done before the last write."""
+        return self._opened is not None and self._opened.news.has_markers
+
+    async def get_markers(self, tasks: Collection[StoredTask]) -> dict[str, JsonText | None]:
+        """Return, by id, those of these tasks whose effect is marked as done, with the result."""
+        wanted = to_json([(task.id, task.type, effect_key(task)) for task in tasks])
+        rows = await self._client().connection.query("get_markers", queries.GET_MARKERS, wanted=wanted)
+        return {task_id: None if result is None else JsonText(result) for task_id, result in rows}
+
+    @property
+    def has_steps(self) -> bool:
+        """Whether any step may be stored; only the consumer knows that there is none."""
+        client = self._opened
+        return client is not None and (client.news.has_steps or client.lock.tenure is None)
+
+    async def get_step_names(self, task: StoredTask) -> list[str]:
+        """Return the names of the steps of a task, in the order in which they were stored."""
+        return [
+            name for (name,) in await self._call("get_step_names", "get_step_names", task.id, task.created_at)
+        ]
+
+    async def get_step(self, task: StoredTask, name: str) -> JsonText | None:
+        """Return the result of a step, or None."""
+        found = await self._column(
+            "get_step", queries.GET_STEP, id=task.id, created_at=task.created_at, name=searchable(name)
+        )
+        return JsonText(found[0]) if found else None
+
+    async def save_steps(self, steps: Sequence[StoredStep]) -> None:
+        """Store the steps that are new, of tasks that may still run, in one transaction."""
+        client = self._client()
+        rows = to_json(
+            [(step.task_id, step.created_at.isoformat(), step.name, step.result_text) for step in steps]
+        )
+
+        async def save(tenure: str | None) -> None:
+            client.news.has_steps = True
+            await client.connection.fetch(queries.SAVE_STEPS, {"steps": rows, "tenure": tenure})
+
+        await client.lock.run("save_steps", save)
+
+    # Encryption
+
+    async def get_keys_in_use(self) -> KeysInUse:
+        """Return the ids of the keys that texts may be encrypted with."""
+        client = self._client()
+        client.keys = keys_from_text((await self._call("get_keys_in_use", "get_store"))[0][2])
+        return client.keys
+
+    async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
+        """Replace the keys in use if they are the expected ones, once no open transaction relies on those."""
+        rows = await self._call("set_keys_in_use", "set_keys", keys_to_text(keys), keys_to_text(expected))
+        return bool(rows[0][0])
+
+    async def rewrite_results(self, rewrite: Rewrite, after: str | None = None) -> str | None:
+        """Replace the texts of the next steps, markers or requests; return where to go on."""
+        client = self._client()
+        return await client.lock.run(
+            "rewrite_results", partial(_rewriting.rewrite_results, client.connection, rewrite, after)
+        )
+
+    # How the methods reach the server
+
+    def _client(self) -> Client:
+        if self._opened is None:
+            raise StorageClosedError(
+                f"{self._address}: the storage is closed; open it first, as in 'async with storage, queue'"
+            )
+        self._opened.check_usable()
+        return self._opened
+
+    async def _call(self, name: str, function: str, *arguments: Any) -> list[Row]:
+        statement, parameters = call_of(function, arguments)
+        return await self._client().connection.query(name, statement, **parameters)
+
+    async def _call_for_tasks(self, name: str, function: str, *arguments: Any) -> list[StoredTask]:
+        return self._client().readable(await self._call(name, function, *arguments))
+
+    async def _column(self, name: str, statement: str, /, **parameters: Any) -> list[Any]:
+        return [row[0] for row in await self._client().connection.query(name, statement, **parameters)]
+
+    async def _first(
+        self,
+        connection: Connection,
+        name: str,
+        statement: str,
+        limit: int | None,
+        parameters: Mapping[str, Any],
+    ) -> list[StoredTask]:
+        """Return the first records of a query, and ask for as many more as cannot be read."""
+        check_limit(limit)
+        client, asked = self._client(), limit
+        while True:
+            rows = await connection.query(name, statement, limit=asked, **parameters)
+            tasks = client.readable(rows)
+            if limit is None or len(tasks) >= limit or len(rows) != asked:
+                return tasks[:limit]
+            asked = limit + 2 * (len(rows) - len(tasks))
+
+
+def _counts(rows: Sequence[Row]) -> dict[TaskStatus, int]:
+    counted: dict[str, int] = dict(rows)
+    return {status: counted.get(status.value, 0) for status in TaskStatus}

@@ -1,0 +1,136 @@
+"""Calls of the schema's functions on a connection of the application, inside the application's transaction.
+
+The transaction is begun only as any statement would begin it, and never ended here. No setting of the connection is
+changed and nothing is prepared, so it may come from any pool.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, TypeAlias, TypeVar
+
+import psycopg
+from psycopg import sql
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
+
+from durable_queue.errors import StorageError
+from durable_queue.postgres._address import check_schema
+from durable_queue.postgres._client import call_of
+from durable_queue.postgres._errors import error_for
+from durable_queue.postgres._link import Row
+from durable_queue.postgres._writing import Call
+from durable_queue.transactional import (
+    AsyncAlchemy,
+    SyncAlchemy,
+    is_sqlalchemy,
+    run_sync,
+    run_with_sqlalchemy,
+)
+
+AnyConnection: TypeAlias = psycopg.Connection[Any] | psycopg.AsyncConnection[Any] | SyncAlchemy | AsyncAlchemy
+
+_T = TypeVar("_T")
+_Work: TypeAlias = Callable[[Call], Coroutine[Any, Any, _T]]
+_Execute: TypeAlias = Callable[[str, Mapping[str, Any]], Awaitable[list[Row]]]
+
+_FOR_THE_APPLICATION = (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected)
+"""Not wrapped, because the application's own retry of the transaction looks for them."""
+
+
+class CallerTransaction:
+    """Runs work on a connection that the application owns.
+
+    Attributes:
+        place: names the queue in errors.
+
+    Raises:
+        TypeError: `connection` has another type.
+        ValueError: `schema` is malformed.
+    """
+
+    def __init__(self, connection: AnyConnection, schema: str) -> None:
+        if not (
+            isinstance(connection, psycopg.Connection | psycopg.AsyncConnection) or is_sqlalchemy(connection)
+        ):
+            kind = type(connection)
+            raise TypeError(
+                "connection must be a Connection or AsyncConnection of psycopg 3, or a session or connection of "
+                f"SQLAlchemy, not {kind.__module__}.{kind.__name__}; in Django, pass connection.connection"
+            )
+        self.place = f"schema {check_schema(schema)!r}"
+        self._connection = connection
+        self._prefix = sql.Identifier(schema).as_string().replace("%", "%%") + "."
+
+    def run(self, name: str, work: _Work[_T]) -> _T | Awaitable[_T]:
+        """Return the result of work; for an asynchronous connection, an awaitable of it."""
+        connection: object = self._connection
+        if isinstance(connection, psycopg.AsyncConnection):
+            return self._run(name, work, connection, lambda *statement: _await(connection, *statement))
+        if isinstance(connection, psycopg.Connection):
+            return run_sync(
+                self._run(name, work, connection, lambda *statement: _block(connection, *statement))
+            )
+        return run_with_sqlalchemy(
+            connection, "postgresql", lambda inner: self._run_through(name, work, inner)
+        )
+
+    def _run_through(self, name: str, work: _Work[_T], connection: Any) -> _T:
+        if connection.dialect.driver not in ("psycopg", "psycopg_async"):
+            raise StorageError(
+                f"the engine's driver is {connection.dialect.driver}; begin its address with postgresql+psycopg://"
+            )
+
+        async def execute(statement: str, parameters: Mapping[str, Any]) -> list[Row]:
+            # Through SQLAlchemy, which commits only a transaction that it knows of.
+            return list(connection.exec_driver_sql(statement, parameters))
+
+        return run_sync(self._run(name, work, connection.connection.driver_connection, execute))
+
+    async def _run(
+        self, name: str, work: _Work[_T], driver: psycopg.BaseConnection[Any], execute: _Execute
+    ) -> _T:
+        async def call(function: str, *arguments: Any) -> list[Row]:
+            with self._translating(name):
+                rows = await execute(*call_of(self._prefix + function, arguments))
+            # Known only after a statement; the first is always a read.
+            if driver.pgconn.transaction_status == TransactionStatus.IDLE:
+                raise StorageError(
+                    f"{self.place}: no transaction is open, and the connection commits each statement by itself; "
+                    "call this inside `with connection.transaction()`; in SQLAlchemy, do not use AUTOCOMMIT"
+                )
+            return rows
+
+        return await work(call)
+
+    @contextmanager
+    def _translating(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            original = getattr(error, "orig", error)
+            if original is not error:
+                # SQLAlchemy's message would show the payloads.
+                vars(error)["hide_parameters"] = True
+            if isinstance(original, _FOR_THE_APPLICATION) or not isinstance(
+                original, psycopg.Error | UnicodeError
+            ):
+                raise
+            raise error_for(self.place, name, original)  # noqa: B904 - it has its cause
+
+
+async def _await(
+    connection: psycopg.AsyncConnection[Any], statement: str, parameters: Mapping[str, Any]
+) -> list[Row]:
+    # Not `connection.cursor`, whose class and rows are the application's choice.
+    async with psycopg.AsyncCursor(connection, row_factory=tuple_row) as cursor:
+        await cursor.execute(statement, parameters, prepare=False)
+        return await cursor.fetchall()
+
+
+async def _block(
+    connection: psycopg.Connection[Any], statement: str, parameters: Mapping[str, Any]
+) -> list[Row]:
+    with psycopg.Cursor(connection, row_factory=tuple_row) as cursor:
+        return cursor.execute(statement, parameters, prepare=False).fetchall()

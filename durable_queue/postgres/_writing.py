@@ -1,0 +1,216 @@
+"""A list of changes as one call of the function `write_changes`, on any connection."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeAlias
+
+from durable_queue.capabilities import MAX_ARRIVALS
+from durable_queue.errors import (
+    CorruptRecordError,
+    EncryptionError,
+    StorageError,
+    TaskAlreadyExistsError,
+    TaskNotFoundError,
+)
+from durable_queue.postgres._link import Row
+from durable_queue.postgres._rows import (
+    keys_from_text,
+    keys_to_text,
+    names_to_json,
+    read_task,
+    searchable,
+    task_edges,
+    task_row,
+    to_json,
+)
+from durable_queue.storage import (
+    Answer,
+    Change,
+    Delete,
+    ForgetSteps,
+    KeysInUse,
+    Preconditions,
+    Save,
+    Update,
+    WriteConflictError,
+    fold_changes,
+)
+from durable_queue.tasks import StoredTask, TaskStatus
+
+Call: TypeAlias = Callable[..., Awaitable[list[Row]]]
+"""Returns the rows of a function of the schema, given its name and its arguments."""
+
+MAX_WRITE_BYTES = 2**30 - 2**20
+"""The server takes no larger value."""
+
+_ANY_STATUS: Final = frozenset(TaskStatus)
+
+
+class Write:
+    """One list of changes on its way.
+
+    It first assumes what is usual: that a `Save` finds nothing and an `Update` finds a record. Only after a refusal
+    does it read what is stored.
+
+    Args:
+        call: reaches the server.
+        changes: in order.
+        keys: those that were in use at the last look.
+        preconditions: more than those of the changes.
+        equal_is_saved: whether a `Save` that finds an equal record counts as done.
+
+    Attributes:
+        keys: those in use, as far as it knows.
+        fields: for each id of the last try, the column `fields` of its row; None for a deleted one.
+    """
+
+    def __init__(
+        self,
+        call: Call,
+        changes: Sequence[Change],
+        keys: KeysInUse,
+        *,
+        preconditions: Iterable[Preconditions] = (),
+        equal_is_saved: bool = True,
+    ) -> None:
+        self.keys = keys
+        self.fields: dict[str, str | None] = {}
+        self._call = call
+        self._changes = changes
+        self._equal_is_saved = equal_is_saved
+        self._preconditions = [*preconditions, *filter(None, (change.preconditions for change in changes))]
+        self._ids = [_id_of(change) for change in changes if isinstance(change, (Save, Update, Delete))]
+        # None stands for a record that is assumed, or cannot be read.
+        self._stored: dict[str, StoredTask | None] = dict.fromkeys(
+            change.task.id for change in changes if isinstance(change, Update)
+        )
+        self._has_looked = False
+        self._unreadable: list[str] = []
+
+    async def run(self, **more: Any) -> dict[str, Any]:
+        """Write, and return the answer of the function `news`.
+
+        Args:
+            more: further parts of the type `changes`. Without `seen`, the consumer is told of the write.
+
+        Raises:
+            Exception: as `QueueStorage.apply` does, and those of `call`.
+        """
+        if len(set(self._ids)) < len(self._ids):
+            await self._look()
+        while True:
+            try:
+                final = fold_changes(
+                    self._changes,
+                    is_stored=self._stored.__contains__,
+                    equals_stored=lambda task: self._equal_is_saved and self._stored[task.id] == task,
+                    keys=self.keys,
+                )
+            except (EncryptionError, TaskAlreadyExistsError, TaskNotFoundError):
+                if self._has_looked:
+                    raise
+            else:
+                answer: dict[str, Any] = await self._send(self._request(final, more))
+                if "conflicts" not in answer:
+                    return answer
+                await self._raise_conflicts(answer["conflicts"])
+            await self._look()
+
+    async def _send(self, request: Mapping[str, Any]) -> Any:
+        text = to_json(request)
+        if len(text) > MAX_WRITE_BYTES:
+            raise StorageError(
+                f"a write of {len(text) >> 20} MiB is more than PostgreSQL takes at once; enqueue fewer tasks in a call"
+            )
+        return (await self._call("write_changes", text))[0][0]
+
+    async def _look(self) -> None:
+        self._stored = await self._read(self._ids)
+        self.keys = keys_from_text((await self._call("get_store"))[0][2])
+        self._has_looked = True
+
+    async def _read(self, ids: Collection[str]) -> dict[str, StoredTask | None]:
+        found: dict[str, StoredTask | None] = {}
+        for row in await self._call("get_tasks", names_to_json(ids)):
+            found[row[0]] = None
+            with suppress(CorruptRecordError):
+                found[row[0]] = read_task(row)
+        return found
+
+    async def _raise_conflicts(self, ids: Collection[str]) -> None:
+        # The queue would never see an unreadable record, however often it decided again (C12.3).
+        self._unreadable += [id_ for id_, task in (await self._read(ids)).items() if task is None]
+        if readable := set(ids).difference(self._unreadable):
+            raise WriteConflictError(task_ids=readable)
+
+    def _request(self, final: Mapping[str, StoredTask | None], more: Mapping[str, Any]) -> dict[str, Any]:
+        parts: dict[str, list[Any]] = {name: [] for name in ("inserts", "updates", "edges", "deletes")}
+        without_steps = [change.task_id for change in self._changes if isinstance(change, ForgetSteps)]
+        new: list[StoredTask] = []
+        self.fields = {}
+        for task_id, task in final.items():
+            if task is None or task.status is TaskStatus.COMPLETED:
+                without_steps.append(searchable(task_id))
+            if task is None:
+                parts["deletes"].append(searchable(task_id))
+                self.fields[task_id] = None
+                continue
+            if edges := task_edges(task):
+                parts["edges"].append(edges)
+            row = task_row(task, edges)
+            self.fields[task_id] = row["fields"]
+            if task_id in self._stored:
+                parts["updates"].append(row)
+            else:
+                parts["inserts"].append(row)
+                new.append(task)
+        request = {
+            **parts,
+            **(_expectations(self._preconditions) if self._preconditions else {}),
+            "unreadable": self._unreadable,
+            "keys_in_use": new and keys_to_text(self.keys),
+            "without_steps": without_steps,
+            "answers": [change.request._asdict() for change in self._changes if isinstance(change, Answer)],
+            "arrival": final and "seen" not in more and _summary(new),
+        }
+        return {name: value for name, value in request.items() if value} | dict(more)
+
+
+def _id_of(change: Save | Update | Delete) -> str:
+    return change.task_id if isinstance(change, Delete) else change.task.id
+
+
+def _summary(new: Sequence[StoredTask]) -> str:
+    """Return what the consumer has to know of some new tasks."""
+    return to_json(
+        {
+            "first": [(task.id, task.type) for task in new[:MAX_ARRIVALS]],
+            "count": len(new),
+            "waiting": [task.id for task in new if task.status is TaskStatus.WAITING],
+        }
+    )
+
+
+def _expectations(preconditions: Sequence[Preconditions]) -> dict[str, list[dict[str, Any]]]:
+    return {
+        "holders": [
+            {"key": key, "ids": list(ids)} for one in preconditions for key, ids in one.holders.items()
+        ],
+        "statuses": [
+            {
+                "id": task_id,
+                "statuses": [status.value for status in allowed if status is not None],
+                "may_be_missing": None in allowed,
+                "allows_any_status": _ANY_STATUS.issubset(allowed),
+            }
+            for one in preconditions
+            for task_id, allowed in one.statuses.items()
+        ],
+        "dependents": [
+            {"ids": list(ids), "known": list(known), "only_waiting": only_waiting}
+            for one in preconditions
+            for ids, known, only_waiting in one.dependents
+        ],
+    }
