@@ -16,7 +16,7 @@ from durable_queue.postgres._connection import CLOSE_SECONDS, Connection
 from durable_queue.postgres._consumer_lock import ConsumerLock
 from durable_queue.postgres._link import Row
 from durable_queue.postgres._news import News
-from durable_queue.postgres._rows import read_task
+from durable_queue.postgres._rows import ROWS_PER_TURN, read_task
 from durable_queue.postgres._watchers import Watchers
 from durable_queue.storage import KeysInUse, QueueStorage
 from durable_queue.tasks import StoredTask
@@ -74,14 +74,16 @@ class Client:
         """Return the rows of a function of the schema; only within an operation of `connection`."""
         return self.connection.fetch(*call_of(function, arguments))
 
-    def readable(self, rows: Iterable[Row]) -> list[StoredTask]:
+    async def readable(self, rows: Iterable[Row]) -> list[StoredTask]:
         """Return the records that can be read, and remember the others."""
         tasks = []
-        for row in rows:
+        for number, row in enumerate(rows, 1):
             try:
                 tasks.append(read_task(row))
             except CorruptRecordError as error:
                 self.unreadable[row[0]] = error
+            if number % ROWS_PER_TURN == 0:
+                await asyncio.sleep(0)
         return tasks
 
     async def close(self, is_working: Callable[[], bool] | None) -> None:

@@ -370,7 +370,7 @@ class PostgresQueueStorage(QueueStorage):
                 "read_ahead", queries.READ_AHEAD, now=now, limit=asked, bytes=MAX_AHEAD_BYTES * asked // limit
             )
             *_, found, until = rows[0]
-            tasks = client.readable(rows if found else ())
+            tasks = await client.readable(rows if found else ())
             is_all = not found or len(rows) == found < asked
             if tasks or is_all:
                 return ReadyHead(
@@ -416,7 +416,7 @@ class PostgresQueueStorage(QueueStorage):
             rows = await client.connection.query(
                 "get_ready_of_keys", queries.GET_READY_OF_KEYS, limit=limit + skipped, **parameters
             )
-            tasks = client.readable(rows)
+            tasks = await client.readable(rows)
             if len(rows) - len(tasks) <= skipped:
                 break
             skipped = len(rows) - len(tasks)
@@ -604,7 +604,7 @@ class PostgresQueueStorage(QueueStorage):
         return await self._client().connection.query(name, statement, **parameters)
 
     async def _call_for_tasks(self, name: str, function: str, *arguments: Any) -> list[StoredTask]:
-        return self._client().readable(await self._call(name, function, *arguments))
+        return await self._client().readable(await self._call(name, function, *arguments))
 
     async def _column(self, name: str, statement: str, /, **parameters: Any) -> list[Any]:
         return [row[0] for row in await self._client().connection.query(name, statement, **parameters)]
@@ -622,7 +622,7 @@ class PostgresQueueStorage(QueueStorage):
         client, asked = self._client(), limit
         while True:
             rows = await connection.query(name, statement, limit=asked, **parameters)
-            tasks = client.readable(rows)
+            tasks = await client.readable(rows)
             if limit is None or len(tasks) >= limit or len(rows) != asked:
                 return tasks[:limit]
             asked = limit + 2 * (len(rows) - len(tasks))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
@@ -16,6 +17,7 @@ from durable_queue.errors import (
 )
 from durable_queue.postgres._link import Row
 from durable_queue.postgres._rows import (
+    ROWS_PER_TURN,
     keys_from_text,
     keys_to_text,
     names_to_json,
@@ -112,14 +114,13 @@ class Write:
                 if self._has_looked:
                     raise
             else:
-                answer: dict[str, Any] = await self._send(self._request(final, more))
+                answer: dict[str, Any] = await self._send(await self._encode(final, more))
                 if "conflicts" not in answer:
                     return answer
                 await self._raise_conflicts(answer["conflicts"])
             await self._look()
 
-    async def _send(self, request: Mapping[str, Any]) -> Any:
-        text = to_json(request)
+    async def _send(self, text: str) -> Any:
         if len(text) > MAX_WRITE_BYTES:
             raise StorageError(
                 f"a write of {len(text) >> 20} MiB is more than PostgreSQL takes at once; enqueue fewer tasks in a call"
@@ -145,37 +146,38 @@ class Write:
         if readable := set(ids).difference(self._unreadable):
             raise WriteConflictError(task_ids=readable)
 
-    def _request(self, final: Mapping[str, StoredTask | None], more: Mapping[str, Any]) -> dict[str, Any]:
-        parts: dict[str, list[Any]] = {name: [] for name in ("inserts", "updates", "edges", "deletes")}
-        without_steps = [change.task_id for change in self._changes if isinstance(change, ForgetSteps)]
-        new: list[StoredTask] = []
-        self.fields = {}
-        for task_id, task in final.items():
-            if task is None or task.status is TaskStatus.COMPLETED:
-                without_steps.append(searchable(task_id))
-            if task is None:
-                parts["deletes"].append(searchable(task_id))
-                self.fields[task_id] = None
-                continue
+    async def _encode(self, final: Mapping[str, StoredTask | None], more: Mapping[str, Any]) -> str:
+        """Return the JSON of the type `changes`."""
+        rows: dict[str, list[str]] = {"inserts": [], "updates": [], "edges": []}
+        self.fields = dict.fromkeys(final)
+        tasks = [task for task in final.values() if task is not None]
+        for number, task in enumerate(tasks, 1):
             if edges := task_edges(task):
-                parts["edges"].append(edges)
+                rows["edges"].append(edges)
             row = task_row(task, edges)
-            self.fields[task_id] = row["fields"]
-            if task_id in self._stored:
-                parts["updates"].append(row)
-            else:
-                parts["inserts"].append(row)
-                new.append(task)
-        request = {
-            **parts,
+            self.fields[task.id] = row["fields"]
+            rows["updates" if task.id in self._stored else "inserts"].append(to_json(row))
+            if number % ROWS_PER_TURN == 0:
+                await asyncio.sleep(0)
+        new = [task for task in tasks if task.id not in self._stored]
+        deleted = [searchable(task_id) for task_id, task in final.items() if task is None]
+        others = {
             **(_expectations(self._preconditions) if self._preconditions else {}),
             "unreadable": self._unreadable,
             "keys_in_use": new and keys_to_text(self.keys),
-            "without_steps": without_steps,
+            "deletes": deleted,
+            "without_steps": [
+                *deleted,
+                *(task.id for task in tasks if task.status is TaskStatus.COMPLETED),
+                *(change.task_id for change in self._changes if isinstance(change, ForgetSteps)),
+            ],
             "answers": [change.request._asdict() for change in self._changes if isinstance(change, Answer)],
             "arrival": final and "seen" not in more and _summary(new),
         }
-        return {name: value for name, value in request.items() if value} | dict(more)
+        parts = [f'"{name}":[{",".join(texts)}]' for name, texts in rows.items() if texts]
+        parts += [f'"{name}":{to_json(value)}' for name, value in others.items() if value]
+        parts += [f'"{name}":{to_json(value)}' for name, value in more.items()]
+        return f"{{{','.join(parts)}}}"
 
 
 def _id_of(change: Save | Update | Delete) -> str:

@@ -2,7 +2,10 @@
 
 import argparse
 import logging
+from contextlib import ExitStack
+from functools import partial
 
+from tests.model.databases import postgres_schema, sqlite_file
 from tests.model.walk import go, tell_stories
 
 
@@ -14,12 +17,25 @@ def main() -> None:
     parser.add_argument("--stories", type=int, default=500, help="of trees, after the walks")
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
     parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
+    parser.add_argument("--postgres", action="store_true", help="with PostgreSQL in place of SQLite")
     options = parser.parse_args()
     # Storages fail on purpose all the time.
     logging.disable(logging.CRITICAL)
-    if options.walks:
-        go(walks=options.walks, steps=options.steps, number=options.seed, shrink=not options.no_shrink)
-    tell_stories(range(options.seed, options.seed + options.stories))
+    with ExitStack() as stack:
+        database = sqlite_file
+        if options.postgres:
+            from tests.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
+
+            database = partial(postgres_schema, stack.enter_context(Server()))
+        if options.walks:
+            go(
+                walks=options.walks,
+                steps=options.steps,
+                number=options.seed,
+                shrink=not options.no_shrink,
+                database=database,
+            )
+        tell_stories(range(options.seed, options.seed + options.stories), database)
     print(
         f"{options.walks} walks of up to {options.steps} steps on three storages each, "
         f"and {options.stories} stories of trees: all as the clauses say"

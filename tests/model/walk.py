@@ -6,13 +6,11 @@ import asyncio
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, nullcontext
 from datetime import datetime, timedelta
 from functools import partial, wraps
 from itertools import count
-from pathlib import Path
 from random import Random
-from tempfile import TemporaryDirectory
 from typing import Any, TypeVar
 from unittest.mock import patch
 
@@ -37,7 +35,7 @@ from durable_queue import (
     StoredTask,
     TaskStatus,
 )
-from durable_queue_sqlite import SqliteQueueStorage
+from tests.model.databases import Database, sqlite_file
 from tests.model.oracle import REOPENABLE, Item, Oracle
 from tests.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan
 from tests.model.secrecy import WHEN
@@ -109,11 +107,12 @@ class QueueWalk(RuleBasedStateMachine):
 
     has_gone_wrong = False
 
-    def __init__(self) -> None:
+    def __init__(self, database: Database = sqlite_file) -> None:
         super().__init__()
+        self._database = database
         self.trail: list[tuple[str, dict[str, Any]]] = []
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
-        self._folder = TemporaryDirectory()
+        self._stores = ExitStack()
         self._numbers, self._values = count(), count()
         self._is_checked = False
         self.sides: dict[str, Side] = {}
@@ -135,16 +134,13 @@ class QueueWalk(RuleBasedStateMachine):
     ) -> None:
         """Begin with an empty storage of each kind, or only with the fastest.
 
-        Memory and SQLite have middleware both or neither, since it shows in the tracebacks that are compared.
+        Memory and the database have middleware both or neither, since it shows in the tracebacks that are compared.
         """
-        file = Path(self._folder.name) / "queue.db"
         make = partial(Side, slots=slots, retention=retention, captures=hooks)
         complete = partial(make, is_complete=True, has_middleware=hooks)
         self.sides = {
             "memory": complete(_kept(MemoryQueueStorage()), encrypted=encrypted[0]),
-            "sqlite": complete(
-                lambda: SqliteQueueStorage(file, synchronous="NORMAL"), encrypted=encrypted[1]
-            ),
+            "database": complete(self._stores.enter_context(self._database()), encrypted=encrypted[1]),
             "thirteen": make(
                 _kept(ThirteenMethodStorage()),
                 is_complete=False,
@@ -180,7 +176,7 @@ class QueueWalk(RuleBasedStateMachine):
             self._each(lambda side: side.close())
         finally:
             self._runner.close()
-            self._folder.cleanup()
+            self._stores.close()
 
     @rule(wanted=options(), behind=st.lists(chances, max_size=3), way=ways)
     def enqueue(self, wanted: dict[str, Any], behind: list[int], way: Way) -> None:
@@ -627,10 +623,10 @@ class QueueWalk(RuleBasedStateMachine):
         self._each(lambda side: side.rest())
         self._is_checked = True
         if len(self.sides) > 1:
-            memory, sqlite, thirteen = self.sides.values()
+            memory, database, thirteen = self.sides.values()
             # A fault may have put off the purge of only one of them.
-            if sqlite.oracle.items == memory.oracle.items:
-                agree(_comparable(sqlite.records), _comparable(memory.records))
+            if database.oracle.items == memory.oracle.items:
+                agree(_comparable(database.records), _comparable(memory.records))
             if thirteen.oracle.items == memory.oracle.items:
                 # Otherwise something has expired that it will notice later (S8.2).
                 assert [task.id for task in thirteen.records] == [task.id for task in memory.records]
@@ -721,7 +717,14 @@ def _small_batches() -> Iterator[None]:
 
 
 @_small_batches()
-def go(*, walks: int, steps: int, number: int | None = None, shrink: bool = True) -> None:
+def go(
+    *,
+    walks: int,
+    steps: int,
+    number: int | None = None,
+    shrink: bool = True,
+    database: Database = sqlite_file,
+) -> None:
     """Go for some walks, and raise with the shortest that goes wrong.
 
     Args:
@@ -729,10 +732,16 @@ def go(*, walks: int, steps: int, number: int | None = None, shrink: bool = True
         steps: how long each is at most.
         number: where the dice begin; the same walks each time when there is none.
         shrink: whether to look for a shorter one after the first that goes wrong, which is printed at once.
+        database: what stands beside the two storages in memory.
     """
+
+    class Walk(QueueWalk):
+        def __init__(self) -> None:
+            super().__init__(database)
+
     QueueWalk.has_gone_wrong = False
     run_state_machine_as_test(
-        QueueWalk if number is None else seed(number)(QueueWalk),
+        Walk if number is None else seed(number)(Walk),
         settings=settings(
             max_examples=walks,
             stateful_step_count=steps,
@@ -747,11 +756,11 @@ def go(*, walks: int, steps: int, number: int | None = None, shrink: bool = True
 
 
 @_small_batches()
-def tell_stories(numbers: Iterable[int]) -> None:
+def tell_stories(numbers: Iterable[int], database: Database = sqlite_file) -> None:
     """Play long stories of trees, each on empty storages; raise with what is essential of the first that goes wrong."""
 
     def error_of(number: int, events: Sequence[Event]) -> Exception | None:
-        walk = QueueWalk()
+        walk = QueueWalk(database)
         try:
             walk.open(
                 slots=1 + number % 3,

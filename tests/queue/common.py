@@ -36,7 +36,9 @@ ACTIVE = ("pending", "waiting", "running", "retryScheduled")
 
 memory_only = pytest.mark.parametrize("storage", ["memory"], indirect=True)
 sqlite_only = pytest.mark.parametrize("storage", ["sqlite"], indirect=True)
-atomic_only = pytest.mark.parametrize("storage", ["memory", "sqlite"], indirect=True)
+atomic_only = pytest.mark.parametrize(
+    "storage", ["memory", "sqlite", pytest.param("postgres", marks=pytest.mark.postgres)], indirect=True
+)
 in_process = pytest.mark.parametrize("storage", ["memory", "thirteen"], indirect=True)
 
 CANCEL, FAIL, RUN = DependencyFailurePolicy.CANCEL, DependencyFailurePolicy.FAIL, DependencyFailurePolicy.RUN
@@ -150,21 +152,32 @@ async def task_in(state, queue, clock, depends_on=(), **options):
 
 
 async def settle():
-    """Return when the event loop has nothing left to run, and no SQLite storage of it has a call under way.
+    """Return when the event loop has nothing left to run, and no database of it has a call under way.
 
     What does not happen by then needs time, a handler's thread or another process.
     """
     loop = asyncio.get_running_loop()
 
     def is_busy():
-        return loop._ready or any(
-            one._loop is loop and not one._yielding.is_idle for one in _connection._opened
+        return (
+            loop._ready
+            or any(one._loop is loop and not one._yielding.is_idle for one in _connection._opened)
+            or ("durable_queue.postgres" in sys.modules and any(map(_is_in_postgres, asyncio.all_tasks())))
         )
 
     async with asyncio.timeout(DEADLINE):
         await asyncio.sleep(0)
         while is_busy():  # noqa: ASYNC110 - neither sets an event
             await asyncio.sleep(0 if loop._ready else 0.001)
+
+
+def _is_in_postgres(task):
+    awaited = task.get_coro()
+    while frame := getattr(awaited, "cr_frame", None):
+        if frame.f_globals["__name__"].startswith("durable_queue.postgres"):
+            return True
+        awaited = awaited.cr_await
+    return False
 
 
 async def begin_stop(queue, grace=None):

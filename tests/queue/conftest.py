@@ -1,4 +1,4 @@
-"""By default a queue test runs on the memory reference, on SQLite, on PostgreSQL and on an adapter of thirteen methods."""
+"""By default a queue test runs on the memory reference, SQLite, PostgreSQL and an adapter of thirteen methods."""
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack

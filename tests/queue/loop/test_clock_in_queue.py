@@ -239,7 +239,7 @@ async def test_an_idle_queue_with_a_task_due_later_asks_little(make_queue, flaky
     with counted_calls() as function_calls:
         await queue.wait(task_id)
     assert sum(flaky.calls.values()) - calls < 15
-    assert function_calls() < 3000
+    assert function_calls() < 5000
 
 
 async def test_freezegun(make_queue):

@@ -1,0 +1,19 @@
+"""The random walks of whole queues, with PostgreSQL beside the reference."""
+
+from functools import partial
+
+import pytest
+
+from tests.model.databases import postgres_schema
+from tests.model.walk import go, tell_stories
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.usefixtures("unfrozen_heap")
+def test_postgres_and_the_clauses_agree_after_every_step(postgres):
+    go(walks=8, steps=30, database=partial(postgres_schema, postgres))
+
+
+def test_trees_live_as_the_clauses_say(postgres):
+    tell_stories([5, 10, 15], partial(postgres_schema, postgres))
