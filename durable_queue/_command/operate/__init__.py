@@ -1,5 +1,5 @@
-"""The commands that read and change any queue file.
+"""The commands that read and change any queue.
 
-`perform` starts them, `queue_file` opens FILE and finds tasks in it, and `output` prints them. Only `shell_jobs` knows
-how `run` stores its jobs. The other modules hold the commands.
+`perform` starts them, `store` finds tasks, and `output` prints them. `queue_file` has what is special to a file.
+Only `shell_jobs` knows how `run` stores its jobs. The other modules hold the commands.
 """

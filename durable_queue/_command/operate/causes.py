@@ -11,7 +11,7 @@ import attrs
 
 from durable_queue import StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import MAX_NAMED, cause_id, state_of
-from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue._command.operate.store import Store
 from durable_queue._ordering import order_key
 from durable_queue.tasks import kind_of
 
@@ -34,13 +34,13 @@ class Search:
         is_complete: whether no cause can have been missed.
     """
 
-    _file: QueueFile
+    _store: Store
     is_deep: bool
     is_sampled: bool = False
     is_complete: bool = True
 
     async def stored(self) -> dict[str, StoredTask]:
-        """Return, by id, the tasks whose state the file explains."""
+        """Return, by id, the tasks that their stored state explains."""
         found = await self._newest(*TaskStatus, held=True)
         for status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
             page = await self._newest(status)
@@ -48,38 +48,38 @@ class Search:
         for status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.RUNNING, TaskStatus.PENDING):
             found += await self._newest(status)
         # A root cause is older than the tasks that it ended, which may fill the sample.
-        roots = await self._file.records.get_many(set(filter(None, map(cause_id, found))))
+        roots = await self._store.records.get_many(set(filter(None, map(cause_id, found))))
         found += [task for task in roots.values() if state_of(task) in ("failed", "cancelled")]
         return {task.id: task for task in found}
 
     async def to_ask_about(self) -> list[StoredTask]:
         """Return the tasks to ask the consumer about: a running one, and a handed-off and a ready one of each type."""
-        file, now = self._file, datetime.now(UTC)
+        store, now = self._store, datetime.now(UTC)
         try:
-            types = sorted(await file.records.get_ready_types(now))
+            types = sorted(await store.records.get_ready_types(now))
             if len(types) > _MAX_TYPES and not self.is_deep:
                 types, self.is_complete = types[:_MAX_TYPES], False
-            ready = [task for one in types for task in await file.records.get_ready(now, 1, types=[one])]
+            ready = [task for one in types for task in await store.records.get_ready(now, 1, types=[one])]
         except StorageError as error:
             if error.kind != "denied":
                 raise
             # Tasks have come due since the last claim, and only a writer can add them to the index.
             ready = []
             for status in (TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED):
-                page = await file.page([status], newest_first=True, limit=SAMPLE)
+                page = await store.page([status], newest_first=True, limit=SAMPLE)
                 ready += [
                     one for one in page + await self._older_examples(page) if category_of(one) == "ready"
                 ]
-        started = await file.page([TaskStatus.RUNNING], newest_first=True, limit=SAMPLE)
+        started = await store.page([TaskStatus.RUNNING], newest_first=True, limit=SAMPLE)
         started += await self._older_examples(started)
         return [
             *[one for one in started if category_of(one) == "running"][-1:],
             *{one.type: one for one in started if category_of(one) == "handed off"}.values(),
-            *{one.type: one for one in ready if file.group in (None, one.group)}.values(),
+            *{one.type: one for one in ready if store.group in (None, one.group)}.values(),
         ]
 
     async def _newest(self, *statuses: TaskStatus, held: bool = False) -> list[StoredTask]:
-        page = await self._file.page(statuses, held=held, newest_first=True, limit=SAMPLE)
+        page = await self._store.page(statuses, held=held, newest_first=True, limit=SAMPLE)
         found = [task for task in page if category_of(task) not in ("ready", "running", "waiting")]
         self.is_sampled |= bool(found) and len(page) == SAMPLE
         return found
@@ -91,7 +91,7 @@ class Search:
             if count >= MAX_SEARCHED and not self.is_deep:
                 self.is_complete = False
                 break
-            page = await self._file.page([page[-1].status], newest_first=True, limit=SAMPLE, after=page[-1])
+            page = await self._store.page([page[-1].status], newest_first=True, limit=SAMPLE, after=page[-1])
             count += len(page)
             for task in page:
                 if (key := _cause_key(task)) not in seen:
@@ -100,7 +100,7 @@ class Search:
         return examples
 
 
-async def held_among(file: QueueFile, tasks: Sequence[StoredTask]) -> list[str]:
+async def held_among(store: Store, tasks: Sequence[StoredTask]) -> list[str]:
     """Return the ids of the held tasks among these and the nearest `SAMPLE` that they need."""
     held: list[str] = []
     seen, level = {task.id for task in tasks}, tasks
@@ -110,7 +110,7 @@ async def held_among(file: QueueFile, tasks: Sequence[StoredTask]) -> list[str]:
         needed = {id_ for one in blocked for id_ in one.depends_on}
         ids = heapq.nsmallest(SAMPLE + len(tasks) - len(seen), needed - seen)
         seen.update(ids)
-        found = (await file.records.get_many(ids)).values()
+        found = (await store.records.get_many(ids)).values()
         # What lies behind a tolerated failure is in nobody's way.
         strict = {id_ for one in blocked for id_ in one.depends_on if not one.tolerates(id_)}
         level = sorted(
@@ -119,11 +119,11 @@ async def held_among(file: QueueFile, tasks: Sequence[StoredTask]) -> list[str]:
     return held
 
 
-async def tolerated_among(file: QueueFile, tasks: Iterable[StoredTask]) -> set[str]:
+async def tolerated_among(store: Store, tasks: Iterable[StoredTask]) -> set[str]:
     """Return the ids of those that did not complete, and for which every dependent takes a default."""
     ids = {task.id for task in tasks if state_of(task) in ("failed", "cancelled")}
     tolerated, needed = set[str](), set[str]()
-    for one in (await file.records.get_many(await file.records.get_dependent_ids(ids))).values():
+    for one in (await store.records.get_many(await store.records.get_dependent_ids(ids))).values():
         tolerated |= defaults_of(one)
         needed |= ids.intersection(one.depends_on) - defaults_of(one)
     return ids & tolerated - needed

@@ -26,10 +26,10 @@ from durable_queue._command.operate.output import (
     state_of,
     warn,
 )
-from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.operate.shell_jobs import (
     given_name,
 )
+from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.children import descendants_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._display import describe_count
@@ -42,15 +42,15 @@ _BATCH = 500
 _MAX_ROWS = 20
 
 
-async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
+async def retry(store: Store, options: Namespace, out: Output) -> int:
     """Reopen tasks and, unless ``--alone`` is given, their dependents; return 1 if some of many were refused."""
     if options.causes and options.alone:
         raise CommandError("--causes also retries what the causes have ended; leave out --alone")
-    tasks = await _named(file, options, "failed")
+    tasks = await _named(store, options, "failed")
     if not tasks:
         statuses = [TaskStatus.FAILED] if options.failed else [TaskStatus.FAILED, TaskStatus.CANCELLED]
-        tasks = [task async for task in file.walk(statuses, type=options.type)]
-    preview, planned = file.queue.preview(), []
+        tasks = [task async for task in store.walk(statuses, type=options.type)]
+    preview, planned = store.queue.preview(), []
     how = {"dependents": not options.alone, "fresh": options.fresh, "causes": options.causes}
 
     async def plan(task_id: str) -> None:
@@ -60,37 +60,37 @@ async def retry(file: QueueFile, options: Namespace, out: Output) -> int:
     _, refused = await _call_each(plan, [task.id for task in tasks], at_once=1)
     if refused and options.tasks:
         task_id, error = next(iter(refused.items()))
-        message = await _with_names(file, task_id, error)
-        raise CommandError(f"{message}. Nothing was changed. See:", await file.command_on("why", [task_id]))
-    before = await file.records.get_many(preview.changes)
-    is_consumed = await file.queue.consumer() is not None
+        message = await _with_names(store, task_id, error)
+        raise CommandError(f"{message}. Nothing was changed. See:", await store.command_on("why", [task_id]))
+    before = await store.records.get_many(preview.changes)
+    is_consumed = await store.queue.consumer() is not None
     if planned and not options.dry_run:
-        async with file.writing() as (queue, _):
+        async with store.writing() as (queue, _):
             refused |= (await _call_each(partial(queue.retry, **how), planned))[1]
-    reported = await _report(file, options, out, preview, before=before, without=refused)
+    reported = await _report(store, options, out, preview, before=before, without=refused)
     # A parent may end at once, and its old children are cancelled by --fresh.
     changed = [task for task in reported if not (task.status.is_terminal or task.cancel_requested)]
     if options.fresh:
         changed.sort(key=lambda task: task.id in planned[-1:])
-    count = describe_count(len(changed), file.noun)
+    count = describe_count(len(changed), store.noun)
     if not changed:
         out.say("no handler has to run" if reported else "nothing to retry")
     elif options.dry_run:
         out.say(f"would retry {count}")
-    elif held := await held_among(file, changed):
+    elif held := await held_among(store, changed):
         which = f"the first {_MAX_ROWS}" if len(held) > _MAX_ROWS else "it" if len(held) == 1 else "them"
-        out.say(f"retried {count}; still held: {describe_count(len(held), file.noun)}. To release {which}:")
-        out.command(await file.command_on("release", held[:_MAX_ROWS]))
+        out.say(f"retried {count}; still held: {describe_count(len(held), store.noun)}. To release {which}:")
+        out.command(await store.command_on("release", held[:_MAX_ROWS]))
     else:
-        await _say_what_follows(file, options, out, f"{count} will run", changed, is_consumed=is_consumed)
-    return await _warn_of(file, refused)
+        await _say_what_follows(store, options, out, f"{count} will run", changed, is_consumed=is_consumed)
+    return await _warn_of(store, refused)
 
 
-async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
+async def cancel(store: Store, options: Namespace, out: Output) -> int:
     """Cancel tasks; return 1 if a named one has completed or failed, and has no unfinished descendant."""
-    tasks, preview = await _named(file, options), file.queue.preview()
+    tasks, preview = await _named(store, options), store.queue.preview()
     # The queue answers False for a parent that has ended, whatever it does to the descendants.
-    tx = Transaction(file.records, datetime.now(UTC))
+    tx = Transaction(store.records, datetime.now(UTC))
     ended = [task for task in tasks if task.status.is_terminal and task.children is not None]
     below = {
         task.id: [one.id for one in await descendants_of(tx, [task]) if not one.status.is_terminal]
@@ -102,7 +102,7 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
         if options.group is not None:
             await queue.cancel_group(options.group)
             if options.force:
-                ids = [task.id async for task in file.walk([TaskStatus.RUNNING])]
+                ids = [task.id async for task in store.walk([TaskStatus.RUNNING])]
         if isinstance(queue, Preview):
             answers, refused = await _call_each(queue.cancel, ids, at_once=1)
         else:
@@ -113,12 +113,12 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
         return ids, refused
 
     ids, refused = await call(preview)
-    before = await file.records.get_many({*preview.changes, *ids}.union(*below.values()))
-    is_consumed = await file.queue.consumer() is not None
+    before = await store.records.get_many({*preview.changes, *ids}.union(*below.values()))
+    is_consumed = await store.queue.consumer() is not None
     if not options.dry_run and any(not task.status.is_terminal for task in before.values()):
-        refused = (await file.change(call))[1]
-    changed = await _report(file, options, out, preview, before=before, without=refused)
-    count = describe_count(sum(task.status is TaskStatus.CANCELLED for task in changed), file.noun)
+        refused = (await store.change(call))[1]
+    changed = await _report(store, options, out, preview, before=before, without=refused)
+    count = describe_count(sum(task.status is TaskStatus.CANCELLED for task in changed), store.noun)
     text = f"{'would cancel' if options.dry_run else 'cancelled'} {count}"
     after = [preview.changes.get(one) or task for one, task in before.items() if one not in refused]
     if running := sum(task.status is TaskStatus.RUNNING for task in after):
@@ -129,16 +129,16 @@ async def cancel(file: QueueFile, options: Namespace, out: Output) -> int:
         else:
             text += f"; {running:,} {are} running and {'would be' if options.dry_run else were} asked to stop"
     out.say(text)
-    return await _warn_of(file, refused)
+    return await _warn_of(store, refused)
 
 
-async def hold_or_release(file: QueueFile, options: Namespace, out: Output) -> int:
+async def hold_or_release(store: Store, options: Namespace, out: Output) -> int:
     """Hold or release tasks; return 1 if a named one has ended."""
     is_hold = options.command == "hold"
-    tasks, group = await _named(file, options, None if is_hold else "all"), options.group
+    tasks, group = await _named(store, options, None if is_hold else "all"), options.group
     if not is_hold and options.all:
         # Not the parked ones: the consumer would park them again.
-        held = file.walk(type=options.type, held=True)
+        held = store.walk(type=options.type, held=True)
         tasks, group = [task async for task in held if task.hold_reason == "requested"], None
 
     async def call(queue: DurableQueue | Preview, at_once: int) -> tuple[int, dict[str, Exception]]:
@@ -148,19 +148,19 @@ async def hold_or_release(file: QueueFile, options: Namespace, out: Output) -> i
         answers, refused = await _call_each(method, [task.id for task in tasks], at_once=at_once)
         return sum(answers.values()), refused
 
-    preview = file.queue.preview()
+    preview = store.queue.preview()
     count, refused = await call(preview, 1)
-    before = await file.records.get_many(preview.changes)
-    is_consumed = await file.queue.consumer() is not None
+    before = await store.records.get_many(preview.changes)
+    is_consumed = await store.queue.consumer() is not None
     if preview.changes and not options.dry_run:
-        async with file.writing() as (queue, _):
+        async with store.writing() as (queue, _):
             count, refused = await call(queue, _BATCH)
-    changed = await _report(file, options, out, preview, before=before, without=refused)
+    changed = await _report(store, options, out, preview, before=before, without=refused)
     done = "held" if is_hold else "released"
-    text = f"{f'would {options.command}' if options.dry_run else done} {describe_count(count, file.noun)}"
+    text = f"{f'would {options.command}' if options.dry_run else done} {describe_count(count, store.noun)}"
     if changed and not (is_hold or options.dry_run or any(one.status.is_terminal for one in changed)):
         await _say_what_follows(
-            file, options, out, f"{text}, which can run", changed, is_consumed=is_consumed
+            store, options, out, f"{text}, which can run", changed, is_consumed=is_consumed
         )
     else:
         out.say(text)
@@ -173,10 +173,10 @@ async def hold_or_release(file: QueueFile, options: Namespace, out: Output) -> i
         for one in tasks
         if one.status.is_terminal and one.id not in preview.changes
     }
-    return await _warn_of(file, {**refused, **ended})
+    return await _warn_of(store, {**refused, **ended})
 
 
-async def _named(file: QueueFile, options: Namespace, flag: str | None = None) -> list[StoredTask]:
+async def _named(store: Store, options: Namespace, flag: str | None = None) -> list[StoredTask]:
     """Check how the tasks are chosen, and return those given as TASK; `flag` is the option that chooses many."""
     has_flag = flag is not None and getattr(options, flag)
     if bool(options.tasks) == (has_flag or options.group is not None):
@@ -185,8 +185,8 @@ async def _named(file: QueueFile, options: Namespace, flag: str | None = None) -
         )
     if flag is not None and options.type is not None and not has_flag:
         raise CommandError(f"--type needs --{flag}")
-    await file.select_group(options.group)
-    tasks = [await file.find(text) for text in options.tasks]
+    await store.select_group(options.group)
+    tasks = [await store.find(text) for text in options.tasks]
     return list({task.id: task for task in tasks}.values())
 
 
@@ -218,7 +218,7 @@ async def _call_each(
 
 
 async def _report(
-    file: QueueFile,
+    store: Store,
     options: Namespace,
     out: Output,
     preview: Preview,
@@ -249,7 +249,7 @@ async def _report(
             }
         )
     shown = changed if options.dry_run else [] if options.group else changed[:_MAX_ROWS]
-    related = await file.records.get_many(related_ids(shown)) | after
+    related = await store.records.get_many(related_ids(shown)) | after
 
     def outcome(task: StoredTask) -> str:
         state = state_of(task)
@@ -270,7 +270,7 @@ async def _report(
 
 
 async def _say_what_follows(
-    file: QueueFile,
+    store: Store,
     options: Namespace,
     out: Output,
     text: str,
@@ -281,11 +281,11 @@ async def _say_what_follows(
     if is_consumed:
         last = [changed[-1].id] if len(options.tasks) == 1 else []
         group = [f"--group={options.group}"] if options.group else []
-        text, command = f"{text}; follow with:", await file.command_on("watch", last, *group)
-    elif run := file.run_command(changed[0]):
+        text, command = f"{text}; follow with:", await store.command_on("watch", last, *group)
+    elif run := store.run_command(changed[0]):
         text, command = f"{text} with:", run
     else:
-        out.say(f"{text} once the program is started: no process works on the file")
+        out.say(f"{text} once the program is started: {store.describe_consumer(None)}")
         return
     if len(out.terminal.wrap(f"{text} {command}")) == 1:
         out.say(f"{text} {command}")
@@ -294,18 +294,18 @@ async def _say_what_follows(
         out.command(command)
 
 
-async def _with_names(file: QueueFile, task_id: str, error: Exception) -> str:
+async def _with_names(store: Store, task_id: str, error: Exception) -> str:
     """Return the library's refusal with names instead of the ids of a task and its dependencies."""
-    text, task = describe_refusal(error), await file.queue.get_task(task_id)
+    text, task = describe_refusal(error), await store.queue.get_task(task_id)
     ids = [task_id, *task.depends_on, cause_id(task) or task_id, task.parent_id or task_id] if task else []
-    for one, name in (await file.names([one for one in ids if repr(one) in text])).items():
+    for one, name in (await store.names([one for one in ids if repr(one) in text])).items():
         text = text.replace(f"task {one!r}", repr(one)).replace(repr(one), name)
     return text
 
 
-async def _warn_of(file: QueueFile, refused: Mapping[str, Exception]) -> int:
+async def _warn_of(store: Store, refused: Mapping[str, Exception]) -> int:
     for task_id in list(refused)[:_MAX_ROWS]:
-        warn(await _with_names(file, task_id, refused[task_id]))
+        warn(await _with_names(store, task_id, refused[task_id]))
     if len(refused) > _MAX_ROWS:
         warn(f"and {len(refused) - _MAX_ROWS:,} more refused")
     return int(bool(refused))

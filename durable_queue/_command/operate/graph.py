@@ -12,10 +12,10 @@ import attrs
 
 from durable_queue import StoredTask
 from durable_queue._command.operate.output import Output, Row, StateCell, name_of, some_of, state_of
-from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.operate.shell_jobs import (
     given_name,
 )
+from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import Family, families_of
 from durable_queue._display import visible
 from durable_queue._ordering import order_key
@@ -59,24 +59,24 @@ class _Node:
         return f"{visible(first.type)} ({len(self.tasks):,} tasks)"
 
 
-async def graph(file: QueueFile, options: Namespace, out: Output) -> int:
+async def graph(store: Store, options: Namespace, out: Output) -> int:
     """Draw all tasks, a group, or what one task needs and what needs it."""
     if out.is_json and options.format == "mermaid":
         raise CommandError("give either --json or --format mermaid")
-    async with file.storage.snapshot():
-        await file.select_group(options.group)
-        chosen = None if options.task is None else await file.find(options.task)
+    async with store.snapshot():
+        await store.select_group(options.group)
+        chosen = None if options.task is None else await store.find(options.task)
         if chosen is not None:
-            tasks = await _around(file, chosen)
-        elif (total := sum((await file.counts()).values())) > (MAX_CHOSEN if options.group else MAX_TASKS):
+            tasks = await _around(store, chosen)
+        elif (total := sum((await store.counts()).values())) > (MAX_CHOSEN if options.group else MAX_TASKS):
             raise CommandError(
-                f"{total:,} {file.noun}s are too many to draw; name a task or a smaller group:",
-                file.command("graph", "TASK"),
-                file.command("graph", "--group", "GROUP"),
+                f"{total:,} {store.noun}s are too many to draw; name a task or a smaller group:",
+                store.command("graph", "TASK"),
+                store.command("graph", "--group", "GROUP"),
             )
         else:
-            tasks = {task.id: task async for task in file.walk()}
-        families = await families_of(file.records, tasks.values())
+            tasks = {task.id: task async for task in store.walk()}
+        families = await families_of(store.records, tasks.values())
     nodes = _fold(tasks)
     if out.is_json:
         for at, node in enumerate(nodes):
@@ -87,11 +87,11 @@ async def graph(file: QueueFile, options: Namespace, out: Output) -> int:
     elif nodes:
         out.table(list(_tree(nodes, families, deepest=(out.terminal.width or 160) // 8)))
     else:
-        out.say(f"0 {file.noun}s")
+        out.say(f"0 {store.noun}s")
     return 0
 
 
-async def _around(file: QueueFile, task: StoredTask) -> dict[str, StoredTask]:
+async def _around(store: Store, task: StoredTask) -> dict[str, StoredTask]:
     found = {task.id: task}
     for is_upwards in (True, False):
         level = {task.id: task}
@@ -99,13 +99,13 @@ async def _around(file: QueueFile, task: StoredTask) -> dict[str, StoredTask]:
             if is_upwards:
                 ids = {one for member in level.values() for one in member.depends_on}
             else:
-                ids = set(await file.records.get_dependent_ids(level))
+                ids = set(await store.records.get_dependent_ids(level))
             ids = {one for one in ids if one not in found}
             if len(found) + len(ids) > MAX_CHOSEN:
                 raise CommandError(
                     f"more than {MAX_CHOSEN:,} tasks are connected to {name_of(task)}; name another task"
                 )
-            level = await file.records.get_many(ids)
+            level = await store.records.get_many(ids)
             found |= level
     return found
 

@@ -17,8 +17,8 @@ from durable_queue._command.operate.output import (
     Output,
     Row,
     StateCell,
+    as_sentence,
     cause_id,
-    describe_consumer,
     describe_counts,
     name_of,
     related_ids,
@@ -26,12 +26,11 @@ from durable_queue._command.operate.output import (
     state_of,
     warn,
 )
-from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.operate.shell_jobs import (
     given_name,
     is_job,
-    log_of,
 )
+from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import ancestors_of, families_of, family_of, tops_of
 from durable_queue._display import (
     ENCRYPTED,
@@ -52,16 +51,16 @@ _COLUMNS = ("id", "type", "name", "status", "attempts", "created_at", "ended_at"
 _PAYLOAD_COLUMNS = ("payload", "result", "error")
 
 
-async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
+async def list_tasks(store: Store, options: Namespace, out: Output) -> int:
     """Print the newest tasks that match, oldest first."""
-    file.group = options.group or file.group
-    async with file.storage.snapshot():
-        tasks = await _newest(file, options)
+    store.group = options.group or store.group
+    async with store.snapshot():
+        tasks = await _newest(store, options)
         has_more, tasks = len(tasks) > options.limit, tasks[-options.limit :]
-        related = await file.records.get_many(related_ids(tasks))
-        counts = None if out.is_json else await file.counts()
-        tops = [] if out.is_json else await tops_of(file.records, tasks)
-        families = {} if out.is_json else await families_of(file.records, [*tops, *tasks])
+        related = await store.records.get_many(related_ids(tasks))
+        counts = None if out.is_json else await store.counts()
+        tops = [] if out.is_json else await tops_of(store.records, tasks)
+        families = {} if out.is_json else await families_of(store.records, [*tops, *tasks])
     more = f"these are the newest {options.limit:,}; --limit lists more"
     if counts is None:
         for task in tasks:
@@ -69,8 +68,8 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
         if has_more:
             warn(more)
         return 0
-    consumer = await file.queue.consumer()
-    rows: list[Row] = [("STATUS", file.noun.upper(), "TRY", "SINCE", "NOTE")]
+    consumer = await store.queue.consumer()
+    rows: list[Row] = [("STATUS", store.noun.upper(), "TRY", "SINCE", "NOTE")]
 
     def note_on(task: StoredTask) -> str:
         return out.note(task, related, has_consumer=consumer is not None, family=families.get(task.id))
@@ -93,7 +92,7 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
     if tasks:
         out.table(rows, optional=(3, 2))
     else:
-        out.say(f"No {file.noun} matches.")
+        out.say(f"No {store.noun} matches.")
     if tops:
         # A root is older than all its children, and so the first to fall out of the list.
         states = [
@@ -102,18 +101,18 @@ async def list_tasks(file: QueueFile, options: Namespace, out: Output) -> int:
         out.say(f"Above these: {some_of(states)}.")
     if has_more:
         out.say(f"{more.capitalize()}.", "dim")
-    out.say(f"{describe_counts(counts, file.noun)}. {describe_consumer(consumer).capitalize()}.")
+    out.say(f"{describe_counts(counts, store.noun)}. {as_sentence(store.describe_consumer(consumer))}")
     return 0
 
 
-async def _newest(file: QueueFile, options: Namespace) -> list[StoredTask]:
+async def _newest(store: Store, options: Namespace) -> list[StoredTask]:
     """Return the matching tasks in order; more than the limit if there are more."""
     words, limit = options.status or STATUSES, options.limit + 1
     statuses = [STATUSES[word] for word in words if word != "held"]
-    tasks = await file.page(statuses, type=options.type, newest_first=True, limit=limit)
+    tasks = await store.page(statuses, type=options.type, newest_first=True, limit=limit)
     if "held" in words:
         others = set(TaskStatus).difference(statuses)
-        tasks += await file.page(others, type=options.type, held=True, newest_first=True, limit=limit)
+        tasks += await store.page(others, type=options.type, held=True, newest_first=True, limit=limit)
     now = datetime.now(UTC)
     return sorted(
         (one for one in tasks if options.since is None or now - one.created_at <= options.since),
@@ -121,11 +120,11 @@ async def _newest(file: QueueFile, options: Namespace) -> list[StoredTask]:
     )
 
 
-async def show(file: QueueFile, options: Namespace, out: Output) -> int:
+async def show(store: Store, options: Namespace, out: Output) -> int:
     """Print one task with its dependencies, dependents and attempts."""
-    async with file.storage.snapshot():
-        task = await file.find(options.task)
-        dependents = sorted(await file.records.get_dependent_ids([task.id]))
+    async with store.snapshot():
+        task = await store.find(options.task)
+        dependents = sorted(await store.records.get_dependent_ids([task.id]))
         needs = task.own_dependencies
         returned = [one for one in task.depends_on if task.children and one in task.children.ids]
         ids = {
@@ -134,9 +133,9 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
             *dependents[:_MAX_RELATED],
             *related_ids([task]),
         }
-        ancestors, family = await ancestors_of(file.records, task), await family_of(file.records, task)
-        related = await file.records.get_many(ids) | {one.id: one for one in ancestors}
-        steps = await file.records.get_step_names(task)
+        ancestors, family = await ancestors_of(store.records, task), await family_of(store.records, task)
+        related = await store.records.get_many(ids) | {one.id: one for one in ancestors}
+        steps = await store.records.get_step_names(task)
 
     tolerated = defaults_of(task)
     children = describe_statuses(family.statuses) or (f"{family.size:,} or more" if family.size else "")
@@ -154,7 +153,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
     if task.attempts:
         since += f", attempt {task.attempts} of {_max_attempts(task)}"
     has_own_failure = task.status is TaskStatus.FAILED and not cause_id(task)
-    note = out.note(task, related, has_consumer=await file.queue.consumer() is not None, family=family)
+    note = out.note(task, related, has_consumer=await store.queue.consumer() is not None, family=family)
     group = f", group {task.group}" if task.group and not is_job(task) else ""
     rows: list[Row] = [
         (
@@ -176,7 +175,7 @@ async def show(file: QueueFile, options: Namespace, out: Output) -> int:
         ("needed by", with_states(dependents)),
         ("steps done", some_of(steps, most=_MAX_RELATED)),
         *_attempts(task, out),
-        ("log", str(log_of(task, file.database) or "") if task.attempts else ""),
+        ("log", str(store.log_of(task) or "") if task.attempts else ""),
     ]
     if out.shows_contents_of(task):
         rows += [
@@ -208,8 +207,8 @@ def _max_attempts(task: StoredTask) -> int:
     return max(task.attempts, task.retry_policy.max_attempts)
 
 
-async def export(file: QueueFile, options: Namespace, out: Output) -> int:
-    """Print all tasks in order, from one snapshot."""
+async def export(store: Store, options: Namespace, out: Output) -> int:
+    """Print all tasks in order, each once."""
     is_csv = options.format == "csv"
     if is_csv and out.is_json:
         raise CommandError("give either --json or --format csv")
@@ -218,15 +217,15 @@ async def export(file: QueueFile, options: Namespace, out: Output) -> int:
         if isinstance(sys.stdout, io.TextIOWrapper) and not sys.stdout.isatty():
             sys.stdout.reconfigure(encoding="utf-8")
         writer.writerow(_COLUMNS + _PAYLOAD_COLUMNS if out.shows_payloads else _COLUMNS)
-    async with file.storage.snapshot():
-        async for task in file.walk():
+    async with store.snapshot():
+        async for task in store.walk():
             try:
                 if is_csv:
                     writer.writerow(map(_cell, _csv_row(task, with_payload=out.shows_contents_of(task))))
                 else:
                     print(json.dumps(out.task_json(task)))
             except (CorruptRecordError, PayloadError) as error:
-                file.unreadable.add(f"{task.id}: {error}")
+                store.unreadable.add(f"{task.id}: {error}")
     return 0
 
 

@@ -14,12 +14,11 @@ from typing import IO
 
 from durable_queue import StoredTask
 from durable_queue._command.operate.output import Output, name_of
-from durable_queue._command.operate.queue_file import CommandError, QueueFile
 from durable_queue._command.operate.shell_jobs import (
     attempt_begun_by,
     decode_line,
-    log_of,
 )
+from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._display import visible
 
 _POLL_SECONDS = 0.2
@@ -27,28 +26,28 @@ _BLOCK = 65536
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
 
-async def log(file: QueueFile, options: Namespace, out: Output) -> int:
+async def log(store: Store, options: Namespace, out: Output) -> int:
     """Print a job's log, or a part of it; with ``--follow`` until the job has ended."""
     if options.raw and out.is_json:
         raise CommandError("give either --json or --raw")
     if options.follow and options.attempt:
         raise CommandError("give either --follow or --attempt")
-    task = await file.find(options.task)
-    path = log_of(task, file.database)
+    task = await store.find(options.task)
+    path = store.log_of(task)
     if path is None:
         raise CommandError(
             f"{name_of(task)} is not a shell job, so it has no log. Its error and result:",
-            await file.command_on("show", [task.id], "--payload"),
+            await store.command_on("show", [task.id], "--payload"),
         )
     goes_on = options.follow and not task.status.is_terminal
     while goes_on and not path.is_file():
-        goes_on = await _wait(file, task)
+        goes_on = await _wait(store, task)
     if not path.is_file():
         if task.attempts:
             raise CommandError(f"the log of {name_of(task)} is missing: {path}")
         raise CommandError(
             f"{name_of(task)} has not started, so it has no log. See:",
-            await file.command_on("why", [task.id]),
+            await store.command_on("why", [task.id]),
         )
     with path.open("rb") as source:
         start, end = _part(source, options.attempt, options.lines)
@@ -56,17 +55,17 @@ async def log(file: QueueFile, options: Namespace, out: Output) -> int:
         copier = _Copier(source, out, is_raw=options.raw)
         copier.copy(end)
         while goes_on:
-            goes_on = await _wait(file, task)
+            goes_on = await _wait(store, task)
             copier.copy(os.fstat(source.fileno()).st_size)
         copier.finish()
     return 0
 
 
-async def _wait(file: QueueFile, task: StoredTask) -> bool:
+async def _wait(store: Store, task: StoredTask) -> bool:
     """Wait a moment, and return whether the job is still unfinished."""
     await asyncio.sleep(_POLL_SECONDS)
-    await file.refresh()
-    now = await file.queue.get_task(task.id)
+    await store.refresh()
+    now = await store.queue.get_task(task.id)
     return now is not None and not now.status.is_terminal
 
 

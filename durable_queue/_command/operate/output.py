@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 
 import attrs
 
-from durable_queue import Consumer, StoredTask, TaskFailure, TaskStatus
+from durable_queue import StoredTask, TaskFailure, TaskStatus
 from durable_queue._command.operate.shell_jobs import (
     given_name,
     is_job_failure,
@@ -292,10 +292,11 @@ def describe_refusal(error: Exception) -> str:
     return str(error).replace("fresh=True", "--fresh")
 
 
-def describe_consumer(consumer: Consumer | None) -> str:
-    """Return which process works on the file, in lower case."""
-    if consumer is None:
-        return "no process works on the file"
-    if not consumer.is_confirmed:
-        return "unknown whether in use: this user may not read the .lock file"
-    return "in use by another process" if consumer.pid is None else f"in use by process {consumer.pid}"
+def describe_size(size: int) -> str:
+    """Return a number of bytes in megabytes."""
+    return f"{size / 1e6:,.1f} MB"
+
+
+def as_sentence(text: str) -> str:
+    """Return text with a capital and a full stop; names in it keep their case."""
+    return f"{text[:1].upper()}{text[1:]}."

@@ -1,4 +1,4 @@
-"""Carry out a command on a queue file, and turn its errors into an exit status."""
+"""Carry out a command on a queue, and turn its errors into an exit status."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from durable_queue import DurableQueueError, QueueInUseError, StorageError
 from durable_queue._command.operate import changing, graph, listing, log, upkeep, watch, why
 from durable_queue._command.operate.keys import KEY_OPTION, GivenKeys
 from durable_queue._command.operate.output import Output, warn
-from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._display import describe_count, why_undecrypted
 
-_COMMANDS: dict[str, Callable[[QueueFile, Namespace, Output], Awaitable[int]]] = {
+_COMMANDS: dict[str, Callable[[Store, Namespace, Output], Awaitable[int]]] = {
     "backup": upkeep.backup,
     "cancel": changing.cancel,
     "check": upkeep.check,
@@ -63,28 +64,28 @@ def perform(options: Namespace) -> int:
 
 async def _perform(options: Namespace) -> int:
     out = Output(is_json=options.json, shows_payloads=options.payload)
-    file = QueueFile(options.file, GivenKeys(options.key_file))
+    store = QueueFile(options.file, GivenKeys(options.key_file))
     try:
-        await file.open()
-        status = await _COMMANDS[options.command](file, options, out)
+        await store.open()
+        status = await _COMMANDS[options.command](store, options, out)
     except StorageError as error:
         if options.command == "check" and error.kind == "damaged":
-            return upkeep.report_check(file, out, problems=[str(error)])
+            return upkeep.report_check(store, out, problems=[str(error)])
         raise
     finally:
-        await file.storage.close()
+        await store.storage.close()
     if out.encrypted:
-        reasons = list(filter(None, (why_undecrypted(file.queue, task) for task in out.encrypted.values())))
+        reasons = list(filter(None, (why_undecrypted(store.queue, task) for task in out.encrypted.values())))
         if reasons:
             warn("the keys do not decrypt all that was asked for, such as:", *reasons)
         else:
             warn(f"the contents are encrypted; to read them, give the key with {KEY_OPTION}")
-    if file.unreadable:
+    if store.unreadable:
         warn(
-            f"left out {describe_count(len(file.unreadable), 'unreadable record')}",
-            *sorted(file.unreadable)[:5],
+            f"left out {describe_count(len(store.unreadable), 'unreadable record')}",
+            *sorted(store.unreadable)[:5],
         )
-    return status or int(bool(file.unreadable))
+    return status or int(bool(store.unreadable))
 
 
 def _is_broken_pipe(error: Exception) -> bool:

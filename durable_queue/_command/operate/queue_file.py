@@ -1,18 +1,15 @@
-"""The argument FILE: its database, the tasks that people name in it, and the commands that refer to them."""
+"""A queue in a SQLite file, given as its database or as a jobs file."""
 
 from __future__ import annotations
 
-import difflib
-import os
-import re
-import unicodedata
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
 from durable_queue import (
+    Consumer,
     CorruptRecordError,
     DurableQueue,
     QueueInUseError,
@@ -21,34 +18,25 @@ from durable_queue import (
     TaskStatus,
 )
 from durable_queue._command.operate.keys import GivenKeys
-from durable_queue._command.operate.output import name_of, state_of, warn
+from durable_queue._command.operate.output import Output, describe_size, warn
 from durable_queue._command.operate.shell_jobs import (
+    Journal,
     current_group,
     database_of,
-    given_name,
     is_job,
     jobs_file_of,
+    log_of,
 )
-from durable_queue._command.terminal import can_be_pasted, command_line
-from durable_queue._display import describe_time, quoted, short_id, visible
-from durable_queue._finding import find_by_key
+from durable_queue._command.operate.store import CommandError, Store, as_argument
+from durable_queue._command.terminal import command_line
 from durable_queue._ordering import order_key
 from durable_queue.changes import Change
-from durable_queue.storage import QueueStorage, TaskFilter
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 
 _T = TypeVar("_T")
 
-PAGE = 200
-
-MIN_SUFFIX = 4
-"""The shortest end of an id that names a task; a shorter one could match by accident."""
-
-_ESCAPE = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u[02][0-9a-f]{3})")
-
-
-class CommandError(Exception):
-    """The command cannot be done. The arguments are the message, and lines to print below it."""
+_TOO_OLD = "The program has an older durable-queue, and cannot be asked about its gates, limits and slots."
+_UNCONFIRMED = "To learn whether a program runs these tasks, run this as the owner of the file."
 
 
 class _Rehearsal(ReadOnlySqliteStorage):
@@ -65,34 +53,26 @@ class _Rehearsal(ReadOnlySqliteStorage):
         await super().apply(changes)
 
 
-class QueueFile:
+class QueueFile(Store):
     """A queue's database, opened for reading.
 
     Attributes:
         path: FILE as it was given.
-        keys: those that the command was given.
         database: the database that it stands for.
-        group: for a jobs file the group of its run, which limits what is read; otherwise None.
-        noun: ``job`` for a jobs file, otherwise ``task``.
-        unreadable: the errors of the records that reads have left out.
-        storage: the file itself; read tasks from `records`.
     """
+
+    kind = "file"
+    old_texts = (
+        "The old texts stay in the free pages of the file. If it is shared, run VACUUM and then "
+        "PRAGMA wal_checkpoint(TRUNCATE); otherwise:"
+    )
+    storage: ReadOnlySqliteStorage
 
     def __init__(self, path: Path, keys: GivenKeys) -> None:
         self.path = path
-        self.keys = keys
         self.is_jobs_file = _is_jobs_file(path)
         self.database = database_of(path) if self.is_jobs_file else path
-        self.noun = "job" if self.is_jobs_file else "task"
-        self.group: str | None = None
-        self.unreadable: set[str] = set()
-        self.storage = ReadOnlySqliteStorage(self.database.absolute())
-        self.queue = DurableQueue(self.storage)
-
-    @property
-    def records(self) -> QueueStorage:
-        """The storage as `queue` reads it: decrypted, as far as the keys allow."""
-        return self.queue._storage  # noqa: SLF001 - hidden from applications
+        super().__init__(str(path), ReadOnlySqliteStorage(self.database.absolute()), keys)
 
     def require(self) -> None:
         """Raise CommandError unless the database exists."""
@@ -103,7 +83,7 @@ class QueueFile:
                 raise CommandError(f"{self.path}: there is no such file")
             raise CommandError(
                 f"{self.path} has no database {self.database}. If it ran with --db, give that file; otherwise run it:",
-                command_line("run", _argument(self.path)),
+                command_line("run", as_argument(self.path)),
             )
 
     async def open(self) -> None:
@@ -123,6 +103,10 @@ class QueueFile:
         if not self.storage.is_live:
             await self.storage.close()
             await self.open()
+
+    def snapshot(self) -> AbstractAsyncContextManager[None]:
+        """Return a block in which all reads see one state, and the consumer is not asked."""
+        return self.storage.snapshot()
 
     async def change(self, work: Callable[[DurableQueue], Awaitable[_T]]) -> _T:
         """Return the result of work that may change tasks, and migrate the file only if it does; see `writing`."""
@@ -163,21 +147,85 @@ class QueueFile:
             finally:
                 await queue.close()
 
-    async def page(
-        self,
-        statuses: Iterable[TaskStatus] = TaskStatus,
-        *,
-        type: str | None = None,
-        held: bool = False,
-        newest_first: bool = False,
-        limit: int = PAGE,
-        after: StoredTask | None = None,
-    ) -> list[StoredTask]:
-        """Return tasks in order. Unlike with `get_tasks`, a damaged record does not hide the others."""
-        wanted = TaskFilter(frozenset(statuses), type, self.group, only_held=held)
-        tasks = await self.records.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
-        self.unreadable.update(map(str, await self.storage.take_unreadable()))
-        return tasks
+    async def why_unasked(self, consumer: Consumer) -> str | None:
+        """Return why a query cannot reach a consumer, as a sentence; None if it can."""
+        if consumer.pid is not None and self.storage.is_live:
+            return None
+        return _TOO_OLD if consumer.is_confirmed else _UNCONFIRMED
+
+    async def may_keep_asking(self) -> bool:
+        """Return whether this SQLite is safe for two writers."""
+        return self.storage.is_asking_safe
+
+    async def check_pages(self) -> tuple[list[str], list[str]]:
+        """Return the first damage of the file as a problem, and no notes."""
+        damage = await self.storage.find_damage()
+        return [f"the file is damaged: {damage}; restore a backup"] if damage else [], []
+
+    async def backup(self, target: Path, out: Output, *, replace: bool) -> None:
+        """Copy the database and the outcomes of its jobs."""
+        self._check_target(target, replace=replace)
+        await self.storage.backup(target.absolute(), replace=replace)  # noqa: ASYNC240 - it reads no disk
+        self._finish_backup(target, out)
+
+    def _check_target(self, target: Path, *, replace: bool) -> None:
+        if target.is_dir():
+            raise CommandError(f"{target} is a folder; name the copy, such as {target / self.database.name}")
+        if target.exists() and any(
+            one.exists() and target.samefile(one) for one in (self.path, self.database)
+        ):
+            raise CommandError(f"{target} is the original; give the copy another name")
+        for path in (target, Journal(target).path):
+            if path.exists() and not replace:
+                raise CommandError(f"{path} exists; --replace overwrites it")
+
+    def _finish_backup(self, target: Path, out: Output) -> None:
+        runs, runs_copy = Journal(self.database).path, Journal(target).path
+        size = target.stat().st_size
+        out.record({"file": str(self.database), "copy": str(target), "bytes": size})
+        out.say(f"copied {self.database} to {target} ({describe_size(size)})")
+        if runs.exists():
+            Journal(self.database).copy_to(Journal(target))
+            out.say(f"copied the outcomes of jobs to {runs_copy.name}; keep both files together")
+        else:
+            runs_copy.unlink(missing_ok=True)
+
+    def size(self) -> int:
+        """Return the size of the database."""
+        return self.database.stat().st_size
+
+    async def check_purge(self) -> None:
+        """Raise CommandError if purged jobs would run again."""
+        newest, runs = await self.page(newest_first=True, limit=1), Journal(self.database).path
+        if newest and not runs.exists() and (run := self.run_command(newest[0])):
+            raise CommandError(
+                f"purged jobs would run again, because {runs.name} is missing. This writes it:", run
+            )
+
+    async def check_reencrypt(self) -> None:
+        """Raise CommandError if there are jobs."""
+        if self.is_jobs_file or any(map(is_job, await self.page(newest_first=True, limit=1))):
+            raise CommandError(f"{self.database} holds shell jobs, and run cannot read an encrypted file")
+
+    def log_of(self, task: StoredTask) -> Path | None:
+        """Return the path of a job's log, which may not exist yet; None for any other task."""
+        return log_of(task, self.database)
+
+    def run_command(self, task: StoredTask) -> str | None:
+        """Return the command line that runs a job, or None for a task of a program."""
+        if not is_job(task):
+            return None
+        if self.is_jobs_file:
+            return command_line("run", as_argument(self.path))
+        jobs = jobs_file_of(task, self.database)
+        if jobs == Path("-"):
+            return command_line("run", "-", "--db", as_argument(self.database))
+        database = [] if database_of(jobs) == self.database else ["--db", as_argument(self.database)]
+        return command_line("run", as_argument(jobs), *database)
+
+    def is_edited_since(self, instant: datetime) -> bool:
+        """Return whether FILE is a jobs file that was modified after an instant."""
+        return self.is_jobs_file and self.path.exists() and self.path.stat().st_mtime > instant.timestamp()
 
     async def walk(
         self, statuses: Iterable[TaskStatus] = TaskStatus, *, type: str | None = None, held: bool = False
@@ -192,113 +240,9 @@ class QueueFile:
             if not pages[status]:
                 del pages[status]
 
-    async def counts(self) -> dict[TaskStatus, int]:
-        """Return how many tasks there are of each status."""
-        return await self.queue.counts(group=self.group)
-
-    async def select_group(self, group: str | None) -> None:
-        """Limit reads to a group, if one is given; CommandError if it has no task."""
-        if group is not None:
-            self.group = group
-            if not await self.page(limit=1):
-                raise CommandError(f'{self.path} has no task in the group "{group}"')
-
-    async def find(self, text: str) -> StoredTask:
-        """Return the task with this id, name, end of an id or key; CommandError unless there is exactly one."""
-        found = await self._matches(text)
-        # A control character is printed as an escape, and so it is typed.
-        if not found and _ESCAPE.search(text):
-            found = await self._matches(
-                _ESCAPE.sub(lambda one: one[0].encode().decode("unicode_escape"), text)
-            )
-        # The type and the id, as a task without a name is printed.
-        if not found and (end := text.partition(" ")[2].strip()):
-            found = [task for task in await self._matches(end) if name_of(task) == text]
-        if not (found or self.is_jobs_file):
-            found = [task for task in await find_by_key(self.queue, text) if self.group in (None, task.group)]
-        if len(found) == 1:
-            return found[0]
-        if found:
-            rows = [f"{task.id}  {state_of(task)}  {describe_time(task.created_at)}" for task in found]
-            raise CommandError(f'"{text}" matches several tasks; give the id of one, such as:', *rows)
-        newest = await self.page(newest_first=True)
-        if await self.page(type=text, limit=1):
-            raise CommandError(f'"{text}" is a task type; its tasks:', self.command("list", f"--type={text}"))
-        close = difflib.get_close_matches(text, [given_name(one) or short_id(one.id) for one in newest], 1)
-        hint = f"; did you mean {quoted(close[0])}?" if close else "."
-        keys = "" if self.is_jobs_file else "TYPE:KEY, "
-        raise CommandError(
-            f'{self.path} has no {self.noun} "{text}"{hint} Give a name, {keys}or at least the last '
-            f"{MIN_SUFFIX} characters of an id, as printed by:",
-            self.command("list"),
-        )
-
-    async def _matches(self, text: str) -> list[StoredTask]:
-        if task := await self.queue.get_task(text):
-            return [task]
-        composed = unicodedata.normalize("NFC", text)
-        for name in dict.fromkeys([text, composed]):
-            if named := await self.queue.get_tasks(name=name, group=self.group, newest_first=True, limit=10):
-                return named
-        # Jobs of release 0.1 have their name only in the payload.
-        newest = await self.page(newest_first=True, limit=1)
-        if newest and is_job(newest[0]):
-            group = newest[0].group or ""
-            if not all(task.name for task in await self.queue.get_tasks(group=group, limit=1)):
-                run = await self.records.get_by_group(group)
-                if named := [task for task in run if given_name(task) == composed]:
-                    return named
-        found = await self.queue.find_tasks(text) if len(text) >= MIN_SUFFIX else []
-        return [task for task in found if self.group in (None, task.group)]
-
-    async def names(self, ids: Collection[str]) -> dict[str, str]:
-        """Return what to call each of these tasks; a deleted one has its short id."""
-        tasks = await self.records.get_many(ids)
-        return {one: name_of(tasks[one]) if one in tasks else visible(short_id(one)) for one in ids}
-
-    def is_edited_since(self, instant: datetime) -> bool:
-        """Return whether FILE is a jobs file that was modified after an instant."""
-        return self.is_jobs_file and self.path.exists() and self.path.stat().st_mtime > instant.timestamp()
-
-    def command(self, name: str, *words: str) -> str:
-        """Return a command line for this file."""
-        return command_line(name, _argument(self.path), *map(visible, words), *self._key_option)
-
-    async def command_on(self, name: str, ids: Iterable[str], *options: str) -> str:
-        """Return a command line for exactly these tasks: by name where that is unique, else by the whole id."""
-        words = []
-        for task_id in ids:
-            task = await self.queue.get_task(task_id)
-            given = (given_name(task) or "") if task else ""
-            is_unique = can_be_pasted(given) and [one.id for one in await self._matches(given)] == [task_id]
-            words.append(given if is_unique else task_id)
-        if any(word.startswith("-") for word in words):
-            return command_line(
-                name, *options, *self._key_option, "--", _argument(self.path), *map(visible, words)
-            )
-        return self.command(name, *words, *options)
-
     @property
-    def _key_option(self) -> list[str]:
-        # A pipe cannot be read again.
-        path = self.keys.path
-        return ["--key-file", _argument(path)] if path and path.is_file() else []
-
-    def run_command(self, task: StoredTask) -> str | None:
-        """Return the command line that runs a job, or None for a task of a program."""
-        if not is_job(task):
-            return None
-        if self.is_jobs_file:
-            return command_line("run", _argument(self.path))
-        jobs = jobs_file_of(task, self.database)
-        if jobs == Path("-"):
-            return command_line("run", "-", "--db", _argument(self.database))
-        database = [] if database_of(jobs) == self.database else ["--db", _argument(self.database)]
-        return command_line("run", _argument(jobs), *database)
-
-
-def _argument(path: Path) -> str:
-    return visible(f".{os.sep}{path}" if str(path).startswith("-") else str(path))
+    def _argument(self) -> str:
+        return as_argument(self.path)
 
 
 def _is_jobs_file(path: Path) -> bool:

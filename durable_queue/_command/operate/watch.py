@@ -17,14 +17,13 @@ from durable_queue._command.operate.output import (
     Output,
     Row,
     StateCell,
-    describe_consumer,
     name_of,
     related_ids,
     state_of,
     table_lines,
     warn,
 )
-from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._command.terminal import Terminal, cut
 from durable_queue._core.family import Family, family_of
 from durable_queue._display import describe_duration, describe_time, visible
@@ -44,6 +43,7 @@ class _Frame:
     related: Mapping[str, StoredTask]
     consumer: Consumer | None
     family: Family | None
+    use: str
 
     @property
     def total(self) -> int:
@@ -70,23 +70,23 @@ class _Frame:
         if self.held:
             parts.append(f"{self.held} held" if self.held < _ROWS else f"{self.held} or more held")
         if self.consumer is None and self.ended < self.total:
-            parts.append(describe_consumer(None))
+            parts.append(self.use)
         elif left:
             parts.append(f"{describe_duration(left)} left")
         return parts
 
 
-async def watch(file: QueueFile, options: Namespace, out: Output) -> int:
+async def watch(store: Store, options: Namespace, out: Output) -> int:
     """Show progress until all tasks have ended; return 1 if one has failed, or if TASK was cancelled."""
     if options.every is not None and not options.every:
         raise CommandError("--every must be above zero")
-    await file.select_group(options.group)
-    task = None if options.task is None else await file.find(options.task)
+    await store.select_group(options.group)
+    task = None if options.task is None else await store.find(options.task)
     history: deque[tuple[float, int]] = deque(maxlen=_RATE_FRAMES)
     progress: Mapping[str, ProgressReport] = {}
     drawn, began, has_warned = 0, time.process_time(), False
     while True:
-        frame = await _read(file, task)
+        frame = await _read(store, task)
         unfinished = frame.total - frame.ended
         history.append((time.monotonic(), unfinished))
         # By how fast the backlog shrinks: tasks may be enqueued and purged meanwhile.
@@ -110,34 +110,35 @@ async def watch(file: QueueFile, options: Namespace, out: Output) -> int:
                 else frame.counts[TaskStatus.FAILED] > 0
             )
         if unfinished and frame.is_stalled and not has_warned:
-            warn("nothing is running. For the cause and the remedy:", file.command("why"))
+            warn("nothing is running. For the cause and the remedy:", store.command("why"))
             drawn, has_warned = 0, True
         default = max(1, _PAUSE_FACTOR * (time.process_time() - began))
         until = time.monotonic() + (options.every.total_seconds() if options.every else default)
         can_ask = drawn and frame.counts[TaskStatus.RUNNING] and frame.consumer and frame.consumer.pid
         progress = (
-            await file.queue.progress() if can_ask and (options.ask or file.storage.is_asking_safe) else {}
+            await store.queue.progress() if can_ask and (options.ask or await store.may_keep_asking()) else {}
         )
         await asyncio.sleep(until - time.monotonic())
         began = time.process_time()
-        await file.refresh()
+        await store.refresh()
 
 
-async def _read(file: QueueFile, task: StoredTask | None) -> _Frame:
+async def _read(store: Store, task: StoredTask | None) -> _Frame:
     family = None
-    async with file.storage.snapshot():
+    async with store.snapshot():
         if task is None:
-            counts = await file.counts()
-            tasks = await file.page([TaskStatus.RUNNING], limit=_ROWS)
-            tasks += await file.page([TaskStatus.FAILED], newest_first=True, limit=_ROWS)
-            tasks += [one for one in await file.page(held=True, limit=_ROWS) if one not in tasks]
-        elif now := await file.queue.get_task(task.id):
-            family, tasks = await family_of(file.records, now), [now]
+            counts = await store.counts()
+            tasks = await store.page([TaskStatus.RUNNING], limit=_ROWS)
+            tasks += await store.page([TaskStatus.FAILED], newest_first=True, limit=_ROWS)
+            tasks += [one for one in await store.page(held=True, limit=_ROWS) if one not in tasks]
+        elif now := await store.queue.get_task(task.id):
+            family, tasks = await family_of(store.records, now), [now]
             counts = {one: family.statuses.get(one, 0) + (one is now.status) for one in TaskStatus}
         else:
             raise CommandError(f"{name_of(task)} has been deleted")
-        related = await file.records.get_many(related_ids(tasks))
-    return _Frame(counts, tasks, related, await file.queue.consumer(), family)
+        related = await store.records.get_many(related_ids(tasks))
+    consumer = await store.queue.consumer()
+    return _Frame(counts, tasks, related, consumer, family, store.describe_consumer(consumer))
 
 
 def _print_line(frame: _Frame, left: timedelta | None, out: Output, *, is_one: bool) -> None:

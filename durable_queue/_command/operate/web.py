@@ -12,7 +12,8 @@ from pathlib import Path
 from durable_queue import DurableQueue, DurableQueueError, EncryptionError
 from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import warn
-from durable_queue._command.operate.queue_file import CommandError, QueueFile
+from durable_queue._command.operate.queue_file import QueueFile
+from durable_queue._command.operate.store import CommandError
 from durable_queue._display import visible
 
 _HOST = "127.0.0.1"

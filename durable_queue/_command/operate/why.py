@@ -32,8 +32,8 @@ from durable_queue._command.operate.causes import (
 )
 from durable_queue._command.operate.output import (
     Output,
+    as_sentence,
     cause_id,
-    describe_consumer,
     describe_counts,
     describe_refusal,
     name_of,
@@ -41,11 +41,11 @@ from durable_queue._command.operate.output import (
     state_of,
     warn,
 )
-from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.operate.shell_jobs import (
     given_name,
     is_job,
 )
+from durable_queue._command.operate.store import Store
 from durable_queue._display import describe_count, describe_explanation, describe_stopped
 from durable_queue._sentences import Style, named_ids
 from durable_queue.tasks import ACTIVE_STATUSES
@@ -63,8 +63,6 @@ _FOR_THE_PROGRAM = {
     ReasonKind.STORAGE: "Look at the free space of the disk and at the program's log.",
 }
 _FOR_THE_CLUSTER = "Look at the cluster and at the program's log."
-_TOO_OLD = "The program has an older durable-queue, and cannot be asked about its gates, limits and slots."
-_UNCONFIRMED = "To learn whether a program runs these tasks, run this as the owner of the file."
 _START = "Start the program that runs these tasks."
 
 
@@ -118,20 +116,23 @@ class _Finding:
             out.command(self.command)
 
 
-async def why(file: QueueFile, options: Namespace, out: Output) -> int:
+async def why(store: Store, options: Namespace, out: Output) -> int:
     """Explain one task, or all that is stuck; return 1 if something will not run without help."""
-    consumer = await file.queue.consumer()
-    examiner = _Examiner(file, out, None if consumer is None or consumer.is_borrowed else consumer)
+    consumer = await store.queue.consumer()
+    if consumer is None or consumer.is_borrowed:
+        examiner = _Examiner(store, out)
+    else:
+        examiner = _Examiner(store, out, consumer, await store.why_unasked(consumer))
     if options.task is not None:
-        finding = await examiner.one(await file.find(options.task))
+        finding = await examiner.one(await store.find(options.task))
         finding.print(out)
         return int(finding.is_stuck)
-    search = Search(file, is_deep=options.deep)
+    search = Search(store, is_deep=options.deep)
     findings = await examiner.everything(search)
     if not search.is_complete:
         warn(
             "not all tasks were searched, and others may be stuck. To search all:",
-            file.command("why", "--deep"),
+            store.command("why", "--deep"),
         )
     for finding in findings:
         out.say()
@@ -141,35 +142,31 @@ async def why(file: QueueFile, options: Namespace, out: Output) -> int:
 
 @attrs.frozen
 class _Examiner:
-    file: QueueFile
+    store: Store
     out: Output
-    consumer: Consumer | None
+    consumer: Consumer | None = None
+    why_unasked: str | None = None
 
     @property
     def _standstill(self) -> str | None:
         """Why no task at all can start, or None."""
         if self.consumer is None:
-            return describe_consumer(None)
+            return self.store.describe_consumer(None)
         return describe_stopped(self.consumer) if self.consumer.is_stopped else None
 
     @property
     def _has_consumer(self) -> bool | None:
-        """Whether a process consumes the file; None if this user cannot find out."""
+        """Whether a process consumes the queue; None if this user cannot find out."""
         if self.consumer is None:
             return False
         return True if self.consumer.is_confirmed else None
 
     @property
     def _can_ask(self) -> bool:
-        is_known = self.consumer is not None and self.consumer.pid is not None
-        return is_known and not self._standstill and self.file.storage.is_live
-
-    @property
-    def _why_unasked(self) -> str:
-        return _TOO_OLD if self.consumer and self.consumer.is_confirmed else _UNCONFIRMED
+        return not (self._standstill or self.why_unasked)
 
     async def one(self, task: StoredTask) -> _Finding:
-        """Explain a task. The consumer takes up to half a second, so it is asked only if the file has no reason."""
+        """Explain a task. The consumer takes up to half a second, so it is asked only if no reason is stored."""
         told = await self._stored(task)
         root = told.cause or told
         is_unexplained = told.can_run and _kinds(root) <= {
@@ -179,10 +176,10 @@ class _Examiner:
         }
         is_asked = is_unexplained and self._can_ask
         if is_asked:
-            told = await self.file.queue.explain(task.id)
+            told = await self.store.queue.explain(task.id)
         finding = await self._finding(task, told, is_asked=is_asked)
-        if is_unexplained and not (self._standstill or is_asked or finding.command):
-            finding.add(self._why_unasked)
+        if is_unexplained and self.why_unasked and not (self._standstill or finding.command):
+            finding.add(self.why_unasked)
         if self._standstill and told.can_run and not finding.is_stuck:
             finding = await self._described(task, told)
             finding.add(f"{self._standstill.capitalize()}.")
@@ -191,10 +188,10 @@ class _Examiner:
 
     async def everything(self, search: Search) -> list[_Finding]:
         """Print the counts, and return a finding for each cause; those with a command come last."""
-        file, out = self.file, self.out
+        store, out = self.store, self.out
         asked = await search.to_ask_about() if self._can_ask else []
         answers, tasks, counts = await asyncio.gather(
-            asyncio.gather(*map(self._ask, asked)), search.stored(), file.counts()
+            asyncio.gather(*map(self._ask, asked)), search.stored(), store.counts()
         )
         findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
         # The stored state explains a hand-off, unless it is stuck.
@@ -207,7 +204,7 @@ class _Examiner:
                     if (category_of(one), one.type) == ("handed off", finding.task.type)
                 ]
                 finding.stand_for([tasks.pop(one.id) for one in reversed(alike)] or [finding.task])
-        tolerated = await tolerated_among(file, tasks.values())
+        tolerated = await tolerated_among(store, tasks.values())
         causes, is_partial = by_cause(tasks, tolerated), search.is_sampled
         left_out = len(causes[MAX_CAUSES:]) + sum(one.is_stuck for one in findings)
         findings = sorted(findings, key=lambda one: not one.is_stuck)[:MAX_CAUSES]
@@ -215,19 +212,23 @@ class _Examiner:
         for alike in causes[:MAX_CAUSES]:
             with suppress(TaskNotFoundError):
                 findings.append(await self._cause(alike, list(tasks.values()), is_partial=is_partial))
-        if self._standstill and (unfinished := await file.page(ACTIVE_STATUSES, limit=1)):
+        if self._standstill and (unfinished := await store.page(ACTIVE_STATUSES, limit=1)):
             count = sum(counts[status] for status in ACTIVE_STATUSES)
-            text = f"{describe_count(count, f'unfinished {file.noun}')} cannot go on, because {self._standstill}."
+            text = f"{describe_count(count, f'unfinished {store.noun}')} cannot go on, because {self._standstill}."
             findings.insert(0, _Finding(task=unfinished[0], text=text, reasons=["queueIdle"], count=count))
             self._advise_start(findings[0])
-        out.say(f"{describe_counts(counts, file.noun)}. {describe_consumer(self.consumer).capitalize()}.")
+        out.say(
+            f"{describe_counts(counts, store.noun)}. {as_sentence(store.describe_consumer(self.consumer))}"
+        )
         if is_partial:
             out.say(f"The numbers below count only the newest {SAMPLE} of each status.", "dim")
         if left_out:
             out.say(f"Not shown: {describe_count(left_out, 'more cause')}.", "dim")
-        if not (self._standstill or self._can_ask):
-            out.say(self._why_unasked)
-        elif search.is_complete and not file.unreadable and not any(finding.is_stuck for finding in findings):
+        if self.why_unasked and not self._standstill:
+            out.say(self.why_unasked)
+        elif (
+            search.is_complete and not store.unreadable and not any(finding.is_stuck for finding in findings)
+        ):
             out.say("Nothing is stuck.", "green")
         if details := next(filter(None, (finding.details for finding in findings)), None):
             out.say("To read an error, for example:")
@@ -236,14 +237,14 @@ class _Examiner:
 
     async def _ask(self, task: StoredTask) -> _Finding | None:
         try:
-            return await self._finding(task, await self.file.queue.explain(task.id), is_asked=True)
+            return await self._finding(task, await self.store.queue.explain(task.id), is_asked=True)
         except TaskNotFoundError:
             return None
 
     async def _stored(self, task: StoredTask) -> Explanation:
         # Inside a snapshot the consumer is not asked.
-        async with self.file.storage.snapshot():
-            return await self.file.queue.explain(task.id)
+        async with self.store.snapshot():
+            return await self.store.queue.explain(task.id)
 
     async def _cause(
         self, alike: Sequence[StoredTask], tasks: Sequence[StoredTask], *, is_partial: bool
@@ -269,27 +270,27 @@ class _Examiner:
         if len(alike) > 1 and finding.command is not None and not (is_one_tree or finding.needs_fresh):
             action, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
             if kind in ("held", "failed") and first.type.isprintable():
-                finding.purpose = f"To {action} all {kind} {self.file.noun}s of this type"
-                finding.command = self.file.command(action, option, f"--type={first.type}")
+                finding.purpose = f"To {action} all {kind} {self.store.noun}s of this type"
+                finding.command = self.store.command(action, option, f"--type={first.type}")
             else:
                 named = [task.id for task in alike[:_MAX_ARGUMENTS]]
                 amount = len(named) if is_partial or len(named) < len(alike) else "all"
                 finding.purpose = f"To {action} {amount} of them"
-                finding.command = await self.file.command_on(action, named)
+                finding.command = await self.store.command_on(action, named)
         return finding
 
     async def _described(self, task: StoredTask, told: Explanation) -> _Finding:
         """Return a finding without advice."""
-        file, root = self.file, told.cause or told
+        store, root = self.store, told.cause or told
         ids = named_ids(told)
-        tasks = await file.records.get_many(ids)
+        tasks = await store.records.get_many(ids)
         source = tasks.get(root.task_id)
 
         def describe_error(task_id: str, failure: TaskFailure) -> str:
             return self.out.error_of(tasks[task_id], failure) if task_id in tasks else failure.error_type
 
         style = Style(
-            names=await file.names(ids),
+            names=await store.names(ids),
             describe_error=describe_error,
             # The command's own queue is never started, and `_finding` speaks of a consumer that does not answer.
             is_about_queue=False,
@@ -298,9 +299,9 @@ class _Examiner:
         details = None
         if root.failure is not None and source is not None and source.attempts:
             if is_job(source):
-                details = await file.command_on("log", [source.id])
+                details = await store.command_on("log", [source.id])
             else:
-                details = await file.command_on("show", [source.id], "--payload")
+                details = await store.command_on("show", [source.id], "--payload")
         # The library's queue is idle here even while another process consumes.
         hidden = ReasonKind.QUEUE_IDLE if self.consumer else None
         return _Finding(
@@ -317,30 +318,30 @@ class _Examiner:
         if told.status is TaskStatus.COMPLETED:
             return finding
         # In a wide or deep tree the cause may lie beyond the nearest tasks.
-        cause = await self.file.queue.get_task(told.cause.task_id) if told.cause else None
-        held = await held_among(self.file, [task])
+        cause = await self.store.queue.get_task(told.cause.task_id) if told.cause else None
+        held = await held_among(self.store, [task])
         if cause and state_of(cause) == "held" and cause.id not in held:
             held.append(cause.id)
         if told.status.is_terminal:
             finding.is_stuck = True
-            if await tolerated_among(self.file, [task]):
+            if await tolerated_among(self.store, [task]):
                 finding.is_tolerated = True
                 finding.add("That is tolerated: what takes its output gets a default.")
-            if told.retries and self.file.is_edited_since(task.updated_at):
+            if told.retries and self.store.is_edited_since(task.updated_at):
                 finding.add(
-                    f"{self.file.path} has changed since, and a job that was edited runs with the next run."
+                    f"{self.store.name} has changed since, and a job that was edited runs with the next run."
                 )
                 finding.purpose = "Otherwise"
             if held and told.retries:
-                names = some_of(list((await self.file.names(held)).values()))
+                names = some_of(list((await self.store.names(held)).values()))
                 finding.add(f"It also needs the release of {names}.")
                 finding.purpose = "To retry it first"
             if told.fresh_retry:
                 finding.purpose, finding.needs_fresh = "To call its handler again", True
-                finding.command = await self.file.command_on("retry", [told.fresh_retry], "--fresh")
+                finding.command = await self.store.command_on("retry", [told.fresh_retry], "--fresh")
             elif told.retries:
-                finding.command = await self.file.command_on("retry", told.retries)
-                top = await self.file.queue.get_task(told.retries[0])
+                finding.command = await self.store.command_on("retry", told.retries)
+                top = await self.store.queue.get_task(told.retries[0])
                 if top and top.children is not None and top.id != task.id:
                     finding.purpose = finding.purpose or f"To retry {name_of(top)} with all that it needs"
                     finding.is_for_tree = True
@@ -353,41 +354,42 @@ class _Examiner:
             advice.append("Restore a backup, or have the program delete that record.")
         if is_asked and self.consumer and told.is_unanswered:
             advice.append(
-                f"Process {self.consumer.pid} works on the file but did not answer: it is blocked or stopped."
+                f"Process {self.store.process_of(self.consumer)} works on the {self.store.kind} but did not answer: "
+                "it is blocked or stopped."
             )
         for text in advice:
             finding.add(text)
         finding.is_stuck = bool(advice or held or not told.can_run)
         if held:
             is_named = held == [root.task_id] or (held == [task.id] and told.cause is None)
-            names = "it" if is_named else some_of(list((await self.file.names(held)).values()))
+            names = "it" if is_named else some_of(list((await self.store.names(held)).values()))
             finding.purpose = f"To release {names}"
-            finding.command = await self.file.command_on("release", held)
+            finding.command = await self.store.command_on("release", held)
         elif _kinds(root) & {ReasonKind.RETRY, ReasonKind.POSTPONED} and not advice:
             finding.purpose = (
                 "To start that attempt now" if ReasonKind.RETRY in _kinds(root) else "To go on now"
             )
-            finding.command = await self.file.command_on("retry", [root.task_id])
+            finding.command = await self.store.command_on("retry", [root.task_id])
         elif told.cause and root.status is TaskStatus.WAITING and not advice:
             finding.purpose = "The chain is too long to follow. To search all tasks for a cause"
-            finding.command = self.file.command("why")
+            finding.command = self.store.command("why")
         return finding
 
     async def _advise_without_retries(self, finding: _Finding) -> None:
         """Advise on a task that needs more retries than an explanation names, or that cannot be retried."""
         try:
-            await self.file.queue.preview().retry(finding.task.id, causes=True)
+            await self.store.queue.preview().retry(finding.task.id, causes=True)
         except (DependencyCycleError, TaskStateError) as error:
             finding.add(f"A retry is refused: {describe_refusal(error)}.")
         else:
             finding.purpose = "To retry it with all its causes"
-            finding.command = await self.file.command_on("retry", [finding.task.id], "--causes")
+            finding.command = await self.store.command_on("retry", [finding.task.id], "--causes")
 
     def _advise_start(self, finding: _Finding) -> None:
         finding.is_stuck = True
         if self.consumer is not None:
             finding.add("End that process, and start the program again.")
-        elif command := self.file.run_command(finding.task):
+        elif command := self.store.run_command(finding.task):
             finding.command, finding.purpose = command, "To go on"
         else:
             finding.add(_START)

@@ -1,0 +1,287 @@
+"""The queue that a command works on, wherever it is kept: its tasks, and the commands that refer to them."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+import unicodedata
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
+from contextlib import AbstractAsyncContextManager
+from datetime import datetime
+from pathlib import Path
+from typing import ClassVar, Protocol, TypeVar
+
+from durable_queue import Consumer, DurableQueue, StoredTask, TaskStatus
+from durable_queue._command.operate.keys import GivenKeys
+from durable_queue._command.operate.output import Output, name_of, state_of
+from durable_queue._command.operate.shell_jobs import given_name, is_job
+from durable_queue._command.terminal import can_be_pasted, command_line
+from durable_queue._display import describe_time, quoted, short_id, visible
+from durable_queue._finding import find_by_key
+from durable_queue.storage import QueueStorage, TaskFilter
+
+_T = TypeVar("_T")
+
+PAGE = 200
+
+MIN_SUFFIX = 4
+"""The shortest end of an id that names a task; a shorter one could match by accident."""
+
+_ESCAPE = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u[02][0-9a-f]{3})")
+
+
+class CommandError(Exception):
+    """The command cannot be done. The arguments are the message, and lines to print below it."""
+
+
+class Compactable(Protocol):
+    """A storage that can give free space back."""
+
+    async def compact(self) -> int:
+        """Return the number of bytes saved."""
+
+
+class Store(ABC):
+    """What the argument FILE stands for, opened for reading. A subclass has all that depends on where the queue is.
+
+    Attributes:
+        kind: what a sentence calls it, after "the".
+        old_texts: where texts stay after `reencrypt`, as the sentence before the command that removes them.
+        name: what a message calls it.
+        storage: the storage itself; read tasks from `records`.
+        keys: those that the command was given.
+        is_jobs_file: whether FILE is a jobs file.
+        group: the group that limits what is read, as that of a jobs file's run; or None.
+        unreadable: the errors of the records that reads have left out.
+    """
+
+    kind: ClassVar[str]
+    old_texts: ClassVar[str]
+    is_jobs_file = False
+
+    def __init__(self, name: str, storage: QueueStorage, keys: GivenKeys) -> None:
+        self.name = name
+        self.storage = storage
+        self.keys = keys
+        self.group: str | None = None
+        self.unreadable: set[str] = set()
+        self.queue = DurableQueue(storage)
+
+    @property
+    def noun(self) -> str:
+        """``job`` for a jobs file, otherwise ``task``."""
+        return "job" if self.is_jobs_file else "task"
+
+    @property
+    def records(self) -> QueueStorage:
+        """The storage as `queue` reads it: decrypted, as far as the keys allow."""
+        return self.queue._storage  # noqa: SLF001 - hidden from applications
+
+    # Access
+
+    @abstractmethod
+    async def open(self) -> None:
+        """Open the storage, without creating or migrating anything; the caller closes it."""
+
+    async def refresh(self) -> None:  # noqa: B027 - most need nothing
+        """Make the next reads show the present state."""
+
+    @abstractmethod
+    def snapshot(self) -> AbstractAsyncContextManager[None]:
+        """Return a block in which the consumer is not asked, and reads see one state if the storage can keep one."""
+
+    @abstractmethod
+    def writing(
+        self, *, to_reencrypt: bool = False
+    ) -> AbstractAsyncContextManager[tuple[DurableQueue, Compactable]]:
+        """Open the queue for changes; only `to_reencrypt` can a key come into use."""
+
+    async def change(self, work: Callable[[DurableQueue], Awaitable[_T]]) -> _T:
+        """Return the result of work that may change tasks."""
+        async with self.writing() as (queue, _):
+            return await work(queue)
+
+    # The consumer
+
+    @abstractmethod
+    async def why_unasked(self, consumer: Consumer) -> str | None:
+        """Return why a query cannot reach a consumer, as a sentence; None if it can."""
+
+    @abstractmethod
+    async def may_keep_asking(self) -> bool:
+        """Return whether the consumer may be asked every second without ``--ask``."""
+
+    def process_of(self, consumer: Consumer) -> str:
+        """Return what follows the word "process" for a consumer that has recorded who it is."""
+        return str(consumer.pid)
+
+    def describe_consumer(self, consumer: Consumer | None) -> str:
+        """Return which process works on the queue, in lower case."""
+        if consumer is None:
+            return f"no process works on the {self.kind}"
+        if not consumer.is_confirmed:
+            return "unknown whether in use: this user may not read the .lock file"
+        return f"in use by {'another process' if consumer.pid is None else f'process {self.process_of(consumer)}'}"
+
+    # Upkeep
+
+    @abstractmethod
+    async def check_pages(self) -> tuple[list[str], list[str]]:
+        """Look for damage below the records, and return the problems and the notes for `check`."""
+
+    @abstractmethod
+    async def backup(self, target: Path, out: Output, *, replace: bool) -> None:
+        """Write a consistent copy and say so, or raise CommandError."""
+
+    def size(self) -> int | None:
+        """Return the bytes on disk, if they are known."""
+        return None
+
+    # Shell jobs, which only a file holds
+
+    async def check_purge(self) -> None:  # noqa: B027
+        """Raise CommandError if purged jobs would run again."""
+
+    async def check_reencrypt(self) -> None:  # noqa: B027
+        """Raise CommandError if there are jobs, which cannot be encrypted."""
+
+    def log_of(self, task: StoredTask) -> Path | None:  # noqa: ARG002
+        """Return the path of a job's log, which may not exist yet; None for any other task."""
+        return None
+
+    def run_command(self, task: StoredTask) -> str | None:  # noqa: ARG002
+        """Return the command line that runs a job, or None for a task of a program."""
+        return None
+
+    def is_edited_since(self, instant: datetime) -> bool:  # noqa: ARG002
+        """Return whether FILE is a jobs file that was modified after an instant."""
+        return False
+
+    # Tasks
+
+    async def page(
+        self,
+        statuses: Iterable[TaskStatus] = TaskStatus,
+        *,
+        type: str | None = None,
+        held: bool = False,
+        newest_first: bool = False,
+        limit: int = PAGE,
+        after: StoredTask | None = None,
+    ) -> list[StoredTask]:
+        """Return tasks in order. Unlike with `get_tasks`, a damaged record does not hide the others."""
+        wanted = TaskFilter(frozenset(statuses), type, self.group, only_held=held)
+        tasks = await self.records.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
+        self.unreadable.update(map(str, await self.storage.take_unreadable()))
+        return tasks
+
+    async def walk(
+        self, statuses: Iterable[TaskStatus] = TaskStatus, *, type: str | None = None, held: bool = False
+    ) -> AsyncIterator[StoredTask]:
+        """Yield tasks, oldest first; each once, also if its status changes meanwhile."""
+        statuses, last = frozenset(statuses), None
+        while page := await self.page(statuses, type=type, held=held, after=last):
+            for task in page:
+                yield task
+            last = page[-1]
+
+    async def counts(self) -> dict[TaskStatus, int]:
+        """Return how many tasks there are of each status."""
+        return await self.queue.counts(group=self.group)
+
+    async def select_group(self, group: str | None) -> None:
+        """Limit reads to a group, if one is given; CommandError if it has no task."""
+        if group is not None:
+            self.group = group
+            if not await self.page(limit=1):
+                raise CommandError(f'{self.name} has no task in the group "{group}"')
+
+    async def find(self, text: str) -> StoredTask:
+        """Return the task with this id, name, end of an id or key; CommandError unless there is exactly one."""
+        found = await self._matches(text)
+        # A control character is printed as an escape, and so it is typed.
+        if not found and _ESCAPE.search(text):
+            found = await self._matches(
+                _ESCAPE.sub(lambda one: one[0].encode().decode("unicode_escape"), text)
+            )
+        # The type and the id, as a task without a name is printed.
+        if not found and (end := text.partition(" ")[2].strip()):
+            found = [task for task in await self._matches(end) if name_of(task) == text]
+        if not (found or self.is_jobs_file):
+            found = [task for task in await find_by_key(self.queue, text) if self.group in (None, task.group)]
+        if len(found) == 1:
+            return found[0]
+        if found:
+            rows = [f"{task.id}  {state_of(task)}  {describe_time(task.created_at)}" for task in found]
+            raise CommandError(f'"{text}" matches several tasks; give the id of one, such as:', *rows)
+        newest = await self.page(newest_first=True)
+        if await self.page(type=text, limit=1):
+            raise CommandError(f'"{text}" is a task type; its tasks:', self.command("list", f"--type={text}"))
+        close = difflib.get_close_matches(text, [given_name(one) or short_id(one.id) for one in newest], 1)
+        hint = f"; did you mean {quoted(close[0])}?" if close else "."
+        keys = "" if self.is_jobs_file else "TYPE:KEY, "
+        raise CommandError(
+            f'{self.name} has no {self.noun} "{text}"{hint} Give a name, {keys}or at least the last '
+            f"{MIN_SUFFIX} characters of an id, as printed by:",
+            self.command("list"),
+        )
+
+    async def _matches(self, text: str) -> list[StoredTask]:
+        if task := await self.queue.get_task(text):
+            return [task]
+        composed = unicodedata.normalize("NFC", text)
+        for name in dict.fromkeys([text, composed]):
+            if named := await self.queue.get_tasks(name=name, group=self.group, newest_first=True, limit=10):
+                return named
+        # Jobs of release 0.1 have their name only in the payload.
+        newest = await self.page(newest_first=True, limit=1)
+        if newest and is_job(newest[0]):
+            group = newest[0].group or ""
+            if not all(task.name for task in await self.queue.get_tasks(group=group, limit=1)):
+                run = await self.records.get_by_group(group)
+                if named := [task for task in run if given_name(task) == composed]:
+                    return named
+        found = await self.queue.find_tasks(text) if len(text) >= MIN_SUFFIX else []
+        return [task for task in found if self.group in (None, task.group)]
+
+    async def names(self, ids: Collection[str]) -> dict[str, str]:
+        """Return what to call each of these tasks; a deleted one has its short id."""
+        tasks = await self.records.get_many(ids)
+        return {one: name_of(tasks[one]) if one in tasks else visible(short_id(one)) for one in ids}
+
+    # Suggested commands
+
+    def command(self, name: str, *words: str) -> str:
+        """Return a command line for this queue."""
+        return command_line(name, self._argument, *map(visible, words), *self._options)
+
+    async def command_on(self, name: str, ids: Iterable[str], *options: str) -> str:
+        """Return a command line for exactly these tasks: by name where that is unique, else by the whole id."""
+        words = []
+        for task_id in ids:
+            task = await self.queue.get_task(task_id)
+            given = (given_name(task) or "") if task else ""
+            is_unique = can_be_pasted(given) and [one.id for one in await self._matches(given)] == [task_id]
+            words.append(given if is_unique else task_id)
+        if any(word.startswith("-") for word in words):
+            return command_line(name, *options, *self._options, "--", self._argument, *map(visible, words))
+        return self.command(name, *words, *options)
+
+    @property
+    def _options(self) -> list[str]:
+        """What a suggested command repeats of the given options."""
+        # A pipe cannot be read again.
+        path = self.keys.path
+        return ["--key-file", as_argument(path)] if path and path.is_file() else []
+
+    @property
+    @abstractmethod
+    def _argument(self) -> str:
+        """FILE in a suggested command."""
+
+
+def as_argument(path: Path) -> str:
+    """Return a path that is not taken for an option."""
+    return visible(f".{os.sep}{path}" if str(path).startswith("-") else str(path))
