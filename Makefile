@@ -78,9 +78,10 @@ docs: $(DOCS_READY) ## Build the documentation site; a warning or a broken link 
 build: $(DEV_READY) ## Build the wheel and the source archive
 	$(BIN)/python -m build --outdir $(DIST)
 
-# Some of it: `make torture ONLY="writes model"`, of writes, recoveries, random, tree, command, model, multi-process, pool and rotation.
+# Some of it: `make torture ONLY="writes model"`, of writes, recoveries, random, tree, command, model, multi-process, postgres, pool and rotation.
 # The same draws again: `make torture SEED=1234`.
-torture: $(TEST_READY) ## Kill processes at every write and look for what was lost (minutes)
+# Only the stage postgres needs psycopg and a server.
+torture: $(if $(filter postgres,$(or $(ONLY),postgres)),$(DEV_READY) system-packages,$(TEST_READY)) ## Kill processes at every write and look for what was lost (minutes)
 	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))
 
 # For ten minutes, and into build/soak.md: `make soak SECONDS=600 WRITE=1`.
@@ -125,7 +126,7 @@ $(DOCS_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	@touch $(RUN_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
-	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption]" --requirement tests/benchmarks/requirements.txt
+	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption,load,postgres]" --requirement tests/benchmarks/requirements.txt
 	@touch $@
 
 $(AUDIT_READY): $(AUDIT_VENV)/.made-by-$(VERSION)

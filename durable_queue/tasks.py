@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from enum import Enum
+from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, Literal, cast, get_args
 
@@ -24,9 +25,7 @@ from durable_queue.schedules import ScheduleRule
 
 _MICROSECOND = timedelta(microseconds=1)
 _NO_RETRY = RetryPolicy.none()
-_ABSENT: tuple[object, ...] = (None, 0, [])
-"""Values that a missing key stands for; False is among them."""
-_encode_fields = json.JSONEncoder(separators=(",", ":")).encode
+_encode_fields = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _FAILURE_KINDS: dict[str | None, FailureKind] = {kind: kind for kind in get_args(FailureKind)}
 
 
@@ -428,7 +427,8 @@ class StoredTask:
 
     def to_json(self) -> dict[str, Any]:
         """Return the canonical JSON object: every field, camelCase keys, ISO-8601 UTC with microseconds."""
-        data = self._fields_to_json()
+        data = {**_usual_json(), **self._unusual_json()}
+        data["updatedAt"] = format_instant(self.updated_at)
         data["payload"], data["result"] = self.payload, _maybe(json_text.decode, self.result_text)
         return data if self.metadata_text is None else {**data, "metadata": self.metadata}
 
@@ -437,10 +437,7 @@ class StoredTask:
 
         Unlike `to_json` this decodes nothing, so the last three come back from `from_texts` as they are (C2.5).
         """
-        fields = {key: value for key, value in self._fields_to_json().items() if value not in _ABSENT}
-        if not self.payload_version:
-            fields["payloadVersion"] = 0
-        return _encode_fields(fields), self.payload_text, self.result_text, self.metadata_text
+        return _encode_fields(self._unusual_json()), self.payload_text, self.result_text, self.metadata_text
 
     @classmethod
     def from_texts(cls, fields: str, payload: str, result: str | None, metadata: str | None) -> StoredTask:
@@ -456,47 +453,20 @@ class StoredTask:
         texts = {"payload": payload, "result": result, "metadata": metadata}
         return _read(cls, data, {name: _maybe(JsonText, text) for name, text in texts.items()})
 
-    def _fields_to_json(self) -> dict[str, Any]:
-        return {
+    def _unusual_json(self) -> dict[str, Any]:
+        """Return the canonical JSON without the three texts, and without what a missing key stands for."""
+        data: dict[str, Any] = {
             "id": self.id,
             "type": self.type,
-            "payload": None,
             "status": self.status.value,
-            "attempts": self.attempts,
-            "retryPolicy": policy_to_json(self.retry_policy),
             "createdAt": format_instant(self.created_at),
-            "updatedAt": format_instant(self.updated_at),
-            "sequence": self.sequence,
-            "nextAttemptAt": _maybe(format_instant, self.next_attempt_at),
-            "deduplicationKey": self.deduplication_key,
-            "idempotencyKey": self.idempotency_key,
-            "lastFailure": _maybe(TaskFailure.to_json, self.last_failure),
-            "cancelRequested": self.cancel_requested,
-            "priority": self.priority,
-            "dependsOn": list(self.depends_on),
-            "onDependencyFailure": self.on_dependency_failure.value,
-            "group": self.group,
-            "handOffReference": self.hand_off_reference,
-            "handOffDeadline": _maybe(format_instant, self.hand_off_deadline),
-            "expiresAt": _maybe(format_instant, self.expires_at),
-            "result": None,
-            "interruptions": self.interruptions,
-            "payloadVersion": self.payload_version,
-            "failures": [failure.to_json() for failure in self.failures],
-            "held": self.held,
-            "skipped": self.skipped,
-            # Only when set, so that other records keep the form that earlier releases wrote.
-            **({} if self.schedule is None else {"schedule": self.schedule.to_json()}),
-            **({} if self.started_at is None else {"startedAt": format_instant(self.started_at)}),
-            **({} if self.name is None else {"name": self.name}),
-            **({"attemptsReset": True} if self.attempts_reset else {}),
-            **({} if self.key is None else {"key": self.key}),
-            **({} if self.limit_key is None else {"limitKey": self.limit_key}),
-            **({} if self.parent_id is None else {"parentId": self.parent_id}),
-            **({"tolerated": sorted(self.tolerated)} if self.tolerated else {}),
-            **({} if self.children is None else {"children": self.children.to_json()}),
-            **({"cancelledWithParent": True} if self.cancelled_with_parent else {}),
         }
+        if self.updated_at != self.created_at:
+            data["updatedAt"] = format_instant(self.updated_at)
+        for field, value in zip(_OPTIONAL, _optional_values(self), strict=True):
+            if value is not field.default and value != field.default:
+                data[field.key] = value if field.write is None else field.write(value)
+        return data
 
     @classmethod
     def from_json(cls, data: object) -> StoredTask:
@@ -519,56 +489,30 @@ def _stored_metadata(data: object) -> JsonText | None:
 
 def _read(cls: type[StoredTask], data: object, texts: dict[str, JsonText | None] | None) -> StoredTask:
     record = as_object(data)
-    task_id, reader = record.get("id"), Reader(record)
+    task_id = record.get("id")
     try:
-        return _build(cls, reader, texts)
+        return _build(cls, record, texts)
     except CorruptRecordError as error:
         if error.task_id is not None or not isinstance(task_id, str):
             raise
         raise CorruptRecordError(error.reason, task_id=task_id, field=error.field) from None
 
 
-def _build(cls: type[StoredTask], reader: Reader, texts: dict[str, JsonText | None] | None) -> StoredTask:
+def _build(
+    cls: type[StoredTask], record: dict[str, Any], texts: dict[str, JsonText | None] | None
+) -> StoredTask:
+    reader = Reader(record)
     created_at = reader.instant("createdAt")
     fields: dict[str, Any] = {
         "id": reader.text("id"),
         "type": reader.text("type"),
         "status": reader.choice("status", TaskStatus),
-        "attempts": reader.integer("attempts", default=0),
-        "retry_policy": reader.converted("retryPolicy", policy_from_json, default=_NO_RETRY),
         "created_at": created_at,
         "updated_at": reader.instant("updatedAt", default=created_at),
-        "sequence": reader.integer("sequence", default=0),
-        "next_attempt_at": reader.instant("nextAttemptAt", default=None),
-        "deduplication_key": reader.text("deduplicationKey", default=None),
-        "idempotency_key": reader.text("idempotencyKey", default=None),
-        "last_failure": reader.converted("lastFailure", TaskFailure.from_json, default=None),
-        "cancel_requested": reader.boolean("cancelRequested", default=False),
-        "priority": reader.integer("priority", default=0),
-        "depends_on": reader.converted("dependsOn", text_list, default=()),
-        "on_dependency_failure": reader.choice(
-            "onDependencyFailure", DependencyFailurePolicy, default=DependencyFailurePolicy.CANCEL
-        ),
-        "group": reader.text("group", default=None),
-        "hand_off_reference": reader.text("handOffReference", default=None),
-        "hand_off_deadline": reader.instant("handOffDeadline", default=None),
-        "expires_at": reader.instant("expiresAt", default=None),
-        "interruptions": reader.integer("interruptions", default=0),
-        "payload_version": reader.integer("payloadVersion", default=1),
-        "failures": reader.converted("failures", _failures, default=()),
-        "held": reader.boolean("held", default=False),
-        "skipped": reader.boolean("skipped", default=False),
-        "schedule": reader.converted("schedule", ScheduleRule.from_json, default=None),
-        "started_at": reader.instant("startedAt", default=None),
-        "name": reader.text("name", default=None),
-        "attempts_reset": reader.boolean("attemptsReset", default=False),
-        "key": reader.text("key", default=None),
-        "limit_key": reader.text("limitKey", default=None),
-        "parent_id": reader.text("parentId", default=None),
-        "tolerated": frozenset(reader.converted("tolerated", text_list, default=())),
-        "children": reader.converted("children", Children.from_json, default=None),
-        "cancelled_with_parent": reader.boolean("cancelledWithParent", default=False),
     }
+    for field in _OPTIONAL:
+        if field.key in record:
+            fields[field.name] = field.read(reader, field.key, default=field.default)
     fields |= texts or {
         "payload": reader.json("payload", dict),
         "result": reader.json("result", object, default=None),
@@ -588,7 +532,13 @@ def effect_key(task: StoredTask) -> str:
 
 def format_instant(instant: datetime) -> str:
     """Return ISO-8601 UTC with six digits of a second, always of the same width."""
-    return instant.astimezone(UTC).isoformat(timespec="microseconds")
+    return _format_utc(instant.astimezone(UTC))
+
+
+# The records of one write share a few instants.
+@lru_cache(maxsize=16)
+def _format_utc(instant: datetime) -> str:
+    return instant.isoformat(timespec="microseconds")
 
 
 def to_micros(instant: datetime) -> int:
@@ -614,3 +564,102 @@ def _failures(data: object) -> tuple[TaskFailure, ...]:
     if not isinstance(data, list):
         raise CorruptRecordError("must be a list")
     return tuple(TaskFailure.from_json(item) for item in data)
+
+
+@attrs.frozen
+class _Field:
+    """A field of `StoredTask` that its canonical JSON may leave out.
+
+    Attributes:
+        name: its attribute.
+        key: its key.
+        default: what a missing key stands for.
+        read: a method of `Reader`.
+        write: returns its JSON; None if it is that already.
+    """
+
+    name: str
+    key: str
+    default: Any
+    read: Callable[..., Any]
+    write: Callable[[Any], Any] | None = None
+
+
+def _nested(convert: Callable[[Any], Any]) -> Callable[..., Any]:
+    return partial(Reader.converted, convert=convert)
+
+
+_OPTIONAL = (
+    _Field("attempts", "attempts", 0, Reader.integer),
+    _Field("retry_policy", "retryPolicy", _NO_RETRY, _nested(policy_from_json), policy_to_json),
+    _Field("sequence", "sequence", 0, Reader.integer),
+    _Field("next_attempt_at", "nextAttemptAt", None, Reader.instant, format_instant),
+    _Field("deduplication_key", "deduplicationKey", None, Reader.text),
+    _Field("idempotency_key", "idempotencyKey", None, Reader.text),
+    _Field("last_failure", "lastFailure", None, _nested(TaskFailure.from_json), TaskFailure.to_json),
+    _Field("cancel_requested", "cancelRequested", False, Reader.boolean),
+    _Field("priority", "priority", 0, Reader.integer),
+    _Field("depends_on", "dependsOn", (), _nested(text_list), list),
+    _Field(
+        "on_dependency_failure",
+        "onDependencyFailure",
+        DependencyFailurePolicy.CANCEL,
+        partial(Reader.choice, enum=DependencyFailurePolicy),
+        attrgetter("value"),
+    ),
+    _Field("group", "group", None, Reader.text),
+    _Field("hand_off_reference", "handOffReference", None, Reader.text),
+    _Field("hand_off_deadline", "handOffDeadline", None, Reader.instant, format_instant),
+    _Field("expires_at", "expiresAt", None, Reader.instant, format_instant),
+    _Field("interruptions", "interruptions", 0, Reader.integer),
+    _Field("payload_version", "payloadVersion", 1, Reader.integer),
+    _Field(
+        "failures", "failures", (), _nested(_failures), lambda failures: [one.to_json() for one in failures]
+    ),
+    _Field("held", "held", False, Reader.boolean),
+    _Field("skipped", "skipped", False, Reader.boolean),
+    _Field("schedule", "schedule", None, _nested(ScheduleRule.from_json), ScheduleRule.to_json),
+    _Field("started_at", "startedAt", None, Reader.instant, format_instant),
+    _Field("name", "name", None, Reader.text),
+    _Field("attempts_reset", "attemptsReset", False, Reader.boolean),
+    _Field("key", "key", None, Reader.text),
+    _Field("limit_key", "limitKey", None, Reader.text),
+    _Field("parent_id", "parentId", None, Reader.text),
+    _Field("tolerated", "tolerated", frozenset(), _nested(lambda ids: frozenset(text_list(ids))), sorted),
+    _Field("children", "children", None, _nested(Children.from_json), Children.to_json),
+    _Field("cancelled_with_parent", "cancelledWithParent", False, Reader.boolean),
+)
+_optional_values = attrgetter(*(field.name for field in _OPTIONAL))
+
+
+def _usual_json() -> dict[str, Any]:
+    """Return the keys that canonical JSON always has. Newer ones are left out, so that records keep their form."""
+    return {
+        "id": None,
+        "type": None,
+        "payload": None,
+        "status": None,
+        "attempts": 0,
+        "retryPolicy": policy_to_json(_NO_RETRY),
+        "createdAt": None,
+        "updatedAt": None,
+        "sequence": 0,
+        "nextAttemptAt": None,
+        "deduplicationKey": None,
+        "idempotencyKey": None,
+        "lastFailure": None,
+        "cancelRequested": False,
+        "priority": 0,
+        "dependsOn": [],
+        "onDependencyFailure": DependencyFailurePolicy.CANCEL.value,
+        "group": None,
+        "handOffReference": None,
+        "handOffDeadline": None,
+        "expiresAt": None,
+        "result": None,
+        "interruptions": 0,
+        "payloadVersion": 1,
+        "failures": [],
+        "held": False,
+        "skipped": False,
+    }

@@ -34,7 +34,9 @@ NEXT_WAKE: Final = "SELECT " + _NEXT_DUE.replace("%(now)s", "'-infinity'")
 
 PROMOTE: Final = """
 WITH promoted AS (
-    UPDATE tasks SET stage = 'ready' WHERE key = ANY (ARRAY(
+    UPDATE tasks SET stage = 'ready', ready_type = type_key, lane = shortened(limit_key),
+        lane_type = CASE WHEN limit_key IS NOT NULL THEN type_key END
+    WHERE key = ANY (ARRAY(
         SELECT key FROM tasks WHERE stage = 'scheduled' AND next_attempt_at <= %(now)s
         ORDER BY next_attempt_at LIMIT %(limit)s FOR NO KEY UPDATE SKIP LOCKED
     )) AND (SELECT fence(%(tenure)s))
@@ -43,9 +45,10 @@ WITH promoted AS (
 SELECT count(*) FROM promoted
 """
 
+_HEAD: Final = f"key, fields, payload, result, metadata, priority, {_ORDER}"
 _READY: Final = f"""
-(SELECT * FROM tasks WHERE stage = 'ready' AND {_IS_DUE} ORDER BY {_READY_ORDER} LIMIT %(limit)s)
-UNION ALL SELECT * FROM {_OVERDUE}
+(SELECT {_HEAD} FROM tasks WHERE stage = 'ready' AND {_IS_DUE} ORDER BY {_READY_ORDER} LIMIT %(limit)s)
+UNION ALL SELECT {_HEAD} FROM {_OVERDUE}
 ORDER BY {_READY_ORDER} LIMIT %(limit)s
 """
 
@@ -56,7 +59,7 @@ SELECT {_TEXTS}, EXISTS (SELECT FROM edges WHERE dependency = task.key OFFSET 0)
 FROM (SELECT {_NEXT_DUE} OFFSET 0) AS next (due)
 LEFT JOIN (
     SELECT *, count(*) OVER () AS found,
-        sum(octet_length(payload)) OVER (ORDER BY {_READY_ORDER} ROWS UNBOUNDED PRECEDING EXCLUDE CURRENT ROW) AS before
+        sum(octet_length(payload)) OVER (ORDER BY {_READY_ORDER}) - octet_length(payload) AS before
     FROM ({_READY}) AS head
 ) AS task ON coalesce(task.before, 0) < %(bytes)s
 ORDER BY {_READY_ORDER}

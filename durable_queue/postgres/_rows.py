@@ -10,12 +10,12 @@ from typing import Any, Final
 from durable_queue.errors import CorruptRecordError
 from durable_queue.postgres._link import Row
 from durable_queue.storage import KeysInUse, can_be_claimed, can_expire, ready_since
-from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask
+from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, format_instant
 
 ROWS_PER_TURN: Final = 128
 """How many records are converted before the event loop gets a turn (S4.9)."""
 
-to_json: Final = json.JSONEncoder(separators=(",", ":")).encode
+to_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
 
 def searchable(name: str) -> str:
@@ -28,7 +28,7 @@ def names_to_json(names: Iterable[str]) -> str:
     return to_json(list(set(map(searchable, names))))
 
 
-def task_row(task: StoredTask, edges: str | None) -> dict[str, Any]:
+def task_row(task: StoredTask, edges: dict[str, Any] | None) -> dict[str, Any]:
     """Return a `task_row`, given the `task_edges` of the record; a missing key is null."""
     fields, payload, result, metadata = task.to_texts()
     is_active, due = task.status in ACTIVE_STATUSES, task.next_attempt_at
@@ -37,7 +37,7 @@ def task_row(task: StoredTask, edges: str | None) -> dict[str, Any]:
         "type": task.type,
         "status": task.status.value,
         "priority": task.priority,
-        "created_at": task.created_at.isoformat(),
+        "created_at": format_instant(task.created_at),
         "sequence": task.sequence,
         "name": task.name,
         "group_name": task.group,
@@ -53,31 +53,29 @@ def task_row(task: StoredTask, edges: str | None) -> dict[str, Any]:
     }
     if can_be_claimed(task):
         row["stage"] = "ready" if due is None or due <= task.updated_at else "scheduled"
-        row["next_attempt_at"] = due and due.isoformat()
-        row["ready_since"] = ready_since(task).isoformat()
+        row["next_attempt_at"] = due and format_instant(due)
+        row["ready_since"] = format_instant(ready_since(task))
     if task.expires_at is not None and can_expire(task):
-        row["expires_at"] = task.expires_at.isoformat()
+        row["expires_at"] = format_instant(task.expires_at)
     if task.held and is_active:
         row["held_after"] = "" if task.last_failure is None else searchable(task.last_failure.error_type)
     if edges is not None:
-        row["edges_digest"] = sha256(edges.encode()).hexdigest()[:32]
+        row["edges_digest"] = sha256(to_json(edges).encode()).hexdigest()[:32]
         runs_anyway = task.on_dependency_failure is DependencyFailurePolicy.RUN
         row["may_be_blocked"] = not runs_anyway or task.children is not None or task.takes_outputs
     return {column: value for column, value in row.items() if value is not None}
 
 
-def task_edges(task: StoredTask) -> str | None:
-    """Return the `task_edges` of a record as JSON, or None without dependencies."""
+def task_edges(task: StoredTask) -> dict[str, Any] | None:
+    """Return the `task_edges` of a record, or None without dependencies."""
     if not task.depends_on:
         return None
-    return to_json(
-        {
-            "id": task.id,
-            "dependencies": task.depends_on,
-            "awaited": list(map(task.waits_for, task.depends_on)),
-            "tolerated": list(map(task.tolerates, task.depends_on)),
-        }
-    )
+    return {
+        "id": task.id,
+        "dependencies": task.depends_on,
+        "awaited": list(map(task.waits_for, task.depends_on)),
+        "tolerated": list(map(task.tolerates, task.depends_on)),
+    }
 
 
 def read_task(row: Row) -> StoredTask:

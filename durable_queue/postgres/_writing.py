@@ -114,18 +114,18 @@ class Write:
                 if self._has_looked:
                     raise
             else:
-                answer: dict[str, Any] = await self._send(await self._encode(final, more))
+                answer: dict[str, Any] = await self._send(*await self._encode(final, more))
                 if "conflicts" not in answer:
                     return answer
                 await self._raise_conflicts(answer["conflicts"])
             await self._look()
 
-    async def _send(self, text: str) -> Any:
-        if len(text) > MAX_WRITE_BYTES:
+    async def _send(self, *texts: str) -> Any:
+        if (size := sum(map(len, texts))) > MAX_WRITE_BYTES:
             raise StorageError(
-                f"a write of {len(text) >> 20} MiB is more than PostgreSQL takes at once; enqueue fewer tasks in a call"
+                f"a write of {size >> 20} MiB is more than PostgreSQL takes at once; enqueue fewer tasks in a call"
             )
-        return (await self._call("write_changes", text))[0][0]
+        return (await self._call("write_changes", *texts))[0][0]
 
     async def _look(self) -> None:
         self._stored = await self._read(self._ids)
@@ -146,17 +146,19 @@ class Write:
         if readable := set(ids).difference(self._unreadable):
             raise WriteConflictError(task_ids=readable)
 
-    async def _encode(self, final: Mapping[str, StoredTask | None], more: Mapping[str, Any]) -> str:
-        """Return the JSON of the type `changes`."""
-        rows: dict[str, list[str]] = {"inserts": [], "updates": [], "edges": []}
+    async def _encode(self, final: Mapping[str, StoredTask | None], more: Mapping[str, Any]) -> list[str]:
+        """Return the arguments of `write_changes`."""
+        inserts: list[str] = []
+        updates: list[str] = []
+        all_edges = []
         self.fields = dict.fromkeys(final)
         tasks = [task for task in final.values() if task is not None]
         for number, task in enumerate(tasks, 1):
             if edges := task_edges(task):
-                rows["edges"].append(edges)
+                all_edges.append(edges)
             row = task_row(task, edges)
             self.fields[task.id] = row["fields"]
-            rows["updates" if task.id in self._stored else "inserts"].append(to_json(row))
+            (updates if task.id in self._stored else inserts).append(to_json(row))
             if number % ROWS_PER_TURN == 0:
                 await asyncio.sleep(0)
         new = [task for task in tasks if task.id not in self._stored]
@@ -165,6 +167,7 @@ class Write:
             **(_expectations(self._preconditions) if self._preconditions else {}),
             "unreadable": self._unreadable,
             "keys_in_use": new and keys_to_text(self.keys),
+            "edges": all_edges,
             "deletes": deleted,
             "without_steps": [
                 *deleted,
@@ -174,10 +177,8 @@ class Write:
             "answers": [change.request._asdict() for change in self._changes if isinstance(change, Answer)],
             "arrival": final and "seen" not in more and _summary(new),
         }
-        parts = [f'"{name}":[{",".join(texts)}]' for name, texts in rows.items() if texts]
-        parts += [f'"{name}":{to_json(value)}' for name, value in others.items() if value]
-        parts += [f'"{name}":{to_json(value)}' for name, value in more.items()]
-        return f"{{{','.join(parts)}}}"
+        request = {name: value for name, value in others.items() if value} | dict(more)
+        return [to_json(request), "\n".join(inserts), "\n".join(updates)]
 
 
 def _id_of(change: Save | Update | Delete) -> str:

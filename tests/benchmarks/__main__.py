@@ -27,6 +27,7 @@ MODULES = (
     "edges",
     "scale",
     "commands",
+    "postgres",
 )
 
 

@@ -55,6 +55,8 @@ class Server:
         self.as_owner = {"cwd": self.folder}
         if os.name == "posix" and os.geteuid() == 0:
             shutil.chown(self.folder, "nobody")
+            if folder is not None:
+                Path(folder).chmod(0o711)
             self.as_owner |= {"user": "nobody", "group": 65534, "extra_groups": []}
 
     def __enter__(self):

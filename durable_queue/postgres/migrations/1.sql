@@ -46,21 +46,19 @@ CREATE TYPE task_row AS (
     metadata text
 );
 
--- The statistics of a queue are always out of date. So an index has a generated column to itself, and a query that
--- names this column leaves the planner no choice.
+-- The statistics of a queue are always out of date. So an index has a column to itself, which is null in the rows that
+-- it leaves out, and a query that names this column leaves the planner no choice.
 CREATE TABLE tasks (
     LIKE task_row,
-    key text COLLATE "C" PRIMARY KEY GENERATED ALWAYS AS (shortened(id)) STORED,
-    type_key text COLLATE "C" GENERATED ALWAYS AS (shortened(type)) STORED,
-    group_key text COLLATE "C" GENERATED ALWAYS AS (shortened(group_name)) STORED,
-    active_key text COLLATE "C" GENERATED ALWAYS AS (CASE WHEN is_active THEN shortened(deduplication_key) END) STORED,
-    ready_type text COLLATE "C" GENERATED ALWAYS AS (CASE WHEN stage = 'ready' THEN shortened(type) END) STORED,
+    key text COLLATE "C" PRIMARY KEY,
+    type_key text COLLATE "C",
+    group_key text COLLATE "C",
+    active_key text COLLATE "C",
+    ready_type text COLLATE "C",
     -- A lane is the ready tasks of one type and limit key.
-    lane_type text COLLATE "C" GENERATED ALWAYS AS (
-        CASE WHEN stage = 'ready' AND limit_key IS NOT NULL THEN shortened(type) END
-    ) STORED,
-    lane text COLLATE "C" GENERATED ALWAYS AS (CASE WHEN stage = 'ready' THEN shortened(limit_key) END) STORED,
-    written_by xid8 NOT NULL DEFAULT pg_current_xact_id()
+    lane_type text COLLATE "C",
+    lane text COLLATE "C",
+    written_by xid8 NOT NULL
 );
 CREATE INDEX tasks_by_status ON tasks (status, created_at, sequence);
 CREATE INDEX tasks_by_type ON tasks (type_key, status, created_at, sequence);
@@ -298,6 +296,22 @@ END $$;
 
 -- WRITING TASKS -------------------------------------------------------------------------------------------------------
 
+-- Whole rows, from the JSON of a `task_row` on each line. Generated columns would be planned again for each write.
+CREATE FUNCTION read_rows(lines text) RETURNS tasks[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT ROW(
+            given.*, shortened(id), shortened(type), shortened(group_name),
+            CASE WHEN is_active THEN shortened(deduplication_key) END,
+            CASE WHEN stage = 'ready' THEN shortened(type) END,
+            CASE WHEN stage = 'ready' AND limit_key IS NOT NULL THEN shortened(type) END,
+            CASE WHEN stage = 'ready' THEN shortened(limit_key) END,
+            pg_current_xact_id()
+        )::tasks
+        FROM string_to_table(lines, E'\n') AS line, jsonb_populate_record(NULL::task_row, line::jsonb) AS given
+    );
+END $$;
+
 CREATE TYPE expected_holders AS (key text, ids text[]);
 CREATE TYPE expected_status AS (id text, statuses text[], may_be_missing boolean, allows_any_status boolean);
 CREATE TYPE expected_dependents AS (ids text[], known text[], only_waiting boolean);
@@ -319,8 +333,6 @@ CREATE TYPE changes AS (
     dependents expected_dependents[],
     -- The ids that break no precondition.
     unreadable text[],
-    inserts task_row[],
-    updates task_row[],
     edges task_edges[],
     deletes text[],
     without_steps text[],
@@ -364,7 +376,7 @@ BEGIN
     );
 END $$;
 
-CREATE FUNCTION update_tasks(updates task_row[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION update_tasks(updates tasks[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- All are stored. Unlike an UPDATE with a join, this has only one plan.
     INSERT INTO tasks AS old SELECT * FROM unnest(updates)
@@ -376,7 +388,9 @@ BEGIN
         next_attempt_at = excluded.next_attempt_at, ready_since = excluded.ready_since, expires_at = excluded.expires_at,
         held_after = excluded.held_after, is_handed_off = excluded.is_handed_off,
         may_be_blocked = excluded.may_be_blocked, edges_digest = excluded.edges_digest, fields = excluded.fields,
-        result = excluded.result, metadata = excluded.metadata, written_by = excluded.written_by,
+        result = excluded.result, metadata = excluded.metadata, type_key = excluded.type_key,
+        group_key = excluded.group_key, active_key = excluded.active_key, ready_type = excluded.ready_type,
+        lane_type = excluded.lane_type, lane = excluded.lane, written_by = excluded.written_by,
         -- A large payload that stays is not written again.
         payload = CASE WHEN old.payload = excluded.payload THEN old.payload ELSE excluded.payload END;
 END $$;
@@ -423,11 +437,13 @@ END $$;
 -- Writes all the changes and returns `news`. Or it writes none, and returns {"conflicts": ids}: those that break a
 -- precondition, or none if the caller is wrong about which ids are stored or which keys are in use.
 -- A refusal is no error, which would abort the transaction of the application.
-CREATE FUNCTION write_changes(request json) RETURNS json LANGUAGE plpgsql AS $$
+CREATE FUNCTION write_changes(request json, inserts text, updates text) RETURNS json LANGUAGE plpgsql AS $$
 DECLARE
     given changes := json_populate_record(NULL::changes, request);
     has_preconditions boolean := num_nonnulls(given.holders, given.statuses, given.dependents) > 0;
     conflicts text[];
+    new_rows tasks[];
+    changed_rows tasks[];
     is_any_missing boolean;
     inserted text[];
     deleted text[];
@@ -441,7 +457,7 @@ BEGIN
     IF given.tenure IS NOT NULL THEN
         PERFORM fence(given.tenure);
     END IF;
-    IF given.inserts IS NOT NULL AND hold_keys() IS DISTINCT FROM given.keys_in_use THEN
+    IF inserts <> '' AND hold_keys() IS DISTINCT FROM given.keys_in_use THEN
         RETURN '{"conflicts": []}';
     END IF;
     IF has_preconditions THEN
@@ -452,30 +468,32 @@ BEGIN
         END IF;
     END IF;
 
-    IF given.updates IS NOT NULL THEN
+    IF updates <> '' THEN
+        changed_rows := read_rows(updates);
         SELECT bool_or(old.key IS NULL),
             array_agg(old.key) FILTER (WHERE new.edges_digest IS DISTINCT FROM old.edges_digest),
             array_agg(old.key) FILTER (WHERE new.is_active AND NOT old.is_active),
             array_agg(old.key) FILTER (WHERE old.is_active AND NOT new.is_active)
         INTO is_any_missing, relinked, opened, closed
-        FROM unnest(given.updates) AS new
-        LEFT JOIN LATERAL (SELECT * FROM tasks WHERE key = shortened(new.id) OFFSET 0) AS old ON true;
+        FROM unnest(changed_rows) AS new
+        LEFT JOIN LATERAL (SELECT * FROM tasks WHERE key = new.key OFFSET 0) AS old ON true;
         IF is_any_missing THEN
             RETURN '{"conflicts": []}';
         END IF;
     END IF;
-    IF given.inserts IS NOT NULL THEN
-        WITH new AS (INSERT INTO tasks SELECT * FROM unnest(given.inserts) ON CONFLICT DO NOTHING RETURNING key, edges_digest)
+    IF inserts <> '' THEN
+        new_rows := read_rows(inserts);
+        WITH new AS (INSERT INTO tasks SELECT * FROM unnest(new_rows) ON CONFLICT DO NOTHING RETURNING key, edges_digest)
         SELECT array_agg(key), relinked || array_agg(key) FILTER (WHERE edges_digest IS NOT NULL)
         INTO inserted, relinked FROM new;
-        IF cardinality(inserted) IS DISTINCT FROM cardinality(given.inserts) THEN
+        IF cardinality(inserted) IS DISTINCT FROM cardinality(new_rows) THEN
             -- An id is taken, perhaps by a transaction that has committed since the check.
             DELETE FROM tasks WHERE key = ANY (inserted);
             RETURN json_build_object('conflicts', find_conflicts(given));
         END IF;
     END IF;
-    IF given.updates IS NOT NULL THEN
-        PERFORM update_tasks(given.updates);
+    IF updates <> '' THEN
+        PERFORM update_tasks(changed_rows);
     END IF;
     IF given.deletes IS NOT NULL THEN
         deleted := ARRAY(SELECT shortened(id) FROM unnest(given.deletes) AS id);
