@@ -34,6 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
         return serve(
             options.file,
+            schema=options.schema,
             port=options.port,
             read_only=options.read_only,
             show_payloads=options.payload,

@@ -9,7 +9,9 @@ import textwrap
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
+
+from durable_queue._command.address import Address, hide_passwords, is_address, may_be_address
 
 MAX_JOBS = 1_000_000
 """The upper limit of ``--jobs``."""
@@ -19,7 +21,7 @@ _ENDED = ("completed", "failed", "cancelled")
 _STATUSES = ("pending", "waiting", "running", "retrying", "held", *_ENDED)
 
 _DESCRIPTION = """\
-Inspect and manage a task queue in a SQLite file, run an application's queue, or run shell jobs that \
+Inspect and manage a task queue in a SQLite file or in PostgreSQL, run an application's queue, or run shell jobs that \
 survive any interruption.
 
 A task does not run, or has failed? This prints the cause and the command that fixes it:
@@ -27,9 +29,10 @@ A task does not run, or has failed? This prints the cause and the command that f
   durable-queue why FILE"""
 
 _EPILOG = """\
-FILE is a queue's database, in use or not, or a jobs file. 'durable-queue COMMAND --help' has the details.
+FILE is a queue's database, in use or not, a jobs file, or an address postgresql://user@host/database. \
+'durable-queue COMMAND --help' has the details.
 
-Exit status: 0 done; 1 a problem was found; 2 cannot be done; 3 another process works on the file (run: 2)."""
+Exit status: 0 done; 1 a problem was found; 2 cannot be done; 3 another process works on the queue (run: 2)."""
 
 _RUN_EPILOG = """\
 A jobs file:
@@ -54,7 +57,7 @@ For the variable or function 'queue' in shop/tasks.py, below the current folder:
   durable-queue work shop.tasks:queue --grace 8s
 
 Exit status: 0 stopped by a signal; 1 the queue has stopped for another reason; 2 it could not start; \
-3 another process works on the file."""
+3 another process works on the queue."""
 
 _ASK = "ask the running program for live figures, even with a SQLite that is unsafe for two writers"
 _TASK = "a task's name, its id, the end of its id, or its key (KEY or TYPE:KEY)"
@@ -74,11 +77,22 @@ class _PrintVersion(argparse.Action):
         parser.exit()
 
 
+class _UsageError(Exception):
+    """The arguments are the parser that has refused the words, and its message."""
+
+
+class _QuietParser(argparse.ArgumentParser):
+    """Raises its errors instead of printing them, because they repeat the arguments."""
+
+    def error(self, message: str) -> NoReturn:
+        raise _UsageError(self, message)
+
+
 class Parser:
     """The parser of the program and that of each command."""
 
     def __init__(self) -> None:
-        self._top = argparse.ArgumentParser(prog="durable-queue", **_texts(_DESCRIPTION, _EPILOG))
+        self._top = _QuietParser(prog="durable-queue", **_texts(_DESCRIPTION, _EPILOG))
         self._top.add_argument("--version", action=_PrintVersion, nargs=0, help="show the version and exit")
         self._commands = self._top.add_subparsers(title="commands", required=True, metavar="COMMAND")
         self._paths: list[Any] = []
@@ -92,6 +106,20 @@ class Parser:
         """Return the options, or exit with status 2."""
         if not words:
             self._top.exit(2, self._top.format_help())
+        try:
+            return self._parse(words)
+        except _UsageError as error:
+            parser, message = error.args
+        if (shown := hide_passwords(words)) != list(words):
+            # A message may quote, cut or convert a word, so a password could not be found in it afterwards.
+            message = "an argument that may hold a password is not valid"
+            try:
+                self._parse(shown)
+            except _UsageError as error:
+                parser, message = error.args
+        return argparse.ArgumentParser.error(parser, message)
+
+    def _parse(self, words: Sequence[str]) -> argparse.Namespace:
         parser = self._commands.choices.get(words[0])
         # Intermixed parsing takes names after options too, but drops "--" before Python 3.12.
         if parser is None or "--" in words:
@@ -112,8 +140,15 @@ class Parser:
         parser.set_defaults(command=name)
         return parser
 
-    def _add_path(self, parser: argparse.ArgumentParser, name: str, metavar: str, text: str) -> None:
-        self._paths.append(parser.add_argument(name, metavar=metavar, type=Path, help=text))
+    def _add_path(
+        self,
+        parser: argparse.ArgumentParser,
+        name: str,
+        metavar: str,
+        text: str,
+        type: Callable[[str], object],
+    ) -> None:
+        self._paths.append(parser.add_argument(name, metavar=metavar, type=type, help=text))
 
     def _on_file(
         self, name: str, summary: str, details: str = "", *, payload: bool = False
@@ -121,7 +156,15 @@ class Parser:
         """Add a command that takes FILE, and return its `add_argument`."""
         parser = self._add(name, summary, details)
         parser.set_defaults(payload=False)
-        self._add_path(parser, "file", "FILE", "a queue's database, or a jobs file")
+        self._add_path(
+            parser, "file", "FILE", "a queue's database, a jobs file, or a postgresql:// address", _place
+        )
+        parser.add_argument(
+            "--schema",
+            metavar="NAME",
+            type=_schema,
+            help="with an address: the queue's schema (default: durable_queue)",
+        )
         if name != "web":
             parser.add_argument("--json", action="store_true", help="print one JSON object a line")
         if payload:
@@ -133,6 +176,7 @@ class Parser:
             "--key-file",
             "FILE",
             "the keys of an encrypted queue, newest first (default: $DURABLE_QUEUE_KEY)",
+            _path,
         )
         return parser.add_argument
 
@@ -207,13 +251,13 @@ class Parser:
             help="how long a ready task may wait, such as 10m",
         )
         add("--max-failed", metavar="N", type=_number(0), help="how many failed tasks are acceptable")
-        add("--deep", action="store_true", help="read the whole file and look for damage")
+        add("--deep", action="store_true", help="read the whole queue and look for damage")
 
         add = self._on_file("export", "print all tasks as JSON lines or CSV", payload=True)
         add("--format", metavar="F", choices=("jsonl", "csv"), default="jsonl", help="jsonl (default) or csv")
 
-        add = self._on_file("backup", "copy the database, also while it is in use")
-        self._paths.append(add("target", metavar="COPY", type=Path, help="the file to write"))
+        add = self._on_file("backup", "copy a SQLite database, also while it is in use")
+        self._paths.append(add("target", metavar="COPY", type=_path, help="the file to write"))
         add("--replace", action="store_true", help="overwrite COPY if it exists")
 
     def _add_changing(self) -> None:
@@ -262,7 +306,7 @@ class Parser:
             choices=_ENDED,
             help="completed (default), failed or cancelled; may be repeated",
         )
-        add("--compact", action="store_true", help="shrink the file afterwards")
+        add("--compact", action="store_true", help="give the free space back afterwards")
         add("-n", "--dry-run", action="store_true", help="only show what would change")
 
         add = self._on_file(
@@ -282,6 +326,7 @@ class Parser:
         add(
             "target",
             metavar="MODULE:NAME",
+            type=_target,
             help="a DurableQueue or BlockingQueue, or a function that returns one",
         )
         add(
@@ -306,13 +351,14 @@ class Parser:
             _RUN_EPILOG,
         )
         add, slots = run.add_argument, _number(1, MAX_JOBS)
-        self._add_path(run, "file", "JOBS.toml", "the jobs; - reads standard input")
+        self._add_path(run, "file", "JOBS.toml", "the jobs; - reads standard input", _run_path)
         add("jobs", metavar="JOB", nargs="*", default=[], help="only these jobs and what they need")
         self._add_path(
             run,
             "--db",
             "PATH",
             "where the run is kept (default: JOBS.queue.db beside JOBS.toml); logs go to PATH-logs",
+            _run_path,
         )
         add(
             "-j",
@@ -328,7 +374,7 @@ class Parser:
         mode("--again", action="store_true", help="begin a new run if the last one has finished")
         # The abbreviations that release 0.1 accepted.
         add("--job", "--jo", "--j", dest="slots", type=slots, help=argparse.SUPPRESS)
-        add("--d", dest="db", type=Path, help=argparse.SUPPRESS)
+        add("--d", dest="db", type=_run_path, help=argparse.SUPPRESS)
         for parser in (self._top, run):
             parser.add_argument("--hel", "--he", "--h", action="help", help=argparse.SUPPRESS)
 
@@ -372,6 +418,36 @@ def _number(least: int, most: int = 1_000_000_000) -> Callable[[str], int]:
         return number
 
     return convert
+
+
+def _place(text: str) -> Path | Address:
+    return Address(text) if may_be_address(text) else Path(text)
+
+
+def _path(text: str) -> Path:
+    if is_address(text):
+        raise argparse.ArgumentTypeError("must be a file, not an address")
+    return Path(text)
+
+
+def _run_path(text: str) -> Path:
+    if is_address(text):
+        raise argparse.ArgumentTypeError("must be a file, not an address; run keeps its jobs only in SQLite")
+    return Path(text)
+
+
+def _schema(text: str) -> str:
+    if is_address(text):
+        raise argparse.ArgumentTypeError("must be the name of a schema; the address goes in place of FILE")
+    return text
+
+
+def _target(text: str) -> str:
+    if may_be_address(text):
+        raise argparse.ArgumentTypeError(
+            "must name the application's queue, such as shop.tasks:queue; the address belongs in its storage"
+        )
+    return text
 
 
 def _name(text: str) -> str:

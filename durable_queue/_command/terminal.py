@@ -111,8 +111,13 @@ def pad(text: str, width: int) -> str:
 
 def command_line(*words: object) -> str:
     """Return a call of this command, quoted for the platform's shell."""
+    return shell_line("durable-queue", *words)
+
+
+def shell_line(*words: object) -> str:
+    """Return a call of any program, quoted for the platform's shell."""
     quote = _quote_for_windows if sys.platform == "win32" else shlex.quote
-    return " ".join(["durable-queue", *(quote(str(word)) for word in words)])
+    return " ".join(quote(str(word)) for word in words)
 
 
 def can_be_pasted(word: str) -> bool:

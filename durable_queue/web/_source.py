@@ -23,12 +23,14 @@ class Source(ABC):
         payload_option: the option that makes payloads visible.
         key_option: how the keys of an encrypted queue are given.
         asks_consumer: false if the last read sent no query to a consumer in another process.
+        may_write: false if that is for lack of the right.
     """
 
     title = "durable-queue"
     payload_option = "show_payloads=True"
     key_option = "encryption=Keys([...])"
     asks_consumer = True
+    may_write = True
 
     @abstractmethod
     async def read(self, work: Work[T]) -> T:

@@ -17,6 +17,7 @@ from pathlib import Path
 import attrs
 
 from durable_queue import DependencyFailurePolicy, DurableQueue, StoredTask, TaskStatus
+from durable_queue._command.address import hide_password
 from durable_queue._command.jobs.job_values import suggestion
 from durable_queue._command.jobs.jobfile import Job, JobFile
 from durable_queue._command.jobs.journal import Entry, Journal, Record
@@ -210,7 +211,7 @@ def select(file: JobFile, names: Collection[str]) -> list[str]:
         name = pending.pop()
         if name not in file.jobs:
             hint = suggestion(name, file.jobs) or "; --plan without names lists the jobs"
-            raise RefusedError(f'{file.path}: has no job "{name}"{hint}')
+            raise RefusedError(f'{file.path}: has no job "{hide_password(name)}"{hint}')
         if name not in found:
             found.add(name)
             pending.extend(file.jobs[name].needs)

@@ -27,16 +27,18 @@ _BETWEEN_KEYS = re.compile(rf"""#.*|(?:export\s+)?{VARIABLE}\s*=|[\s,;"'\[\]\ufe
 class GivenKeys:
     """The keys that a command was given, if any.
 
-    The variable may be set for another queue, so it is looked at only for a file that is encrypted.
+    The variable may be set for another queue, so it is looked at only for one that is encrypted.
 
     Args:
         path: the key file, which goes before the variable.
+        kind: what messages call the place of the queue.
 
     Raises:
         EncryptionError: the key file cannot be used.
     """
 
-    def __init__(self, path: Path | None = None) -> None:
+    def __init__(self, path: Path | None = None, *, kind: str = "file") -> None:
+        self._kind = kind
         self.path = path
         self._origin = VARIABLE if path is None else f"the key file {path}"
         if path is not None:
@@ -63,7 +65,7 @@ class GivenKeys:
         in_use = await storage.get_keys_in_use()
         if not in_use.current and self.path is None:
             raise EncryptionError(
-                "the file is not encrypted; to encrypt it, give the key with --key-file FILE"
+                f"the {self._kind} is not encrypted; to encrypt it, give the key with --key-file FILE"
             )
         if not self._are_given:
             raise EncryptionError(f"reencrypt needs the keys, newest first; give them with {KEY_OPTION}")
@@ -92,7 +94,7 @@ class GivenKeys:
 
     def _lack_of(self, ids: Collection[str]) -> EncryptionError:
         return EncryptionError(
-            f"the file is encrypted with the key {', '.join(sorted(ids))}, and {self._origin} has only "
+            f"the {self._kind} is encrypted with the key {', '.join(sorted(ids))}, and {self._origin} has only "
             f"{', '.join(self._by_id)}; give the keys that the program has"
         )
 

@@ -14,9 +14,9 @@ from contextlib import suppress
 
 from durable_queue import DurableQueueError, QueueInUseError, StorageError
 from durable_queue._command.operate import changing, graph, listing, log, upkeep, watch, why
-from durable_queue._command.operate.keys import KEY_OPTION, GivenKeys
+from durable_queue._command.operate.keys import KEY_OPTION
+from durable_queue._command.operate.opening import store_at
 from durable_queue._command.operate.output import Output, warn
-from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._display import describe_count, why_undecrypted
 
@@ -64,7 +64,7 @@ def perform(options: Namespace) -> int:
 
 async def _perform(options: Namespace) -> int:
     out = Output(is_json=options.json, shows_payloads=options.payload)
-    store = QueueFile(options.file, GivenKeys(options.key_file))
+    store = store_at(options.file, options.schema, options.key_file)
     try:
         await store.open()
         status = await _COMMANDS[options.command](store, options, out)

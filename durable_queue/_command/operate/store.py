@@ -13,7 +13,8 @@ from datetime import datetime
 from pathlib import Path
 from typing import ClassVar, Protocol, TypeVar
 
-from durable_queue import Consumer, DurableQueue, StoredTask, TaskStatus
+from durable_queue import Consumer, DurableQueue, StorageError, StoredTask, TaskStatus
+from durable_queue._command.address import hide_password
 from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import Output, name_of, state_of
 from durable_queue._command.operate.shell_jobs import given_name, is_job
@@ -87,6 +88,10 @@ class Store(ABC):
 
     async def refresh(self) -> None:  # noqa: B027 - most need nothing
         """Make the next reads show the present state."""
+
+    def is_outage(self, error: StorageError) -> bool:  # noqa: ARG002
+        """Return whether the error of a read may end by itself."""
+        return False
 
     @abstractmethod
     def snapshot(self) -> AbstractAsyncContextManager[None]:
@@ -196,7 +201,7 @@ class Store(ABC):
         if group is not None:
             self.group = group
             if not await self.page(limit=1):
-                raise CommandError(f'{self.name} has no task in the group "{group}"')
+                raise CommandError(f'{self.name} has no task in the group "{hide_password(group)}"')
 
     async def find(self, text: str) -> StoredTask:
         """Return the task with this id, name, end of an id or key; CommandError unless there is exactly one."""
@@ -223,7 +228,7 @@ class Store(ABC):
         hint = f"; did you mean {quoted(close[0])}?" if close else "."
         keys = "" if self.is_jobs_file else "TYPE:KEY, "
         raise CommandError(
-            f'{self.name} has no {self.noun} "{text}"{hint} Give a name, {keys}or at least the last '
+            f'{self.name} has no {self.noun} "{hide_password(text)}"{hint} Give a name, {keys}or at least the last '
             f"{MIN_SUFFIX} characters of an id, as printed by:",
             self.command("list"),
         )

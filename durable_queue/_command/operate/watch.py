@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 
 import attrs
 
-from durable_queue import Consumer, ProgressReport, StoredTask, TaskStatus
+from durable_queue import Consumer, ProgressReport, StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import (
     Output,
     Row,
@@ -84,9 +84,19 @@ async def watch(store: Store, options: Namespace, out: Output) -> int:
     task = None if options.task is None else await store.find(options.task)
     history: deque[tuple[float, int]] = deque(maxlen=_RATE_FRAMES)
     progress: Mapping[str, ProgressReport] = {}
-    drawn, began, has_warned = 0, time.process_time(), False
+    drawn, began, has_warned, is_out = 0, time.process_time(), False, False
     while True:
-        frame = await _read(store, task)
+        try:
+            frame = await _read(store, task)
+        except StorageError as error:
+            if not (history and store.is_outage(error)):
+                raise
+            if not is_out:
+                warn(f"{error}. Trying again until Ctrl+C.")
+            drawn, is_out = 0, True
+            await asyncio.sleep(options.every.total_seconds() if options.every else 1)
+            continue
+        is_out = False
         unfinished = frame.total - frame.ended
         history.append((time.monotonic(), unfinished))
         # By how fast the backlog shrinks: tasks may be enqueued and purged meanwhile.
@@ -115,12 +125,18 @@ async def watch(store: Store, options: Namespace, out: Output) -> int:
         default = max(1, _PAUSE_FACTOR * (time.process_time() - began))
         until = time.monotonic() + (options.every.total_seconds() if options.every else default)
         can_ask = drawn and frame.counts[TaskStatus.RUNNING] and frame.consumer and frame.consumer.pid
-        progress = (
-            await store.queue.progress() if can_ask and (options.ask or await store.may_keep_asking()) else {}
-        )
+        progress = await store.queue.progress() if can_ask and await _may_ask(store, options) else {}
         await asyncio.sleep(until - time.monotonic())
         began = time.process_time()
         await store.refresh()
+
+
+async def _may_ask(store: Store, options: Namespace) -> bool:
+    try:
+        return bool(options.ask) or await store.may_keep_asking()
+    except StorageError:
+        # The next frame tells of it.
+        return False
 
 
 async def _read(store: Store, task: StoredTask | None) -> _Frame:

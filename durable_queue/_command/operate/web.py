@@ -1,4 +1,4 @@
-"""``durable-queue web``: the dashboard of a queue file, on the loopback address."""
+"""``durable-queue web``: the dashboard of a queue, on the loopback address."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from durable_queue import DurableQueue, DurableQueueError, EncryptionError
-from durable_queue._command.operate.keys import GivenKeys
+from durable_queue._command.address import Address
+from durable_queue._command.operate.opening import store_at
 from durable_queue._command.operate.output import warn
-from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.operate.store import CommandError
 from durable_queue._display import visible
 
@@ -20,29 +20,28 @@ _HOST = "127.0.0.1"
 
 
 def serve(
-    file: Path,
+    place: Path | Address,
     *,
+    schema: str | None = None,
     port: int,
     read_only: bool,
     show_payloads: bool,
     ask: bool = False,
     key_file: Path | None = None,
 ) -> int:
-    """Serve the dashboard of a database or a jobs file until a signal ends it; return the exit status."""
+    """Serve the dashboard of FILE until a signal ends it; return the exit status."""
     try:
         import uvicorn  # noqa: PLC0415 - an extra
 
-        from durable_queue._command.operate.web_source import FileSource  # noqa: PLC0415
+        from durable_queue._command.operate.web_source import source_of  # noqa: PLC0415
         from durable_queue.web._app import Dashboard  # noqa: PLC0415
         from durable_queue.web._token import TokenGuard  # noqa: PLC0415
     except ImportError:
         return _fail('web needs an extra; in a clone of durable-queue, run: pip install ".[web]"')
     try:
-        queue_file = QueueFile(file, GivenKeys(key_file))
-        queue_file.require()
+        source = source_of(store_at(place, schema, key_file), ask=ask)
     except (CommandError, EncryptionError) as error:
         return _fail(*error.args)
-    source = FileSource(queue_file.database, queue_file.keys, ask=ask)
     app = Dashboard(source, allow_changes=not read_only, show_payloads=show_payloads)
     try:
         listener = socket.create_server((_HOST, port))

@@ -1,15 +1,17 @@
-"""A queue file as the source of a dashboard. Importing this needs the extra ``web``."""
+"""A queue file or a PostgreSQL database as the source of a dashboard. Importing this needs the extra ``web``."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import time
+from abc import abstractmethod
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from durable_queue import DurableQueue, PayloadError, StoredTask, TaskFailure
 from durable_queue._command.operate.keys import KEY_OPTION, GivenKeys
+from durable_queue._command.operate.queue_database import QueueDatabase
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue._command.operate.shell_jobs import (
     given_name,
@@ -20,7 +22,53 @@ from durable_queue.web._source import Source, T, Work
 from durable_queue_sqlite import ReadOnlySqliteStorage
 
 
-class FileSource(Source):
+class CommandSource(Source):
+    """A source that the command opens at the first read."""
+
+    payload_option = "--payload"
+    key_option = KEY_OPTION
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Close what is open."""
+
+
+def source_of(store: QueueFile | QueueDatabase, *, ask: bool) -> CommandSource:
+    """Return the source for a store that is not open; CommandError if its file is missing."""
+    if isinstance(store, QueueDatabase):
+        return DatabaseSource(store)
+    store.require()
+    return FileSource(store.database, store.keys, ask=ask)
+
+
+class DatabaseSource(CommandSource):
+    """Keeps one storage open, which connects again after the loss of its server."""
+
+    def __init__(self, store: QueueDatabase) -> None:
+        self.title = store.title
+        self._store = store
+        self._changing = asyncio.Lock()
+
+    async def read(self, work: Work[T]) -> T:
+        storage = await self._store.storage.__aenter__()
+        self.asks_consumer = self.may_write = await self._store.may_keep_asking()
+        # A new queue each time, because other keys may have come into use.
+        queue = await self._store.keys.queue_on(storage)
+        try:
+            return await work(queue)
+        finally:
+            await queue.close()
+
+    async def change(self, work: Work[T]) -> T:
+        async with self._changing:
+            return await self._store.change(work)
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._store.storage.close()
+
+
+class FileSource(CommandSource):
     """Opens a file for each request, so that it can be replaced between two, and for writing only for a change.
 
     Args:
@@ -28,9 +76,6 @@ class FileSource(Source):
         keys: those that the command was given.
         ask: whether to ask the consumer even where that write is exposed to SQLite's WAL-reset bug.
     """
-
-    payload_option = "--payload"
-    key_option = KEY_OPTION
 
     def __init__(self, path: Path, keys: GivenKeys, *, ask: bool = False) -> None:
         self._ask = ask

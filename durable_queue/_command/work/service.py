@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import traceback
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, aclosing, closing
 from datetime import timedelta
@@ -18,6 +19,7 @@ from durable_queue import (
     RunState,
     stop_on_signals,
 )
+from durable_queue._command.address import hide_password
 from durable_queue._command.operate.output import warn
 from durable_queue._command.work import log
 from durable_queue._command.work.loading import ApplicationError, TargetError, load, resolve
@@ -140,8 +142,9 @@ class _Service:
 
 
 def _print_traceback(error: BaseException) -> None:
-    """Print an error from the first frame that is not this command's."""
+    """Print an error from the first frame that is not this command's; its lines of code may hold an address."""
     trace = error.__traceback__
     while trace is not None and trace.tb_frame.f_globals.get("__name__") in (__name__, load.__module__):
         trace = trace.tb_next
-    traceback.print_exception(type(error), error, trace)
+    lines = "".join(traceback.format_exception(type(error), error, trace)).splitlines()
+    print(*map(hide_password, lines), sep="\n", file=sys.stderr)

@@ -163,7 +163,7 @@ def test_the_reference_has_every_option(cli):
     page = (ROOT / "docs/reference/operator-commands.md").read_text("utf-8")
     commands = set(re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)) - {"run", "web", "work"}
     assert "why" in commands
-    common = {"--help", "--json", "--key-file"}
+    common = {"--help", "--json", "--key-file", "--schema"}
     for command in commands:
         [usage] = re.findall(rf"^durable-queue {command} .*", page, re.MULTILINE)
         options = set(re.findall(r"--[a-z-]+", cli(f"{command} --help").out)) - common
