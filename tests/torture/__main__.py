@@ -138,6 +138,11 @@ def multi_process_load(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.torture.multi_process", "--seed", str(stage.seed))
 
 
+def five_on_postgres(stage: Stage) -> bool:
+    """Kill and cut off five processes that share a PostgreSQL schema, and their server, for five minutes."""
+    return stage.command(sys.executable, "-m", "tests.torture.postgres", "--seed", str(stage.seed))
+
+
 def pools_of_processes(stage: Stage) -> bool:
     """Kill queues whose handlers run in processes, 50 times."""
     return stage.command(sys.executable, "-m", "tests.torture.pool", "--seed", str(stage.seed))
@@ -161,6 +166,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "command": jobs_of_the_command,
     "model": model_walks,
     "multi-process": multi_process_load,
+    "postgres": five_on_postgres,
     "pool": pools_of_processes,
     "rotation": rotation_of_keys,
 }
