@@ -1,8 +1,8 @@
 """A persistent task queue with dependencies for Python programs that run in one process.
 
-Start with `DurableQueue` in asyncio programs and `BlockingQueue` in others. The SQLite storage is in
-`durable_queue_sqlite`, the tests for storage adapters in `contract_tests`, and test helpers in `durable_queue.testing`.
-Importing this package loads neither aiosqlite nor pytest.
+Start with `DurableQueue` in asyncio programs and `BlockingQueue` in others. The storages are in
+`durable_queue_sqlite` and `durable_queue.postgres`, the tests for storage adapters in `contract_tests`, and test
+helpers in `durable_queue.testing`. Importing this package loads neither a database driver nor pytest.
 """
 
 from durable_queue._engine.attempts.context import TaskContext

@@ -1,6 +1,6 @@
-"""Markers for completed effects: the in-memory implementation, and the rules that it shares with SQLite.
+"""Markers for completed effects: the in-memory implementation, and the rules that it shares with the databases.
 
-For a SQLite file, use `durable_queue_sqlite.SqliteEffects`.
+For those, use `durable_queue_sqlite.SqliteEffects` or `durable_queue.postgres.PostgresEffects`.
 """
 
 from __future__ import annotations

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Literal, TypeAlias
 if TYPE_CHECKING:
     from durable_queue.tasks import StoredTask
 
-StorageErrorKind: TypeAlias = Literal["full", "locked", "denied", "damaged", "missing", "other"]
+StorageErrorKind: TypeAlias = Literal[
+    "full", "locked", "denied", "damaged", "missing", "unreachable", "other"
+]
 """The values of `StorageError.kind`."""
 
 FailureKind: TypeAlias = Literal[
@@ -213,7 +215,8 @@ class StorageError(DurableQueueError):
     Attributes:
         kind: what is wrong, for programs that explain it in their own words: ``"full"`` (no space is left),
             ``"locked"`` (another program holds a lock), ``"denied"`` (missing permissions, or a read-only disk),
-            ``"damaged"``, ``"missing"`` (the file or its folder is gone) or ``"other"``.
+            ``"damaged"``, ``"missing"`` (the file, its folder or the schema is gone), ``"unreachable"`` (the server
+            does not answer, or refuses the connection) or ``"other"``.
     """
 
     kind: StorageErrorKind = "other"
@@ -253,10 +256,10 @@ class CorruptRecordError(StorageError):
 
 
 class SchemaTooNewError(StorageError):
-    """The file was written by a newer version of the adapter and is left as it is.
+    """The store was written by a newer version of the adapter and is left as it is.
 
     Attributes:
-        found: the schema version of the file.
+        found: its schema version.
         supported: the newest version that this build reads.
     """
 

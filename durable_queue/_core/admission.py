@@ -57,12 +57,12 @@ class Draft:
 
 NO_CHILDREN = (
     "this storage does not declare Capability.CHILDREN, which returned outputs, output_or and spawn need; "
-    "use SQLite or memory, or pass plain outputs as arguments"
+    "use a built-in storage, or pass plain outputs as arguments"
 )
 
 NO_METADATA = (
     "this storage does not declare Capability.METADATA, so it would drop the metadata of a task; "
-    "use SQLite or memory, or pass these values as arguments"
+    "use a built-in storage, or pass these values as arguments"
 )
 
 

@@ -20,6 +20,7 @@ from durable_queue.errors import (
     RecordLockedError,
     StorageClosedError,
     StorageError,
+    StorageErrorKind,
 )
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
@@ -31,6 +32,12 @@ logger = logging.getLogger("durable_queue")
 LOG_RESET_AFTER = timedelta(minutes=1)
 """The time without a failure after which the log counts from one again, so that an intermittent fault counts as one."""
 
+
+_CAUSES: dict[StorageErrorKind | None, str] = {
+    "locked": ": another connection holds its lock",
+    "unreachable": ": there is no connection to its server",
+}
+"""What the log says in place of an error's text, which in another adapter may hold data."""
 
 _T = TypeVar("_T")
 
@@ -94,7 +101,8 @@ class Faults:
             logger.warning(
                 "the storage failed in %s with %s (failure %d); trying again every %s s",
                 operation,
-                type(error).__name__ + (": another connection holds its lock" if is_locked(error) else ""),
+                type(error).__name__
+                + _CAUSES.get(error.kind if isinstance(error, StorageError) else None, ""),
                 self._logged,
                 self.delay.total_seconds(),
             )

@@ -1,7 +1,7 @@
 """A PostgreSQL storage, with enqueues and effect markers in the application's transaction.
 
 It uses only public names of `durable_queue`. To read it as an example of an adapter, begin with ``_storage.py`` and
-``migrations/1.sql``.
+``migrations/1``.
 """
 
 try:

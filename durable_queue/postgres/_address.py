@@ -77,9 +77,15 @@ def _parse(dsn: str) -> dict[str, Any]:
     except (psycopg.Error, UnicodeError):
         # Its message quotes the address.
         options = None
-    if options is None or "\0" in dsn or not re.fullmatch(r"[\d,]*", str(options.get("port", ""))):
+    if options is None or "\0" in dsn or _is_misread(options):
         raise ValueError(
             "the address cannot be read; write postgresql://user:password@host:port/database, with only libpq's "
             "parameters after a ?, and with special characters percent-encoded, such as % as %25"
         )
     return options
+
+
+def _is_misread(options: dict[str, Any]) -> bool:
+    """Whether a password may have landed in a part that errors name."""
+    user, host, port, database = (str(options.get(name, "")) for name in ("user", "host", "port", "dbname"))
+    return ":" in user or "password=" in (user + host + database).lower() or not re.fullmatch(r"[\d,]*", port)

@@ -12,7 +12,7 @@ from typing import Any
 from durable_queue.errors import CorruptRecordError, StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
-from durable_queue.postgres._connection import CLOSE_SECONDS, Connection
+from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._consumer_lock import ConsumerLock
 from durable_queue.postgres._link import Row
 from durable_queue.postgres._news import News
@@ -88,17 +88,17 @@ class Client:
 
     async def close(self, is_working: Callable[[], bool] | None) -> None:
         """End all sessions; that of the lock only once `is_working` returns False (S7.12)."""
-        ending = [self.watchers.stop()]
+        watching = self.watchers.stop()
         try:
             await self.connection.close()
             await self.reports.close()
         finally:
-            keeps_lock = is_working is not None and is_working()
-            ending.append(self.lock.drop(is_working))
-            ended = [listener.ended for listener in ending if listener is not None]
+            locking = self.lock.drop(is_working)
             try:
-                if ended and not keeps_lock:
-                    await asyncio.wait(map(asyncio.wrap_future, ended), timeout=CLOSE_SECONDS)
+                if watching is not None:
+                    await watching.wait_stopped()
+                if locking is not None and not (is_working and is_working()):
+                    await locking.wait_stopped()
             finally:
                 while self._backgrounds:
                     (background := self._backgrounds.pop()).stop()

@@ -121,7 +121,7 @@ class ConsumerLock:
         """Release the lock; a no-op without it."""
         self._was_lost = False
         if self.tenure is not None and (listener := self.drop()):
-            await asyncio.shield(asyncio.wrap_future(listener.ended))
+            await listener.wait_stopped()
 
     def drop(self, after: Callable[[], bool] | None = None) -> Listener | None:
         """Begin to release the lock, at once or when `after` returns False, and return its session."""

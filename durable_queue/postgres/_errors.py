@@ -15,6 +15,7 @@ UNLOCKED: Final = "DQ002"
 READ_ONLY: Final = "25006"
 
 _LOCKED: Final = ("55P03", "40P01")
+_CONNECTION_LOST: Final = (None, "57P01", "57P02")
 _NO_QUEUE: Final[tuple[StorageErrorKind, str]] = (
     "missing",
     "check the database and the schema, and open a PostgresQueueStorage there once to make the queue's tables",
@@ -55,6 +56,8 @@ def error_for(place: object, name: str, error: psycopg.Error | UnicodeError) -> 
         )
     else:
         kind, advice = _BY_SQLSTATE.get(error.sqlstate, ("other", ""))
+        if isinstance(error, psycopg.OperationalError) and error.sqlstate in _CONNECTION_LOST:
+            kind = "unreachable"
         # The further lines may quote a row.
         said = error.diag.message_primary or first_line(error)
         wrapped = StorageError(f"{place}: {name} failed: {said}{advice and '; '}{advice}", kind=kind)

@@ -160,7 +160,8 @@ async def _connect(address: Address) -> psycopg.AsyncConnection[Row]:
         said = first_line(error).removeprefix("connection failed: ")
     # Outside the handler: psycopg's error and its frames hold the password.
     raise StorageError(
-        f"{address}: cannot connect: {said}; check the address, the password, and that the server runs"
+        f"{address}: cannot connect: {said}; check the address, the password, and that the server runs",
+        kind="unreachable",
     )
 
 

@@ -8,18 +8,21 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final
 
-import psycopg
-
-from durable_queue.errors import StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
 from durable_queue.postgres._link import Link
 
 HEARTBEAT = 3.0
-"""Seconds between two signs of life, and how long the server has to answer one."""
+"""Seconds between two signs of life."""
+
+ANSWER_TIMEOUT = 8.0
+"""Seconds that the server has to answer one."""
 
 SERVER_TIMEOUT = 20.0
 """Seconds without one after which the server ends the session. Keepalives alone would not get past a proxy."""
+
+STOP_SECONDS: Final = 2.0
+"""How long a caller waits for the release of the lock."""
 
 _EXPECT_HEARTBEATS: Final = "SELECT set_config('idle_session_timeout', %(milliseconds)s, false)"
 _UNLOCK: Final = "SELECT pg_advisory_unlock_all()"
@@ -73,6 +76,11 @@ class Listener:
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._attention.set)
 
+    async def wait_stopped(self) -> None:
+        """Wait for the end of a session that was stopped; cut it short if the server does not answer."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.wrap_future(self.ended), STOP_SECONDS)
+
     async def _run(self, address: Address, first: str) -> None:
         link = None
         try:
@@ -84,14 +92,16 @@ class Listener:
             if has_lock:
                 await self._listen(link)
                 # The server releases it by itself, but only a moment after the close.
-                await link.fetch(_UNLOCK, seconds=HEARTBEAT)
-        except (StorageError, psycopg.Error) as error:
+                await link.fetch(_UNLOCK, seconds=ANSWER_TIMEOUT)
+        except Exception as error:  # noqa: BLE001 - passed on
             if not self.started.done():
                 self.started.set_exception(error)
             elif self._is_needed():
                 self.is_lost = True
                 self._on_lost()
         finally:
+            if not self.started.done():
+                self.started.set_result(None)
             if link is not None:
                 await link.close()
 
@@ -102,7 +112,7 @@ class Listener:
                 await self._wait(link, self._pause or left)
             else:
                 sent_at = self._loop.time()
-                await link.fetch("SELECT", seconds=HEARTBEAT)
+                await link.fetch("SELECT", seconds=ANSWER_TIMEOUT)
                 self._confirmed_at = sent_at
 
     async def _wait(self, link: Link, seconds: float) -> None:

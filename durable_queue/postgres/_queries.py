@@ -155,8 +155,10 @@ def matching(wanted: TaskFilter, *, newest_first: bool, has_after: bool) -> str:
     """Return the query for a filter: the first records of each status, from the index that has the filter's parts."""
     order = "created_at DESC, sequence DESC, id DESC" if newest_first else _ORDER
     follows = "<" if newest_first else ">"
+    has_only_statuses = wanted == TaskFilter(wanted.statuses)
     conditions = {
-        "status = wanted.status": True,
+        "status_key = wanted.status": has_only_statuses,
+        "status = wanted.status": not has_only_statuses,
         "type_key = shortened(%(type)s)": wanted.type is not None,
         "group_key = shortened(%(group)s)": wanted.group is not None,
         "name = %(name)s": wanted.name is not None,
@@ -195,7 +197,7 @@ ORDER BY {_ORDER}
 
 STRANDED: Final = f"""
 SELECT id FROM tasks AS waiting
-WHERE status = 'waiting' AND (
+WHERE status_key = 'waiting' AND (
     NOT EXISTS (SELECT FROM edges WHERE blocked_task = waiting.key AND {_IS_ACTIVE} OFFSET 0)
     OR may_be_blocked AND EXISTS (SELECT FROM edges WHERE task = waiting.key AND {_BLOCKS} OFFSET 0)
 )
@@ -211,7 +213,7 @@ HELD_IDS: Final = "SELECT id FROM tasks WHERE held_after = %(error_type)s"
 
 IDS_ENDING: Final = "SELECT id FROM tasks WHERE right(id, length(%(suffix)s)) = %(suffix)s LIMIT %(limit)s"
 
-COUNT_BY_STATUS: Final = "SELECT status, count(*) FROM tasks GROUP BY status"
+COUNT_BY_STATUS: Final = "SELECT status_key, count(*) FROM tasks GROUP BY status_key"
 COUNT_GROUP: Final = (
     "SELECT status, count(*) FROM tasks WHERE group_key = shortened(%(group)s) GROUP BY status"
 )
@@ -238,7 +240,7 @@ SELECT
     count(*) FILTER (WHERE status = 'running' AND is_handed_off),
     count(held_after),
     min(ready_since) FILTER (WHERE {_IS_DUE})
-FROM tasks WHERE status IN ('pending', 'waiting', 'running', 'retryScheduled')
+FROM tasks WHERE status_key IN ('pending', 'waiting', 'running', 'retryScheduled')
 """
 
 GET_MARKERS: Final = """

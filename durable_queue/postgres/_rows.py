@@ -1,4 +1,4 @@
-"""Conversion between records and the types of ``migrations/1.sql``. Whatever is a list travels as one JSON text."""
+"""Conversion between records and the types of ``migrations/1``. Whatever is a list travels as one JSON text."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """The numbered migrations. One that has been released is never edited.
 
-A migration adds tables, columns and functions, because a program of the release before may still have the schema open.
+A program of the release before may still have the schema open, so a migration only adds, or replaces a function by one
+that takes the same calls. A new column of `tasks` needs a new `read_rows`.
 """
 
 from __future__ import annotations
@@ -50,8 +51,10 @@ def check_version(place: object, version: int) -> None:
 
 
 def read_migration(version: int) -> str:
-    """Return the statements that lead to a version."""
-    return resources.files(__package__).joinpath("migrations", f"{version}.sql").read_text("utf-8")
+    """Return the statements that lead to a version: the files of its folder, in the order of their names."""
+    files = resources.files(__package__).joinpath("migrations", str(version)).iterdir()
+    scripts = sorted((file for file in files if file.name.endswith(".sql")), key=lambda file: file.name)
+    return "\n".join(script.read_text("utf-8") for script in scripts)
 
 
 async def prepare(fetch: Fetch, address: Address, *, may_migrate: bool) -> None:

@@ -21,7 +21,7 @@ from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask,
 PAGE_SIZE = 100
 """How many records the defaults ask for at a time."""
 
-NO_STEPS = "this storage keeps no steps; use SQLite or memory, or make the steps a chain of tasks"
+NO_STEPS = "this storage keeps no steps; use a built-in storage, or make the steps a chain of tasks"
 
 
 class QueueStorage(EarlierNames, ABC):

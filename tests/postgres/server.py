@@ -4,6 +4,8 @@ Its database sorts like German and lives in a time zone with an odd offset, so t
 ``POSTGRES_BIN`` names the folder of the programs; otherwise Debian's newest are taken, or those on the PATH.
 """
 
+import hashlib
+import hmac
 import os
 import secrets
 import shutil
@@ -12,6 +14,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from base64 import b64encode
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,7 +24,7 @@ import psycopg
 USER = "tester"
 
 SETTINGS = {"timezone": "Pacific/Chatham", "datestyle": "German", "unix_socket_directories": ""}
-WITHOUT_SYNC = {"fsync": "off"}
+WITHOUT_SYNC = {"fsync": "off", "full_page_writes": "off"}
 """Commits still survive the end of the server; only a loss of power would take them back."""
 
 
@@ -33,6 +36,17 @@ def find_programs():
     if found := debian[-1] if debian else shutil.which("initdb"):
         return Path(found).resolve().parent
     raise FileNotFoundError("these tests need PostgreSQL: run make system-packages, or set POSTGRES_BIN")
+
+
+def _quick_verifier(password):
+    """Return how SCRAM stores a password, with one round of hashing: 4,096 are most of the time of a connection."""
+    salt = secrets.token_bytes(16)
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, 1)
+    client, server = (hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key"))
+    salt, stored, server = (
+        b64encode(one).decode() for one in (salt, hashlib.sha256(client).digest(), server)
+    )
+    return f"SCRAM-SHA-256$1:{salt}${stored}:{server}"
 
 
 class Server:
@@ -85,11 +99,11 @@ class Server:
         """Run a statement as the superuser, and return its rows."""
         with psycopg.connect(self.dsn, autocommit=True) as connection:
             cursor = connection.execute(statement, parameters)
-            return cursor.fetchall() if cursor.description else []
+            return [] if cursor.rownumber is None else cursor.fetchall()
 
     def create(self):
         """Make the files."""
-        (self.folder / "password").write_text(self.password)
+        (self.folder / "password").write_text(_quick_verifier(self.password))
         (self.folder / "password").chmod(0o644)
         options = [
             "--locale=C",

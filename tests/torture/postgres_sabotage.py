@@ -7,7 +7,7 @@ def _replace(function, body):
 
 SABOTAGE = {
     "fence": _replace("fence(given text, holds boolean DEFAULT true) RETURNS boolean", "RETURN true"),
-    "keys": _replace("lock_preconditions(given changes) RETURNS void", "RETURN"),
+    "keys": _replace("hold_preconditions(given changes) RETURNS text[]", "RETURN find_conflicts(given)"),
     "markers": _replace(
         "add_marker(given_id text, given_key text, given_result text, at timestamptz) "
         "RETURNS TABLE (is_new boolean, marked_by text, marked_result text)",

@@ -7,6 +7,7 @@ import attrs
 import pytest
 
 from durable_queue import CorruptRecordError, RetryPolicy, StoredTask, TaskFailure
+from durable_queue.serialization import JsonText
 from durable_queue.tasks import policy_from_json, policy_to_json
 from tests.record_samples import (
     AT,
@@ -242,3 +243,28 @@ def test_a_failure_has_its_json():
         "causeTaskId": None,
     }
     assert TaskFailure.from_json(bare.to_json()) == bare
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        FULL,
+        StoredTask.from_json(REQUIRED_JSON),
+        attrs.evolve(FULL, payload_version=0, name="", hand_off_reference=""),
+    ],
+)
+def test_a_record_comes_back_from_its_texts(record):
+    """C2.5: payload and result are not decoded, so even a malformed one stays as it is."""
+    record = attrs.evolve(record, payload=JsonText('{"a": 1.0e0'), result=JsonText("1E2"))
+
+    assert attrs.astuple(StoredTask.from_texts(*record.to_texts())) == attrs.astuple(record)
+
+
+@pytest.mark.parametrize(
+    ("fields", "field"), [("{", None), ("[]", None), (json.dumps({**REQUIRED_JSON, "held": 1}), "held")]
+)
+def test_malformed_texts_are_a_corrupt_record(fields, field):
+    with pytest.raises(CorruptRecordError) as caught:
+        StoredTask.from_texts(fields, "{}", None, None)
+
+    assert caught.value.field == field

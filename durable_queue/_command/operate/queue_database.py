@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from durable_queue import Consumer, DurableQueue, SchemaTooNewError, StorageError
+from durable_queue import Consumer, DurableQueue, StorageError
 from durable_queue._command.address import Address
 from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import Output
@@ -66,7 +66,7 @@ class QueueDatabase(Store):
 
     def is_outage(self, error: StorageError) -> bool:
         """Return whether an error may be that of a server that is out of reach."""
-        return error.kind == "other" and not isinstance(error, SchemaTooNewError)
+        return error.kind == "unreachable"
 
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[None]:

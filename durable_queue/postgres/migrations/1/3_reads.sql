@@ -1,0 +1,56 @@
+-- The reads of an enqueue. They are functions so that a connection of the application plans them in the same way.
+
+CREATE TYPE task_texts AS (id text, fields text, payload text, result text, metadata text);
+
+CREATE FUNCTION keys_of(ids json) RETURNS text[] LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN ARRAY(SELECT shortened(id) FROM json_array_elements_text(ids) AS id);
+END $$;
+
+CREATE FUNCTION get_store(OUT version integer, OUT identity text, OUT keys text, OUT max_sequence bigint)
+LANGUAGE plpgsql AS $$
+BEGIN
+    SELECT max(migration.version) INTO version FROM durable_queue_migrations AS migration;
+    -- With the number of a table, because a restored copy has the same id.
+    SELECT concat_ws(' ', 'postgres', id, 'store'::regclass::oid, current_database()), keys_in_use
+    INTO identity, keys FROM store;
+    SELECT coalesce(max(sequence), 0) INTO max_sequence FROM tasks;
+END $$;
+
+CREATE FUNCTION get_tasks(ids json) RETURNS SETOF task_texts LANGUAGE plpgsql AS $$
+DECLARE
+    keys text[] := keys_of(ids);
+BEGIN
+    RETURN QUERY SELECT id COLLATE "default", fields, payload, result, metadata FROM tasks WHERE key = ANY (keys);
+END $$;
+
+CREATE FUNCTION get_holders(wanted text) RETURNS SETOF task_texts LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+    SELECT id COLLATE "default", fields, payload, result, metadata
+    FROM (SELECT * FROM tasks WHERE active_key = shortened(wanted) OFFSET 0) AS task
+    ORDER BY created_at, sequence, task.id;
+END $$;
+
+CREATE FUNCTION get_dependents(ids json, only_waiting boolean, only_blocked boolean)
+RETURNS SETOF task_texts LANGUAGE plpgsql AS $$
+DECLARE
+    keys text[] := keys_of(ids);
+BEGIN
+    RETURN QUERY
+    SELECT id COLLATE "default", fields, payload, result, metadata
+    FROM (
+        SELECT * FROM tasks WHERE key = ANY (ARRAY(
+            SELECT task FROM edges WHERE dependency = ANY (keys) AND NOT (only_blocked AND is_tolerated)
+        )) OFFSET 0
+    ) AS dependent
+    WHERE status = 'waiting' OR NOT only_waiting
+    ORDER BY created_at, sequence, dependent.id;
+END $$;
+
+CREATE FUNCTION get_step_names(id text, at timestamptz) RETURNS SETOF text LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY
+    SELECT name FROM (SELECT * FROM steps WHERE task = shortened(id) AND created_at = at OFFSET 0) AS step
+    ORDER BY number;
+END $$;

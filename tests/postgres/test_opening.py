@@ -1,0 +1,261 @@
+"""Opening a storage: migrations, and a clear error for whatever is in the way (S28.1, S28.2)."""
+
+import asyncio
+import gc
+import socket
+import threading
+import traceback
+from hashlib import sha256
+
+import pytest
+
+from contract_tests import make_task
+from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, TaskStatus, Update
+from durable_queue.postgres import PostgresQueueStorage, _connection, _schema, _writing
+from tests.support import Work
+from tests.waiting import eventually
+
+RELEASED = {1: "2075bc4eb5a2f5f7"}
+
+
+async def refusal(storage):
+    with pytest.raises(StorageError) as caught:
+        await storage.__aenter__()
+    return caught.value
+
+
+def all_that_is_printed(error):
+    return "".join(traceback.format_exception(error))
+
+
+@pytest.fixture
+def role(postgres, schema):
+    """The address for a new role without any right."""
+    postgres.execute(f"CREATE ROLE {schema} LOGIN PASSWORD 'secret'")
+    yield postgres.dsn_of(schema, "secret")
+    postgres.execute(f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
+
+
+def test_no_migration_has_changed():
+    texts = {version: _schema.read_migration(version) for version in range(1, _schema.VERSION + 1)}
+
+    assert {version: sha256(text.encode()).hexdigest()[:16] for version, text in texts.items()} == RELEASED
+
+
+async def test_programs_that_start_together_make_the_schema_once(open_postgres, postgres, schema, stack):
+    """S28.1."""
+    storages = await asyncio.gather(*(stack.enter_async_context(open_postgres()) for _ in range(4)))
+
+    assert len({storage.identity for storage in storages}) == 1
+    assert postgres.execute(f"TABLE {schema}.durable_queue_migrations") == [(1,)]
+
+
+async def test_a_migration_is_whole_or_nothing_and_keeps_the_tasks(
+    open_postgres, postgres, schema, monkeypatch
+):
+    async with open_postgres() as storage:
+        await storage.save(make_task())
+    monkeypatch.setattr(_schema, "VERSION", 2)
+    monkeypatch.setattr(_schema, "read_migration", lambda _: "CREATE TABLE more (); SELECT 1 / 0")
+    assert "division by zero" in str(await refusal(open_postgres()))
+    assert "an older release" in str(await refusal(open_postgres(migrate=False)))
+
+    monkeypatch.setattr(_schema, "read_migration", lambda _: "CREATE TABLE more ()")
+    async with open_postgres() as storage:
+        await storage.update(make_task(priority=1))
+        assert await storage.get_all() == [make_task(priority=1)]
+    assert postgres.execute(f"TABLE {schema}.durable_queue_migrations") == [(1,), (2,)]
+
+
+async def test_a_newer_schema_is_refused(open_postgres, postgres, schema):
+    async with open_postgres():
+        postgres.execute(f"INSERT INTO {schema}.durable_queue_migrations VALUES (7)")
+
+    error = await refusal(open_postgres())
+
+    assert isinstance(error, SchemaTooNewError)
+    assert (error.found, error.supported) == (7, 1)
+    assert "upgrade durable-queue" in str(error)
+
+
+async def test_without_migrate_nothing_is_made(open_postgres, postgres, schema):
+    error = await refusal(open_postgres(migrate=False))
+
+    assert (error.kind, "there is no queue" in str(error)) == ("missing", True)
+    assert postgres.execute("SELECT FROM pg_namespace WHERE nspname = %s", [schema]) == []
+
+
+async def test_a_schema_that_has_such_a_table_is_left_alone(open_postgres, postgres, schema):
+    postgres.execute(f"CREATE SCHEMA {schema}; CREATE TABLE {schema}.tasks (title text)")
+
+    assert "a schema of its own" in str(await refusal(open_postgres()))
+    assert postgres.execute("SELECT tablename FROM pg_tables WHERE schemaname = %s", [schema]) == [("tasks",)]
+
+
+@pytest.mark.parametrize(
+    ("wrong", "said"),
+    [
+        ("port", "refused"),
+        ("database", '"other" does not exist'),
+        ("password", "password authentication failed"),
+    ],
+)
+async def test_a_wrong_address_is_named_without_its_password(postgres, wrong, said):
+    """S28.2."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        values = {"port": closed.getsockname()[1], "database": "other", "password": postgres.password + "x"}
+        storage = PostgresQueueStorage(postgres.dsn_of(**{wrong: values[wrong]}))
+        error = await refusal(storage)
+
+    assert str(error).startswith("postgresql://tester@127.0.0.1:")
+    assert said in str(error)
+    assert postgres.password not in all_that_is_printed(error) + repr(storage)
+
+
+@pytest.mark.parametrize(
+    "dsn",
+    [
+        "postgresql://ann:hunter2%zz@127.0.0.1/shop",
+        "postgresql://ann:x@hunter2@127.0.0.1/shop",
+        "postgresql://ann:hunter2/x@127.0.0.1/shop",
+        "postgresql://ann:1/hunter2@127.0.0.1/shop",
+        "postgresql://ann:hunter2",
+        "postgresql://ann:hunter2@[::1/shop",
+        "postgresql://ann:hunter2@127.0.0.1/shop?colour=red",
+        "postgresql://127.0.0.1/shop&password=hunter2",
+        "postgresql://127.0.0.1?password=hunter2@x",
+        "postgresql://ann%3Ahunter2@127.0.0.1",
+        "postgre://ann:hunter2@127.0.0.1/shop",
+        "host=127.0.0.1 password=x hunter2",
+        "queue.db",
+    ],
+)
+def test_a_malformed_address_is_not_repeated(dsn):
+    with pytest.raises(ValueError, match="the address") as caught:
+        PostgresQueueStorage(dsn)
+
+    assert "hunter2" not in all_that_is_printed(caught.value)
+
+
+@pytest.mark.parametrize("schema", ["", "x" * 64, "ü" * 32, "a\0", "pg_queue"])
+def test_a_malformed_schema_is_refused(schema):
+    with pytest.raises(ValueError, match="schema"):
+        PostgresQueueStorage("postgresql://127.0.0.1/shop", schema=schema)
+
+
+async def test_the_address_of_sqlalchemy_is_taken(postgres, schema):
+    dsn = postgres.dsn.replace("postgresql:", "postgresql+psycopg:")
+
+    async with PostgresQueueStorage(dsn, schema=schema) as storage:
+        assert await storage.get_all() == []
+
+
+async def test_each_missing_right_is_named(role, open_postgres, postgres, schema):
+    restricted = PostgresQueueStorage(role, schema=schema)
+    error = await refusal(restricted)
+    assert (error.kind, "CREATE on the schema or the database" in str(error)) == ("denied", True)
+
+    async with open_postgres() as storage:
+        await storage.save(make_task())
+    error = await refusal(restricted)
+    assert (error.kind, "USAGE" in str(error)) == ("denied", True)
+
+    postgres.execute(f"GRANT USAGE ON SCHEMA {schema} TO {schema}")
+    postgres.execute(f"GRANT SELECT ON ALL TABLES IN SCHEMA {schema} TO {schema}")
+    async with restricted:
+        assert await restricted.get_all() == [make_task()]
+        for call in restricted.acquire_consumer(), restricted.save(make_task("new")), restricted.compact():
+            with pytest.raises(StorageError) as caught:
+                await call
+            assert caught.value.kind == "denied"
+
+        postgres.execute(f"GRANT INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {schema}")
+        await restricted.save(make_task("new"))
+        await eventually(restricted.consumer_mailbox.consumer, lambda holder: holder is None)
+        await restricted.acquire_consumer()
+        await restricted.apply([Update(make_task("new", priority=1))])
+
+
+async def test_a_database_in_another_encoding_is_refused(postgres):
+    postgres.execute(
+        "CREATE DATABASE latin TEMPLATE template0 ENCODING LATIN1 LOCALE_PROVIDER libc LOCALE 'C'"
+    )
+
+    assert "UTF8" in str(await refusal(PostgresQueueStorage(postgres.dsn_of(database="latin"))))
+
+
+async def test_two_schemas_are_two_queues(open_postgres, postgres, schema, stack):
+    first, second = [
+        await stack.enter_async_context(open_postgres(schema=schema + end)) for end in ("", "_2")
+    ]
+    await first.save(make_task())
+
+    await first.acquire_consumer()
+    await second.acquire_consumer()
+
+    assert (await second.get_all(), first.identity == second.identity) == ([], False)
+
+
+async def test_a_close_leaves_no_session_and_no_thread(open_postgres, postgres):
+    threads = threading.enumerate()
+    async with open_postgres() as storage:
+        await storage.acquire_consumer()
+        await storage.count_by_status()
+        woken = threading.Event()
+        with storage.consumer_mailbox.watch(woken.set):
+            await eventually(woken.is_set)
+
+    sessions = "SELECT FROM pg_stat_activity WHERE application_name = 'durable_queue'"
+    await eventually(lambda: postgres.execute(sessions), lambda rows: not rows)
+    await eventually(lambda: set(threading.enumerate()) <= set(threads))
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
+async def test_a_storage_that_is_dropped_loses_its_lock(open_postgres):
+    dropped = await open_postgres().__aenter__()
+    await dropped.acquire_consumer()
+    async with open_postgres() as other:
+        with pytest.raises(QueueInUseError, match="standby=True"):
+            await other.acquire_consumer()
+
+        del dropped
+        await eventually(
+            lambda: gc.collect() * 0 or other.consumer_mailbox.consumer(), lambda found: not found
+        )
+
+
+def test_it_works_in_an_event_loop_that_psycopg_cannot_use(open_postgres, monkeypatch):
+    """As on Windows."""
+    monkeypatch.setattr(_connection, "runs_psycopg", lambda loop: False)
+
+    with BlockingQueue(open_postgres()) as queue:
+        queue.call(refuse_sockets())
+        queue.register(Work, lambda work, context: work.n)
+        assert queue.result(queue.enqueue(Work(7)), timeout=60) == 7
+
+
+async def refuse_sockets():
+    loop = asyncio.get_running_loop()
+    loop.add_reader = loop.add_writer = None
+
+
+async def test_a_write_beyond_the_limit_of_the_server_is_refused(program, monkeypatch):
+    monkeypatch.setattr(_writing, "MAX_WRITE_BYTES", 10_000)
+    queue = await program()
+
+    with pytest.raises(StorageError, match="enqueue fewer tasks"):
+        await queue.enqueue_all([Work()] * 100)
+
+    assert len(await queue.enqueue_all([Work()] * 5)) == len(await queue.get_tasks()) == 5
+
+
+async def test_compact_returns_the_space_of_deleted_tasks(program):
+    queue = await program(lambda work, context: None)
+    await queue.enqueue_all([Work()] * 500, group="old")
+    await queue.cancel_group("old")
+    await queue.purge(statuses=[TaskStatus.CANCELLED], older_than=0)
+    await queue.start()
+
+    assert await queue._storage.compact() > 100_000
+    await queue.result(await queue.enqueue(Work()))

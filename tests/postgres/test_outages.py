@@ -1,0 +1,263 @@
+"""Connections that are cut or fall silent, and servers that restart or forget (S28.3, S28.4)."""
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from contract_tests import make_task
+from durable_queue import DurableQueue, FakeQueueClock, QueueInUseError, RunState, StorageError, TaskStatus
+from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _link, _listener
+from tests.postgres.server import Server
+from tests.queue.common import assert_task
+from tests.support import Work
+from tests.waiting import eventually
+
+
+class Held:
+    """A handler that runs until it is let go."""
+
+    def __init__(self):
+        self.began, self.go_on, self.cancelled = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def __call__(self, work, context):
+        self.began.set()
+        try:
+            await self.go_on.wait()
+        except asyncio.CancelledError:
+            self.cancelled.set()
+            raise
+        return "held"
+
+
+async def succeed(work, context):
+    return "quick"
+
+
+async def running(queue, handler):
+    await queue.start()
+    task_id = await queue.enqueue(Work())
+    await handler.began.wait()
+    return task_id
+
+
+@pytest.fixture
+def quick(monkeypatch):
+    """A tenth of the real times."""
+    times = {
+        _listener: ["HEARTBEAT", "ANSWER_TIMEOUT", "SERVER_TIMEOUT"],
+        _link: ["PATIENCE"],
+        _consumer_lock: ["GIVE_UP_AFTER"],
+    }
+    for module, names in times.items():
+        for name in names:
+            monkeypatch.setattr(module, name, getattr(module, name) / 10)
+
+
+@pytest.fixture(scope="module")
+def own_server():
+    with Server() as server:
+        yield server
+
+
+def test_a_consumer_gives_up_before_the_server_does():
+    assert (
+        _listener.HEARTBEAT + _listener.ANSWER_TIMEOUT
+        < _consumer_lock.GIVE_UP_AFTER
+        < _listener.SERVER_TIMEOUT
+    )
+
+
+async def test_a_cut_does_not_disturb_a_handler(relay, program):
+    queue = await program(held := Held(), via=relay)
+    task_id = await running(queue, held)
+
+    relay.cut()
+    held.go_on.set()
+
+    assert_task(await queue.wait(task_id, timeout=60), "completed", result="held", interruptions=0)
+
+
+async def test_after_a_cut_the_consumer_is_woken_again(relay, program):
+    """The clock stands still, so no poll finds the tasks."""
+    queue, producer = (
+        await program(succeed, via=relay, clock=FakeQueueClock(), storage_retry_delay=0),
+        await program(),
+    )
+    await queue.start()
+
+    for _ in range(3):
+        relay.cut()
+        assert await producer.result(await producer.enqueue(Work()), timeout=60) == "quick"
+
+
+async def test_a_write_whose_answer_is_lost_counts_once(relay, program):
+    """S10.3: and the arrivals in that answer come again."""
+    queue, producer = await program(held := Held(), via=relay), await program()
+    task_id = await running(queue, held)
+    queue._worker.timers.mark_poll_due = lambda: None
+    dependent = await producer.enqueue(Work(), depends_on=[task_id])
+
+    relay.lose_answers()
+    held.go_on.set()
+
+    for one in await producer.wait_all([task_id, dependent], timeout=60):
+        assert_task(one, "completed", attempts=1, interruptions=0)
+
+
+async def test_a_write_that_arrives_late_changes_nothing(quick, relay, postgres, schema, stack):
+    """S28.3."""
+    storage = await stack.enter_async_context(
+        PostgresQueueStorage(postgres.dsn_of(port=relay.port), schema=schema)
+    )
+    await storage.save(make_task())
+    await storage.acquire_consumer()
+    [(writer,)] = postgres.execute(f"SELECT writer FROM {schema}.consumer")
+    relay.silence(new_ones=False)
+    with pytest.raises(StorageError):
+        await storage.update(make_task(priority=1))
+    await storage.update(make_task(priority=2))
+
+    relay.heal()
+
+    session = "SELECT FROM pg_stat_activity WHERE pid = %s"
+    await eventually(lambda: postgres.execute(session, [writer]), lambda rows: not rows)
+    assert await storage.get("task") == make_task(priority=2)
+
+
+async def test_a_slow_statement_is_not_given_up(quick, program, postgres, schema):
+    queue = await program()
+    postgres.execute(f"""
+        CREATE FUNCTION {schema}.slow() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep(1.5); RETURN new; END';
+        CREATE TRIGGER slow BEFORE INSERT ON {schema}.tasks FOR EACH ROW EXECUTE FUNCTION {schema}.slow()
+    """)
+
+    await queue.enqueue(Work())
+
+    assert queue._storage._opened.connection.sessions == 1
+
+
+async def test_a_consumer_that_is_cut_off_stops_and_another_takes_over(quick, relay, program):
+    """S28.4."""
+    first = await program(held := Held(), via=relay)
+    task_id = await running(first, held)
+    second = await program(succeed, standby=True, rerun_interrupted=True)
+    await second.start()
+
+    relay.silence()
+    assert await second.result(task_id, timeout=60) == "quick"
+    assert (held.cancelled.is_set(), first.run_state) == (True, RunState.STANDBY)
+
+    relay.heal()
+    await second.close()
+    await eventually(lambda: first.run_state is RunState.RUNNING)
+    assert_task(await first.get_task(task_id), "completed", result="quick")
+
+
+async def test_a_blocked_event_loop_keeps_the_lock(quick, program, postgres, schema):
+    queue = await program()
+    await queue.start()
+    before = postgres.execute(f"SELECT {schema}.get_consumer(), locker FROM {schema}.consumer")
+
+    threading.Event().wait(_listener.SERVER_TIMEOUT * 1.2)
+
+    assert postgres.execute(f"SELECT {schema}.get_consumer(), locker FROM {schema}.consumer") == before
+
+
+async def test_a_deposed_consumer_only_enqueues(open_postgres, postgres, schema, stack):
+    first, second = [await stack.enter_async_context(open_postgres()) for _ in range(2)]
+    await first.save(make_task())
+    await first.acquire_consumer()
+    await first.changes_elsewhere()
+    postgres.execute(f"SELECT pg_terminate_backend(locker, 5000) FROM {schema}.consumer")
+    await second.acquire_consumer()
+    await second.changes_elsewhere()
+
+    await first.save(make_task("new"))
+
+    for call in first.delete("task"), first.save_steps([]), first.consumer_mailbox.take():
+        with pytest.raises(QueueInUseError, match="changed nothing"):
+            await call
+    assert (len(await second.get_all()), await second.changes_elsewhere()) == (2, [])
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+async def test_a_restart_of_the_server_disturbs_nobody(own_server, stack, end, caplog):
+    consumer, producer = [
+        DurableQueue(
+            await stack.enter_async_context(PostgresQueueStorage(own_server.dsn)), storage_retry_delay=0.02
+        )
+        for _ in range(2)
+    ]
+    stack.push_async_callback(consumer.close, grace=0)
+    consumer.register(Work, held := Held())
+    producer.register(Work)
+    task_id = await running(consumer, held)
+
+    getattr(own_server, end)()
+    held.go_on.set()
+    await eventually(lambda: "there is no connection to its server" in caplog.text)
+    own_server.start()
+
+    assert await producer.result(await producer.enqueue(Work()), timeout=60) == "held"
+    assert_task(await producer.get_task(task_id), "completed", interruptions=0)
+
+
+async def test_after_a_failover_that_loses_writes_the_tasks_run_again(own_server, stack):
+    storage = await stack.enter_async_context(PostgresQueueStorage(own_server.dsn, schema="failover"))
+    queue = DurableQueue(storage, storage_retry_delay=0.02, rerun_interrupted=True)
+    stack.push_async_callback(queue.close, grace=0)
+    queue.register(Work, held := Held())
+    task_id = await running(queue, held)
+    own_server.stop()
+    own_server.run(shutil.which("cp"), "-a", "data", "replica")
+    own_server.start()
+    held.go_on.set()
+    await queue.result(task_id, timeout=60)
+
+    own_server.stop()
+    shutil.rmtree(own_server.folder / "data")
+    (own_server.folder / "replica").rename(own_server.folder / "data")
+    own_server.start()
+
+    task = await eventually(lambda: queue.get_task(task_id), lambda task: task.status is TaskStatus.COMPLETED)
+    assert task.interruptions == 1
+
+
+FORKS = """
+import asyncio, os, sys
+from durable_queue import StorageError
+from durable_queue.postgres import PostgresQueueStorage
+
+async def main():
+    async with PostgresQueueStorage(sys.argv[1], schema=sys.argv[2]) as storage:
+        await storage.acquire_consumer()
+        if os.fork() == 0:
+            try:
+                storage.take_unreadable().send(None)
+            except StorageError as error:
+                print(error, flush=True)
+            sys.stdin.read()
+        else:
+            await storage.get_all()
+        os._exit(0)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+async def test_a_forked_child_does_not_keep_the_lock_of_its_parent(program, postgres, schema):
+    queue, pipes = await program(), {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-Wignore", "-c", FORKS, postgres.dsn, schema], **pipes) as parent:  # noqa: ASYNC220
+        assert b"forked" in parent.stdout.readline()
+        assert parent.wait() == 0
+
+        sessions = "SELECT FROM pg_stat_activity WHERE application_name = 'durable_queue'"
+        await eventually(lambda: len(postgres.execute(sessions)) == 1)
+        await queue.start()

@@ -1,0 +1,101 @@
+"""The work of the queue reads a few rows however many are stored, whatever the statistics say (S3.5)."""
+
+import attrs
+import pytest
+
+from durable_queue import Delete, Save, TaskStatus, Update
+from durable_queue.storage import KnownDependents, Preconditions, StoredStep, TaskFilter
+from tests.benchmarks.filling import LATER, NOW, id_of, put, ready, record
+
+MANY = 300
+
+ROWS_READ = """
+SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relnamespace = current_schema()::regnamespace
+"""
+
+
+def backlog():
+    kinds = [
+        {"type": "other", "priority": 1},
+        {"limit_key": "busy", "group": "large"},
+        {"priority": 9, "next_attempt_at": LATER, "expires_at": LATER},
+        {"status": TaskStatus.COMPLETED, "deduplication_key": "used", "name": "old"},
+        {"status": TaskStatus.WAITING, "depends_on": [id_of(2)]},
+    ]
+    for place, fields in enumerate(kinds):
+        yield from ready(MANY, first=1 + place * MANY, **fields)
+    yield record(9000, status=TaskStatus.WAITING, depends_on=[id_of(n) for n in range(3, 2 * MANY)])
+    yield record(9001, limit_key="rare", group="small", name="new", deduplication_key="used")
+
+
+def calls(storage):
+    claimed = record(3, type="other", priority=1, status=TaskStatus.RUNNING)
+    holding = Preconditions(
+        holders={"used": [id_of(9001)]},
+        statuses={id_of(5): {TaskStatus.PENDING}},
+        dependents=[KnownDependents([id_of(1)], [])],
+    )
+    new = record(9002, depends_on=[id_of(5)])
+    return {
+        "read_ahead": lambda: storage.read_ahead(NOW, 5),
+        "get_ready": lambda: storage.get_ready(NOW, 5),
+        "of a type": lambda: storage.get_ready(NOW, 5, types=["job"]),
+        "of a key": lambda: storage.get_ready_of_keys(NOW, 5, "job", ["rare"]),
+        "types": lambda: storage.get_ready_types(NOW),
+        "heads": lambda: storage.get_key_heads(NOW, "job"),
+        "heads since": lambda: storage.get_key_heads(NOW, "job", (2**62, NOW)),
+        "wake": storage.get_next_wake_at,
+        "expiry": storage.get_next_expiry_at,
+        "expired": lambda: storage.get_expired(NOW, 5),
+        "held": lambda: storage.get_held_ids("Error"),
+        "sequence": storage.get_max_sequence,
+        "many": lambda: storage.get_many([id_of(1), id_of(2)]),
+        "holder": lambda: storage.find_active_by_deduplication_key("used"),
+        "judgeable": lambda: storage.get_judgeable([id_of(3)]),
+        "blocked": lambda: storage.get_blocked_by([id_of(3)]),
+        "dependent ids": lambda: storage.get_dependent_ids([id_of(3)]),
+        "page": lambda: storage.get_by_status(TaskStatus.PENDING, limit=5, after=record(2 * MANY)),
+        "group": lambda: storage.get_by_group("small"),
+        "groups": lambda: storage.get_groups(5),
+        "type": lambda: storage.get_matching(TaskFilter(type="job"), limit=5),
+        "name": lambda: storage.get_matching(TaskFilter(name="new"), newest_first=True, limit=5),
+        "only held": lambda: storage.get_matching(TaskFilter(only_held=True), limit=5),
+        "claim": lambda: storage.apply([Update(claimed)]),
+        "step": lambda: storage.save_steps([StoredStep(claimed.id, claimed.created_at, "one", "1")]),
+        "outcome": lambda: storage.apply([Update(attrs.evolve(claimed, status=TaskStatus.COMPLETED))]),
+        "enqueue": lambda: storage.apply([Save(new, preconditions=holding)]),
+        "delete": lambda: storage.apply([Delete(new.id, preconditions=holding)]),
+        "poll": storage.changes_elsewhere,
+    }
+
+
+@pytest.mark.parametrize("analyzed", ["never", "when empty", "when idle", "now"])
+async def test_no_call_walks_a_backlog(open_postgres, postgres, schema, analyzed):
+    async with open_postgres() as storage:
+        connection = storage._opened.connection
+        postgres.execute(f"ALTER TABLE {schema}.tasks SET (autovacuum_enabled = off)")
+        postgres.execute(f"ALTER TABLE {schema}.edges SET (autovacuum_enabled = off)")
+        if analyzed == "when idle":
+            await put(storage, ready(MANY, first=5000, status=TaskStatus.COMPLETED))
+        if analyzed.startswith("when"):
+            await connection.query("test", "VACUUM ANALYZE tasks, edges")
+        await storage.acquire_consumer()
+        await storage.changes_elsewhere()
+        # Often enough to be prepared, with plans that are then kept.
+        await storage.save(record(3))
+        for call in [call for name, call in calls(storage).items() if name not in ("enqueue", "delete")] * 7:
+            await call()
+        await storage.delete(id_of(3))
+        await put(storage, backlog())
+        if analyzed == "now":
+            await connection.query("test", "ANALYZE tasks, edges")
+
+        read = {}
+        await connection.query("test", "BEGIN")
+        for name, call in calls(storage).items():
+            [(before,)] = await connection.query("test", ROWS_READ)
+            await call()
+            read[name] = (await connection.query("test", ROWS_READ))[0][0] - before
+
+    assert min(read["get_ready"], read["claim"]) > 0
+    assert {name: rows for name, rows in read.items() if rows > MANY / 4} == {}
