@@ -56,11 +56,15 @@ def keyring_in_memory():
 
 
 @pytest.fixture
-def run_page(tmp_path, monkeypatch):
+def run_page(tmp_path, monkeypatch, request):
     """Run a page in an empty folder and return it as a module."""
 
     def run(page):
         monkeypatch.chdir(tmp_path)
+        if "DATABASE_URL" in program(page):
+            postgres = request.getfixturevalue("postgres")
+            postgres.execute("CREATE DATABASE shop")
+            monkeypatch.setenv("DATABASE_URL", postgres.dsn_of(database="shop"))
         # Never the passwords of whoever runs the tests.
         monkeypatch.setattr("keyring.core._keyring_backend", keyring_in_memory())
         # Classes find their module here when their annotations are resolved.
