@@ -20,6 +20,7 @@ class Relay:
         self._links = []
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
         self._is_silent = self._is_closed = False
+        self._awaited = None
 
     def __enter__(self):
         self._threads[0].start()
@@ -45,6 +46,12 @@ class Relay:
         for link in list(self._links):
             link.flows.clear()
 
+    def silence_before(self, text):
+        """Fall silent when a client sends these bytes, and hold them back too; return an event that is set then."""
+        has_come = threading.Event()
+        self._awaited = text, has_come
+        return has_come
+
     def lose_answers(self):
         """Have each present connection deliver what the client sends next, and be cut in place of the answer."""
         for link in list(self._links):
@@ -52,6 +59,7 @@ class Relay:
 
     def heal(self):
         """Deliver what was held back, and go on."""
+        self._awaited = None
         self._is_silent = False
         for link in list(self._links):
             link.flows.set()
@@ -71,8 +79,14 @@ class Relay:
 
     def _serve(self, link):
         with link.client, suppress(OSError), socket.create_connection(("127.0.0.1", self._target)) as server:
-            link.forward(server)
+            link.forward(server, self._look_at)
         self._links.remove(link)
+
+    def _look_at(self, sent):
+        if (awaited := self._awaited) and awaited[0] in sent:
+            self._awaited = None
+            self.silence()
+            awaited[1].set()
 
 
 class _Link:
@@ -87,7 +101,7 @@ class _Link:
         with suppress(OSError):
             self.client.shutdown(socket.SHUT_RDWR)
 
-    def forward(self, server):
+    def forward(self, server, look_at):
         other = {self.client: server, server: self.client}
         for end in other:
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -95,6 +109,9 @@ class _Link:
             source = select.select(list(other), [], [])[0][0]
             self.flows.wait()
             data = source.recv(1 << 16)
+            if source is self.client:
+                look_at(data)
+                self.flows.wait()
             if not data or self._is_cut or (self.loses_answer and source is server):
                 return
             other[source].sendall(data)

@@ -8,25 +8,28 @@ from typing import NamedTuple
 
 import psycopg
 
-BRIEF = (
-    "kill_consumer",
+BRIEF = ("kill_consumer", "cut", "lose_answers", "restart_server", "kill_server", "depose")
+ALL = (
+    *BRIEF,
+    *["kill_consumer", "cut", "lose_answers", "delay_writes"] * 2,
     "kill_standby",
-    "cut",
-    "lose_answers",
-    "restart_server",
-    "kill_server",
-    "depose",
+    "partition",
+    "suspend",
 )
-ALL = (*BRIEF, *["kill_consumer", "cut", "lose_answers", "delay_writes"] * 2, "partition", "suspend")
+"""One round; the cheap events come more often."""
 
 _CLAIM = """
 SELECT time FROM audit.changes
 WHERE after = 'running' AND before <> 'running' AND time > %s AND member <> %s ORDER BY time LIMIT 1
 """
-_LOCK_HOLDER = """
-SELECT application_name, pid FROM pg_locks JOIN pg_stat_activity USING (pid)
+_LOCKS = """
+FROM pg_locks JOIN pg_stat_activity USING (pid)
 WHERE locktype = 'advisory' AND granted AND objid = 'durable_queue.consumer'::regclass AND mode = 'ExclusiveLock'
-AND application_name = (
+"""
+_LOCKER = f"SELECT pid {_LOCKS} AND application_name = %s"
+_END_LOCKER = f"SELECT pg_terminate_backend(pid) FROM ({_LOCKER} OFFSET 0) AS locker"
+_CONSUMER = f"""
+SELECT application_name {_LOCKS} AND application_name = (
     SELECT member FROM audit.changes WHERE after = 'running' AND before <> 'running' AND time > %s
     ORDER BY time DESC LIMIT 1
 )
@@ -69,14 +72,14 @@ class Events:
             self._connection = None
 
     def kill_consumer(self):
-        consumer, _ = self._consumer()
+        consumer = self._consumer()
         began = time.time()
         self._processes.kill(consumer)
         # Before the replacement starts, which would otherwise hide standbys that never take over.
         self._await_successor("kill_consumer", consumer, began)
 
     def kill_standby(self):
-        consumer, _ = self._consumer()
+        consumer = self._consumer()
         others = [process for process in self._processes.alive.values() if process is not consumer]
         self._processes.kill(self._chance.choice(others))
 
@@ -95,7 +98,7 @@ class Events:
         self._interrupt_server(self._server.kill)
 
     def partition(self):
-        consumer, _ = self._consumer()
+        consumer = self._consumer()
         began = time.time()
         consumer.relay.silence()
         self._await_successor("partition", consumer, began)
@@ -103,11 +106,14 @@ class Events:
         consumer.relay.heal()
 
     def delay_writes(self):
-        """Deliver the writes of a consumer after the take-over, and before it has learnt of that."""
-        consumer, locker = self._consumer()
+        """Deliver a write of the consumer only after the take-over."""
+        consumer = self._consumer()
+        # At a random moment, what is held back would nearly always be a read.
+        is_silent = consumer.relay.silence_before(b"completed").is_set
+        # An earlier event may still depose it, and then it has no outcome to write.
+        self._processes.until("an outcome", lambda: is_silent() or not self.select(_LOCKER, [consumer.name]))
         began = time.time()
-        consumer.relay.silence()
-        self.select("SELECT pg_terminate_backend(%s)", [locker])
+        self.select(_END_LOCKER, [consumer.name])
         self._await_successor("delay_writes", consumer, began)
         consumer.relay.heal()
 
@@ -119,11 +125,11 @@ class Events:
         self._suspend("depose", ends_session=True)
 
     def _suspend(self, name, *, ends_session):
-        consumer, locker = self._consumer()
+        consumer = self._consumer()
         began = time.time()
         consumer.child.send_signal(signal.SIGSTOP)
         if ends_session:
-            self.select("SELECT pg_terminate_backend(%s)", [locker])
+            self.select(_END_LOCKER, [consumer.name])
         self._await_successor(name, consumer, began)
         if not ends_session:
             self._linger()
@@ -141,13 +147,13 @@ class Events:
 
     def _victims(self):
         everybody = list(self._processes.alive.values())
-        return self._chance.choice([[self._consumer()[0]], self._chance.sample(everybody, 2), everybody])
+        return self._chance.choice([[self._consumer()], self._chance.sample(everybody, 2), everybody])
 
     def _consumer(self):
-        """Wait until the holder of the lock starts a task; return its process, and the backend that has the lock."""
+        """Wait until the holder of the lock starts a task, and return it."""
         now = time.time()
-        [(name, backend)] = self._processes.until("a consumer", lambda: self.select(_LOCK_HOLDER, [now]))
-        return self._processes.alive[name], backend
+        [(name,)] = self._processes.until("a consumer", lambda: self.select(_CONSUMER, [now]))
+        return self._processes.alive[name]
 
     def _await_successor(self, name, consumer, began):
         [(claimed_at,)] = self._processes.until(
