@@ -23,7 +23,7 @@ from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.retention import Retention
-from durable_queue._engine.standby import Standby, acquire_with_retry
+from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._engine.status import Status
 from durable_queue._util.fork import Process
 from durable_queue.clock import QueueClock, TimerHandle, within
@@ -164,11 +164,12 @@ class Lifecycle:
                 # Or the keys would turn out to be wrong only when this queue is needed.
                 await self._worker.encrypting.check_can_consume()
             acquire = partial(self._writer.exclusive, self._acquire_lock)
-            await (
-                acquire()
-                if mailbox is None or self._status.state is RunState.STANDBY
-                else acquire_with_retry(acquire, mailbox, self._gives_up_waiting)
-            )
+            if mailbox is None:
+                await acquire()
+            elif self._status.state is RunState.STANDBY:
+                await acquire_after_calls(acquire, mailbox)
+            else:
+                await acquire_with_retry(acquire, mailbox, self._gives_up_waiting)
             await self._worker.encrypting.agree(as_consumer=True)
             await self._recover()
             # Another process may have inserted waiting tasks while there was no consumer to evaluate them.

@@ -45,6 +45,23 @@ async def acquire_with_retry(
         await asyncio.sleep(CONFIRM_AFTER)
 
 
+async def acquire_after_calls(acquire: Callable[[], Awaitable[None]], mailbox: Mailbox) -> None:
+    """Take the lock as a standby: wait a moment for one call, because at the next try there may be another.
+
+    Raises:
+        QueueInUseError: a started queue holds it, or calls go on doing so.
+    """
+    for _ in range(round(TRY_EVERY.total_seconds() / CONFIRM_AFTER)):
+        try:
+            return await acquire()
+        except QueueInUseError:
+            holder = await mailbox.consumer()
+            if holder is None or not holder.is_borrowed:
+                raise
+        await asyncio.sleep(CONFIRM_AFTER)
+    return await acquire()
+
+
 class Standby:
     """Tries to take over until that succeeds (S19.1).
 

@@ -39,6 +39,9 @@ sqlite_only = pytest.mark.parametrize("storage", ["sqlite"], indirect=True)
 atomic_only = pytest.mark.parametrize(
     "storage", ["memory", "sqlite", pytest.param("postgres", marks=pytest.mark.postgres)], indirect=True
 )
+with_mailbox = pytest.mark.parametrize(
+    "storage", ["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)], indirect=True
+)
 in_process = pytest.mark.parametrize("storage", ["memory", "thirteen"], indirect=True)
 
 CANCEL, FAIL, RUN = DependencyFailurePolicy.CANCEL, DependencyFailurePolicy.FAIL, DependencyFailurePolicy.RUN

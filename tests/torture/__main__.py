@@ -139,8 +139,10 @@ def multi_process_load(stage: Stage) -> bool:
 
 
 def five_on_postgres(stage: Stage) -> bool:
-    """Kill and cut off five processes that share a PostgreSQL schema, and their server, for five minutes."""
-    return stage.command(sys.executable, "-m", "tests.torture.postgres", "--seed", str(stage.seed))
+    """Walk on PostgreSQL; then kill and cut off five processes on one schema, and their server, for five minutes."""
+    python, seed = (sys.executable, "-m"), ("--seed", str(stage.seed))
+    walks = ("tests.model", "--postgres", "--no-shrink", "--walks", "30", "--stories", "30")
+    return stage.command(*python, *walks, *seed) & stage.command(*python, "tests.torture.postgres", *seed)
 
 
 def pools_of_processes(stage: Stage) -> bool:

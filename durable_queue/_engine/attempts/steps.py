@@ -69,7 +69,10 @@ class Steps:
         ended = self._track(asyncio.get_running_loop().create_future(), name, asyncio.current_task())
         try:
             # The names once, so that a new step costs no read.
-            self._stored = self._stored or asyncio.Task(self._store.names(self._task))
+            if self._stored is None:
+                self._stored = asyncio.Task(self._store.names(self._task))
+                # Its error may come after the attempt was cancelled.
+                self._stored.add_done_callback(lambda read: read.cancelled() or read.exception())
             # An earlier try may have been stored although it raised: by its marker, or after its caller had left.
             may_be_stored = name in await _shielded(self._stored) or is_repeated
             text = await self._store.read(self._task, name) if may_be_stored else None

@@ -48,6 +48,7 @@ MAX_REPEATED_CONFLICTS = 20
 LOCKED_TRIES, LOCKED_PAUSE = 6, 0.5
 """How often a call is tried while it meets a locked record, and how many real seconds apart."""
 
+_ABANDONED = "the queue was stopped or lost its lock before the storage had answered; the call may be stored"
 _CLOSED = "the queue was closed before the storage had answered"
 
 
@@ -256,9 +257,7 @@ class Writer:
                 await self._write_one_by_one(calls)
         except BaseException:
             for call in calls:
-                self._fail(
-                    call.future, QueueStateError("the queue was stopped while the storage did not answer")
-                )
+                self._fail(call.future, QueueStateError(_ABANDONED))
             raise
         finally:
             calls.clear()

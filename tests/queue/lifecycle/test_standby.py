@@ -3,13 +3,14 @@
 import asyncio
 import logging
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure, RunState
 from durable_queue.testing import crash
 from tests.platforms import removes_open_files
-from tests.queue.common import HOUR, assert_task, in_process, settle, started
+from tests.queue.common import HOUR, assert_task, in_process, settle, started, with_mailbox
 from tests.queue.handlers import Handler, Threaded, succeed
 from tests.queue.two_programs import POLL
 from tests.support import Work
@@ -164,3 +165,19 @@ async def test_no_take_over_while_a_handler_from_before_the_lost_lock_runs(
     await eventually(lambda: clock.advance(POLL) or first.run_state is RunState.RUNNING)
     assert_task(await first.wait(task_id), "completed")
     assert len(handler.contexts) == 2
+
+
+@with_mailbox
+async def test_a_standby_waits_for_a_call_that_has_the_lock(queue, standby, storage, clock):
+    """S19.1: the clock does not move again, so this is the same try."""
+    await queue.start()
+    await standby.start()
+    await queue.close()
+    await storage.borrow_consumer()
+    with patch.object(storage.consumer_mailbox, "consumer", wraps=storage.consumer_mailbox.consumer) as asked:
+        clock.advance(POLL)
+        await eventually(lambda: asked.await_count > 1)
+
+    await storage.release_consumer()
+
+    await eventually(lambda: standby.run_state is RunState.RUNNING)
