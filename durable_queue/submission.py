@@ -144,7 +144,8 @@ class Submission(Generic[T]):
         Args:
             lookups: reads what the transaction sees; it need not pass over expired records.
             insert: inserts records, of which there may be none, and sees to it that the preconditions hold until the
-                commit. If they do not hold now, it inserts nothing and raises `WriteConflictError`.
+                commit; an active task may end, though. If they do not hold now, it inserts nothing and raises
+                `WriteConflictError`.
 
         Raises:
             Exception: as `DurableQueue.enqueue` and the others raise; nothing is inserted then.

@@ -56,7 +56,7 @@ class SqliteEffects(Effects[ConnectionT_co]):
         super().__init__(clock, converter)
         self._transaction = CallerTransaction(connection)
 
-    def run(self, name: str, work: Callable[[MarkerWriter], Coroutine[Any, Any, _T]]) -> _T | Awaitable[_T]:
+    def _run(self, name: str, work: Callable[[MarkerWriter], Coroutine[Any, Any, _T]]) -> _T | Awaitable[_T]:
         """Do work in the open transaction, with the write lock held."""
         return self._transaction.run(name, lambda session: run_sync(work(_Markers(session))))
 

@@ -59,12 +59,12 @@ class SqliteEnqueuer(Enqueuer[ConnectionT_co]):
         encryption: Keys | None = None,
     ) -> None:
         super().__init__(queue, encryption)
-        storage = self.storage
+        storage = self._queue_storage
         self._transaction = CallerTransaction(
             connection, storage.path if isinstance(storage, SqliteQueueStorage) else None
         )
 
-    def submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
+    def _submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
         """Store a validated call, with the write lock held."""
 
         def store(session: Session) -> _T:

@@ -440,7 +440,8 @@ class Lifecycle:
         is_final = self.standby.timer is None
         self._faults.report_end(
             QueueStateError(
-                "the queue has lost its lock on the storage, which was closed or is consumed by another queue; "
+                "the queue has lost its lock on the storage, which was closed, out of reach or is consumed by "
+                "another queue; "
                 + ("start the queue again to go on" if is_final else "it stands by until the lock is free")
             ),
             is_final=is_final,

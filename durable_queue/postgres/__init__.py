@@ -11,7 +11,8 @@ except ImportError as error:
         'PostgreSQL needs psycopg; in a clone of durable-queue, run: pip install ".[postgres]"'
     ) from error
 
-from durable_queue.postgres._application import PostgresEffects, PostgresEnqueuer
+from durable_queue.postgres._effects import PostgresEffects
+from durable_queue.postgres._enqueuer import PostgresEnqueuer
 from durable_queue.postgres._storage import PostgresQueueStorage
 
 __all__ = ["PostgresEffects", "PostgresEnqueuer", "PostgresQueueStorage"]

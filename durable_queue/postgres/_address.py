@@ -62,7 +62,8 @@ def check_schema(schema: str) -> str:
 def _parse(dsn: str) -> dict[str, Any]:
     if not isinstance(dsn, str):
         raise TypeError(
-            f"dsn must be a string such as 'postgresql://user@host/database', not {type(dsn).__name__}"
+            f"dsn must be a string such as 'postgresql://user@host/database', not {type(dsn).__name__}; "
+            "of SQLAlchemy's URL, pass url.render_as_string(hide_password=False)"
         )
     dsn = dsn.strip()
     if scheme := _URL.match(dsn):

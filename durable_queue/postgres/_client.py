@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any
 
-from durable_queue.errors import CorruptRecordError, StorageError
+from durable_queue.errors import CorruptRecordError, RecordLockedError, StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
+from durable_queue.postgres._calls import call_of
 from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._consumer_lock import ConsumerLock
 from durable_queue.postgres._link import Row
@@ -20,6 +22,10 @@ from durable_queue.postgres._rows import ROWS_PER_TURN, read_task
 from durable_queue.postgres._watchers import Watchers
 from durable_queue.storage import KeysInUse, QueueStorage
 from durable_queue.tasks import StoredTask
+
+LOCK_TIMEOUT = 0.5
+"""Seconds that a write waits for a transaction of the application at most. That is below the server's
+`deadlock_timeout`, so that in a deadlock the queue gives way."""
 
 
 class Client:
@@ -33,7 +39,8 @@ class Client:
         news: what others have written.
         keys: those in use at the last look.
         unreadable: by id, the errors of the records that queries have left out.
-        promoted_at: when due tasks were last promoted, by the clock of the event loop.
+        timed_out_at: when a write has last given up waiting for a lock, by the clock of the event loop.
+        promoted_at: when due tasks were last promoted, likewise.
     """
 
     def __init__(self, address: Address, storage: QueueStorage) -> None:
@@ -51,12 +58,28 @@ class Client:
         self.news = News()
         self.keys = KeysInUse()
         self.unreadable: dict[str, CorruptRecordError] = {}
-        self.promoted_at = 0.0
+        self.timed_out_at = self.promoted_at = -math.inf
 
     @property
     def is_inherited(self) -> bool:
         """Whether this process is a fork of the one that has opened it."""
         return os.getpid() != self._process
+
+    @property
+    def lock_timeout(self) -> str:
+        """How long the next write may wait for a lock: briefly after a timeout, or each would wait in turn."""
+        seconds = min(LOCK_TIMEOUT, (self._loop.time() - self.timed_out_at) / 10)
+        return f"{max(1, round(seconds * 1000))}ms"
+
+    async def write(
+        self, name: str, operation: Callable[[str | None], Awaitable[None]], *, needs_lock: bool = True
+    ) -> None:
+        """Do what `ConsumerLock.run` does, for an operation that uses `lock_timeout`."""
+        try:
+            await self.lock.run(name, operation, needs_lock=needs_lock)
+        except RecordLockedError:
+            self.timed_out_at = self._loop.time()
+            raise
 
     def check_usable(self) -> None:
         """Raise StorageError in another process or event loop."""
@@ -111,12 +134,6 @@ class Client:
             self.watchers.stop()
             while self._backgrounds:
                 self._backgrounds.pop().stop()
-
-
-def call_of(function: str, arguments: Iterable[Any]) -> tuple[str, dict[str, Any]]:
-    """Return the statement that calls a function, and its parameters."""
-    parameters = {str(number): value for number, value in enumerate(arguments)}
-    return f"SELECT * FROM {function}({', '.join(f'%({name})s' for name in parameters)})", parameters  # noqa: S608
 
 
 def _first_of(backgrounds: list[Background]) -> Background:

@@ -34,10 +34,13 @@ GIVE_UP_AFTER = 15.0
 
 _HOLDER: Final = "SELECT get_consumer()"
 _BEGIN_TENURE: Final = """
-UPDATE consumer SET tenure = %(tenure)s, locker = %(locker)s, writer = pg_backend_pid(), holder = %(holder)s
+UPDATE consumer SET tenure = %(tenure)s, locker = %(locker)s, writer = pg_backend_pid(), renewals = 0,
+    holder = %(holder)s
+WHERE locker() = %(locker)s RETURNING true
 """
 _GO_ON: Final = """
-UPDATE consumer SET locker = %(locker)s, writer = pg_backend_pid() WHERE tenure = %(tenure)s
+UPDATE consumer SET locker = %(locker)s, writer = pg_backend_pid(), renewals = %(renewals)s
+WHERE tenure = %(tenure)s AND renewals < %(renewals)s
 RETURNING (SELECT fields FROM tasks WHERE key = shortened(%(witness)s))
 """
 _END_OWN_SESSION: Final = """
@@ -78,7 +81,7 @@ class ConsumerLock:
         self._holder = Consumer()
         self._listener: Listener | None = None
         self._locker: int | None = None
-        self._session = 0
+        self._session = self._renewals = 0
         self._was_lost = self._is_acquiring = False
         self._deadline: asyncio.TimerHandle | None = None
         # An id, and what its row may be unless the server has lost writes that it has acknowledged.
@@ -104,9 +107,10 @@ class ConsumerLock:
                     f"{self._address}: {holder or 'another queue'} consumes it; stop that, or start with standby=True"
                 )
             tenure, described = secrets.token_hex(16), to_json(self._holder.to_json())
-            await self._connection.query(
+            if not await self._connection.query(
                 "acquire_consumer", _BEGIN_TENURE, tenure=tenure, locker=self._locker, holder=described
-            )
+            ):
+                raise QueueInUseError(f"{self._address}: the lock was lost at once; try again")
         except BaseException as error:
             self.drop()
             if isinstance(error, RecordLockedError):
@@ -190,9 +194,14 @@ class ConsumerLock:
             # The server may not have noticed yet that the session is lost.
             await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure})
         if not needs_lock or (tenure == self.tenure and await self._try_lock()):
-            self._session = 0
+            self._session, self._renewals = 0, self._renewals + 1
             # This waits for a write of the lost session that is under way, and fences off one that arrives later.
-            values = {"tenure": tenure, "locker": self._locker, "witness": self._witness[0]}
+            values = {
+                "tenure": tenure,
+                "locker": self._locker,
+                "renewals": self._renewals,
+                "witness": self._witness[0],
+            }
             rows = await self._connection.fetch(_GO_ON, values)
             # After a failover the last writes may be gone. Only a recovery finds the tasks that are running again.
             if rows and rows[0][0] in self._witness[1] and tenure == self.tenure:

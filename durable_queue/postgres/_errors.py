@@ -32,6 +32,7 @@ _BY_SQLSTATE: Final[dict[str | None, tuple[StorageErrorKind, str]]] = {
     "3F000": _NO_QUEUE,
     "42883": _NO_QUEUE,
     "42P01": _NO_QUEUE,
+    "DQ003": ("other", "open a PostgresQueueStorage there once, with the role that owns it"),
     "42P07": ("other", "give the queue a schema of its own"),
     "53100": ("full", "make room on the disk of the server"),
     "XX001": ("damaged", "restore a backup"),

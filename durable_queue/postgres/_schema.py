@@ -26,6 +26,9 @@ SELECT current_setting('server_version_num')::integer / 10000, current_setting('
     EXISTS (SELECT FROM pg_tables WHERE schemaname = %(schema)s AND tablename = 'durable_queue_migrations')
 """
 _GET_VERSION: Final = "SELECT max(version) FROM durable_queue_migrations"
+_IS_BOUND: Final = """
+SELECT 'search_path=' || current_setting('search_path') = ANY (proconfig) FROM pg_proc WHERE oid = 'get_store'::regproc
+"""
 _BEGIN: Final = "BEGIN; SET LOCAL lock_timeout = '1min'"
 _TAKE_TURN: Final = "SELECT pg_advisory_xact_lock(1683060069, hashtext(%(schema)s))"
 _MAKE_TABLE: Final = "CREATE TABLE durable_queue_migrations (version integer PRIMARY KEY)"
@@ -75,6 +78,10 @@ async def prepare(fetch: Fetch, address: Address, *, may_migrate: bool) -> None:
             await fetch(_ADD_VERSION, {"version": version})
         await fetch("COMMIT")
     check_version(address, version)
+    if may_migrate and await fetch(_IS_BOUND) != [(True,)]:
+        await fetch(_BEGIN)
+        await fetch(_TAKE_TURN, {"schema": address.schema})
+        await fetch("SELECT bind_functions(); COMMIT")
 
 
 async def _look(fetch: Fetch, address: Address) -> tuple[bool, int]:

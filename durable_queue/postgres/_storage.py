@@ -16,7 +16,8 @@ from durable_queue.errors import CorruptRecordError, StorageClosedError, Storage
 from durable_queue.postgres import _queries as queries
 from durable_queue.postgres import _rewriting, _schema
 from durable_queue.postgres._address import DEFAULT_SCHEMA, Address
-from durable_queue.postgres._client import Client, call_of
+from durable_queue.postgres._calls import call_of
+from durable_queue.postgres._client import Client
 from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._link import Row
 from durable_queue.postgres._mailbox import PostgresMailbox
@@ -47,10 +48,6 @@ from durable_queue.storage import (
     check_limit,
 )
 from durable_queue.tasks import StoredTask, TaskStatus, effect_key
-
-LOCK_TIMEOUT = "500ms"
-"""How long a write waits for a transaction of the application. It is below the server's `deadlock_timeout`, so that in
-a deadlock the queue gives way."""
 
 MAX_AHEAD_BYTES: Final = 4 * 1024 * 1024
 """Reading ahead stops after so much payload."""
@@ -120,7 +117,7 @@ class PostgresQueueStorage(QueueStorage):
             await _schema.prepare(client.connection.fetch, self._address, may_migrate=self._may_migrate)
             [(news,)] = await client.call("news", None)
             client.news.take_in(news)
-            return (await client.call("get_store"))[0]
+            return (await client.call("get_store", self.schema))[0]
 
         try:
             _, self.identity, keys, _ = await client.connection.run("open", prepare)
@@ -196,7 +193,9 @@ class PostgresQueueStorage(QueueStorage):
             seen = {"seen": client.news.seen} if is_following else {}
             answer = None
             try:
-                answer = await job.run(tenure=tenure, lock_timeout=LOCK_TIMEOUT, **seen)
+                answer = await job.run(
+                    tenure=tenure, lock_timeout=client.lock_timeout, wants_news=True, **seen
+                )
             finally:
                 client.keys = job.keys
                 client.lock.note_write(job.fields, is_acknowledged=answer is not None)
@@ -205,7 +204,7 @@ class PostgresQueueStorage(QueueStorage):
         if changes:
             # Any connection may enqueue; only the consumer changes what is stored (S7.13).
             only_inserts = all(isinstance(change, Save) for change in changes)
-            await client.lock.run(name, write, needs_lock=not only_inserts)
+            await client.write(name, write, needs_lock=not only_inserts)
 
     # The consumer
 
@@ -565,9 +564,11 @@ class PostgresQueueStorage(QueueStorage):
 
         async def save(tenure: str | None) -> None:
             client.news.has_steps = True
-            await client.connection.fetch(queries.SAVE_STEPS, {"steps": rows, "tenure": tenure})
+            await client.connection.fetch(
+                queries.SAVE_STEPS, {"steps": rows, "tenure": tenure, "lock_timeout": client.lock_timeout}
+            )
 
-        await client.lock.run("save_steps", save)
+        await client.write("save_steps", save)
 
     # Encryption
 

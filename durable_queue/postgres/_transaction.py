@@ -17,10 +17,9 @@ from psycopg.rows import tuple_row
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import check_schema
-from durable_queue.postgres._client import call_of
+from durable_queue.postgres._calls import Call, call_of
 from durable_queue.postgres._errors import error_for
 from durable_queue.postgres._link import Row
-from durable_queue.postgres._writing import Call
 from durable_queue.transactional import (
     AsyncAlchemy,
     SyncAlchemy,
@@ -43,7 +42,8 @@ class CallerTransaction:
     """Runs work on a connection that the application owns.
 
     Attributes:
-        place: names the queue in errors.
+        schema: that of the queue.
+        place: names it in errors.
 
     Raises:
         TypeError: `connection` has another type.
@@ -57,9 +57,10 @@ class CallerTransaction:
             kind = type(connection)
             raise TypeError(
                 "connection must be a Connection or AsyncConnection of psycopg 3, or a session or connection of "
-                f"SQLAlchemy, not {kind.__module__}.{kind.__name__}; in Django, pass connection.connection"
+                f"SQLAlchemy, not {kind.__module__}.{kind.__name__}; pass what has your transaction, not an engine or "
+                "a pool; in Django that is connection.connection"
             )
-        self.place = f"schema {check_schema(schema)!r}"
+        self.schema, self.place = check_schema(schema), f"schema {schema!r}"
         self._connection = connection
         self._prefix = sql.Identifier(schema).as_string().replace("%", "%%") + "."
 
@@ -82,42 +83,56 @@ class CallerTransaction:
                 f"the engine's driver is {connection.dialect.driver}; begin its address with postgresql+psycopg://"
             )
 
-        async def execute(statement: str, parameters: Mapping[str, Any]) -> list[Row]:
-            # Through SQLAlchemy, which commits only a transaction that it knows of.
-            return list(connection.exec_driver_sql(statement, parameters))
+        driver = connection.connection.driver_connection
 
-        return run_sync(self._run(name, work, connection.connection.driver_connection, execute))
+        async def execute(statement: str, parameters: Mapping[str, Any]) -> list[Row]:
+            threshold, driver.prepare_threshold = driver.prepare_threshold, None
+            try:
+                # Through SQLAlchemy, which commits only a transaction that it knows of.
+                return list(connection.exec_driver_sql(statement, parameters))
+            finally:
+                driver.prepare_threshold = threshold
+
+        return run_sync(self._run(name, work, driver, execute))
 
     async def _run(
         self, name: str, work: _Work[_T], driver: psycopg.BaseConnection[Any], execute: _Execute
     ) -> _T:
+        place = (
+            f"database {driver.pgconn.db.decode(errors='replace')!r}, {self.place}"
+            if not driver.closed
+            else self.place
+        )
+
         async def call(function: str, *arguments: Any) -> list[Row]:
-            with self._translating(name):
+            with _translating(place, name):
                 rows = await execute(*call_of(self._prefix + function, arguments))
             # Known only after a statement; the first is always a read.
             if driver.pgconn.transaction_status == TransactionStatus.IDLE:
                 raise StorageError(
                     f"{self.place}: no transaction is open, and the connection commits each statement by itself; "
-                    "call this inside `with connection.transaction()`; in SQLAlchemy, do not use AUTOCOMMIT"
+                    "call this inside `with connection.transaction()`, or Django's `atomic()`; "
+                    "in SQLAlchemy, do not use AUTOCOMMIT"
                 )
             return rows
 
         return await work(call)
 
-    @contextmanager
-    def _translating(self, name: str) -> Iterator[None]:
-        try:
-            yield
-        except Exception as error:
-            original = getattr(error, "orig", error)
-            if original is not error:
-                # SQLAlchemy's message would show the payloads.
-                vars(error)["hide_parameters"] = True
-            if isinstance(original, _FOR_THE_APPLICATION) or not isinstance(
-                original, psycopg.Error | UnicodeError
-            ):
-                raise
-            raise error_for(self.place, name, original)  # noqa: B904 - it has its cause
+
+@contextmanager
+def _translating(place: str, name: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        original = getattr(error, "orig", error)
+        if original is not error:
+            # SQLAlchemy's message would show the payloads.
+            vars(error)["hide_parameters"] = True
+        if isinstance(original, _FOR_THE_APPLICATION) or not isinstance(
+            original, psycopg.Error | UnicodeError
+        ):
+            raise
+        raise error_for(place, name, original)  # noqa: B904 - it has its cause
 
 
 async def _await(

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any
 
 from durable_queue.capabilities import MAX_ARRIVALS
 from durable_queue.errors import (
@@ -15,7 +15,7 @@ from durable_queue.errors import (
     TaskAlreadyExistsError,
     TaskNotFoundError,
 )
-from durable_queue.postgres._link import Row
+from durable_queue.postgres._calls import Call
 from durable_queue.postgres._rows import (
     ROWS_PER_TURN,
     keys_from_text,
@@ -39,15 +39,10 @@ from durable_queue.storage import (
     WriteConflictError,
     fold_changes,
 )
-from durable_queue.tasks import StoredTask, TaskStatus
-
-Call: TypeAlias = Callable[..., Awaitable[list[Row]]]
-"""Returns the rows of a function of the schema, given its name and its arguments."""
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 MAX_WRITE_BYTES = 2**30 - 2**20
 """The server takes no larger value."""
-
-_ANY_STATUS: Final = frozenset(TaskStatus)
 
 
 class Write:
@@ -92,7 +87,7 @@ class Write:
         self._unreadable: list[str] = []
 
     async def run(self, **more: Any) -> dict[str, Any]:
-        """Write, and return the answer of the function `news`.
+        """Write, and with `wants_news` return the answer of the function `news`.
 
         Args:
             more: further parts of the type `changes`. Without `seen`, the consumer is told of the write.
@@ -196,6 +191,13 @@ def _summary(new: Sequence[StoredTask]) -> str:
     )
 
 
+def _forbidden_by(allowed: Collection[TaskStatus | None]) -> str:
+    """Return what has to wait for the commit of a write that relies on a task having one of these statuses."""
+    if TaskStatus.RUNNING in allowed:
+        return "deletion"
+    return "change" if ACTIVE_STATUSES.isdisjoint(allowed) else "start"
+
+
 def _expectations(preconditions: Sequence[Preconditions]) -> dict[str, list[dict[str, Any]]]:
     return {
         "holders": [
@@ -206,7 +208,7 @@ def _expectations(preconditions: Sequence[Preconditions]) -> dict[str, list[dict
                 "id": task_id,
                 "statuses": [status.value for status in allowed if status is not None],
                 "may_be_missing": None in allowed,
-                "allows_any_status": _ANY_STATUS.issubset(allowed),
+                "forbids": _forbidden_by(allowed),
             }
             for one in preconditions
             for task_id, allowed in one.statuses.items()

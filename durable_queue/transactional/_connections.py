@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from typing import Protocol, TypeVar
 
 from durable_queue._util.loops import run_sync as run_sync
@@ -21,3 +22,10 @@ class AsyncConnection(Protocol):
 
     async def commit(self) -> None:
         """Never called."""
+
+
+def named(result: object, owner: object, method: str) -> object:
+    """Return what a method returns; if that is a coroutine, the warning about a missing await names the method."""
+    if inspect.iscoroutine(result):
+        result.__qualname__ = f"{type(owner).__name__}.{method}"
+    return result

@@ -23,7 +23,7 @@ from durable_queue.effects import (
 )
 from durable_queue.serialization import JsonText, encode_result
 from durable_queue.storage import KeysInUse, StoredStep
-from durable_queue.transactional._connections import AsyncConnection, ConnectionT_co, SyncConnection
+from durable_queue.transactional._connections import AsyncConnection, ConnectionT_co, SyncConnection, named
 
 _T = TypeVar("_T")
 
@@ -55,7 +55,7 @@ class MarkerWriter(Protocol):
 
 
 class Effects(ABC, Generic[ConnectionT_co]):
-    """The base class of what marks effects as done; a subclass implements `run`.
+    """The base class of what marks effects as done; a subclass implements `_run`.
 
     Args:
         clock: the queue's clock; the computer's by default.
@@ -67,13 +67,15 @@ class Effects(ABC, Generic[ConnectionT_co]):
         self._converter = converter or usual_converter()
 
     @abstractmethod
-    def run(self, name: str, work: Callable[[MarkerWriter], Coroutine[Any, Any, _T]]) -> _T | Awaitable[_T]:
+    def _run(self, name: str, work: Callable[[MarkerWriter], Coroutine[Any, Any, _T]]) -> _T | Awaitable[_T]:
         """Do work in the open transaction; return its result, or an awaitable of that. `name` is for errors."""
 
     @overload
     def done(self: Effects[SyncConnection], context: TaskContext, result: Any = None) -> Any: ...
     @overload
-    def done(self: Effects[AsyncConnection], context: TaskContext, result: Any = None) -> Awaitable[Any]: ...
+    def done(
+        self: Effects[AsyncConnection], context: TaskContext, result: Any = None
+    ) -> Coroutine[Any, Any, Any]: ...
     def done(self, context: TaskContext, result: Any = None) -> Any:
         """Mark the effect of a running task as done, in the transaction that is open.
 
@@ -111,12 +113,12 @@ class Effects(ABC, Generic[ConnectionT_co]):
             return result
 
         step = step_of(context)
-        return self.run("done", mark if step is None else partial(mark_step, step))
+        return named(self._run("done", mark if step is None else partial(mark_step, step)), self, "done")
 
     @overload
     def purge(self: Effects[SyncConnection], *, older_than: Duration) -> int: ...
     @overload
-    def purge(self: Effects[AsyncConnection], *, older_than: Duration) -> Awaitable[int]: ...
+    def purge(self: Effects[AsyncConnection], *, older_than: Duration) -> Coroutine[Any, Any, int]: ...
     def purge(self, *, older_than: Duration) -> Any:
         """Delete old markers, in the transaction that is open; nothing else ever deletes one.
 
@@ -133,4 +135,4 @@ class Effects(ABC, Generic[ConnectionT_co]):
             StorageError: as for `done`.
         """
         not_after = self._clock.now() - as_timedelta(older_than, "older_than")
-        return self.run("purge", lambda writer: writer.purge_markers(not_after))
+        return named(self._run("purge", lambda writer: writer.purge_markers(not_after)), self, "purge")

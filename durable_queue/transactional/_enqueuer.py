@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
 from durable_queue.blocking import BlockingQueue
@@ -14,7 +14,7 @@ from durable_queue.queue import DurableQueue
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
 from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
-from durable_queue.transactional._connections import AsyncConnection, ConnectionT_co, SyncConnection
+from durable_queue.transactional._connections import AsyncConnection, ConnectionT_co, SyncConnection, named
 
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
@@ -23,7 +23,9 @@ _T = TypeVar("_T")
 
 
 class Enqueuer(ABC, Generic[ConnectionT_co]):
-    """The base class of enqueuers; a subclass implements `submit`.
+    """The base class of enqueuers; a subclass implements `_submit`, and may read `_queue_storage`.
+
+    Their names keep them out of the way of applications, and are as stable as the others.
 
     Args:
         queue: whose types, clock, ids and keys are used; None for types that are registered here.
@@ -39,12 +41,12 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
         )
 
     @property
-    def storage(self) -> QueueStorage | None:
+    def _queue_storage(self) -> QueueStorage | None:
         """The storage of the queue that was given, without any `ForwardingStorage` around it; or None."""
         return self._submitter.storage
 
     @abstractmethod
-    def submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
+    def _submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
         """Store a validated call in the open transaction; return its result, or an awaitable of that."""
 
     def register(
@@ -70,21 +72,21 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
     @overload
     def enqueue(
         self: Enqueuer[AsyncConnection], task: Call[_T], **options: Unpack[EnqueueOptions]
-    ) -> Awaitable[TaskId[_T]]: ...
+    ) -> Coroutine[Any, Any, TaskId[_T]]: ...
     @overload
     def enqueue(self: Enqueuer[SyncConnection], task: Task, **options: Unpack[EnqueueOptions]) -> str: ...
     @overload
     def enqueue(
         self: Enqueuer[AsyncConnection], task: Task, **options: Unpack[EnqueueOptions]
-    ) -> Awaitable[str]: ...
+    ) -> Coroutine[Any, Any, str]: ...
     def enqueue(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> Any:
         """Store a task in the transaction that is open; see `DurableQueue.enqueue`.
 
         Raises:
-            Exception: as `DurableQueue.enqueue` does; the transaction is as it was before then.
+            Exception: as `DurableQueue.enqueue` does; nothing is inserted then.
             StorageError: no transaction is open, the connection is not to the queue's database, or that has refused.
         """
-        return self.submit(self._submitter.enqueue(task, options))
+        return named(self._submit(self._submitter.enqueue(task, options)), self, "enqueue")
 
     @overload
     def enqueue_all(
@@ -97,10 +99,10 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
         self: Enqueuer[AsyncConnection],
         tasks: Iterable[Task | Call[Any]],
         **options: Unpack[SharedOptions],
-    ) -> Awaitable[list[str]]: ...
+    ) -> Coroutine[Any, Any, list[str]]: ...
     def enqueue_all(self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]) -> Any:
         """Store several independent tasks; see `enqueue` and `DurableQueue.enqueue_all`."""
-        return self.submit(self._submitter.enqueue_all(tasks, options))
+        return named(self._submit(self._submitter.enqueue_all(tasks, options)), self, "enqueue_all")
 
     @overload
     def enqueue_chain(
@@ -113,10 +115,10 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
         self: Enqueuer[AsyncConnection],
         tasks: Iterable[Task | Call[Any]],
         **options: Unpack[SharedOptions],
-    ) -> Awaitable[list[str]]: ...
+    ) -> Coroutine[Any, Any, list[str]]: ...
     def enqueue_chain(self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]) -> Any:
         """Store several tasks, each after the one before; see `enqueue` and `DurableQueue.enqueue_chain`."""
-        return self.submit(self._submitter.enqueue_chain(tasks, options))
+        return named(self._submit(self._submitter.enqueue_chain(tasks, options)), self, "enqueue_chain")
 
     @overload
     def enqueue_graph(
@@ -133,7 +135,9 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
         *,
         key: str | None = None,
         group: str | None = None,
-    ) -> Awaitable[dict[str, str]]: ...
+    ) -> Coroutine[Any, Any, dict[str, str]]: ...
     def enqueue_graph(self, graph: TaskGraph, *, key: str | None = None, group: str | None = None) -> Any:
         """Store a graph of tasks; see `enqueue` and `DurableQueue.enqueue_graph`."""
-        return self.submit(self._submitter.enqueue_graph(graph, key=key, group=group))
+        return named(
+            self._submit(self._submitter.enqueue_graph(graph, key=key, group=group)), self, "enqueue_graph"
+        )

@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from durable_queue import (
     DurableQueue,
     FakeQueueClock,
+    MemoryQueueStorage,
     RetryPolicy,
     SchemaTooNewError,
     StorageError,
@@ -192,6 +193,9 @@ async def test_what_is_not_the_queues_database_is_refused(program, open_postgres
     with psycopg.connect(postgres.dsn) as db, pytest.raises(ValueError, match="leave schema= out"):
         PostgresEnqueuer(db, queue, schema="other")
 
+    with psycopg.connect(postgres.dsn) as db, pytest.raises(ValueError, match="never see these tasks"):
+        PostgresEnqueuer(db, DurableQueue(MemoryQueueStorage()))
+
     postgres.execute(f"DROP SCHEMA {schema} CASCADE")
     async with open_postgres():
         with psycopg.connect(postgres.dsn) as db, pytest.raises(StorageError, match="another database"):
@@ -249,7 +253,7 @@ async def test_marking_twice_or_a_task_that_is_not_stored(program, connect, sche
     await queue.start()
 
     await queue.result(await queue.enqueue(Work()))
-    with pytest.raises(TaskNotFoundError):
+    with pytest.raises(TaskNotFoundError, match=f"{schema}.*schema="):
         await effects.done(make_context())
 
 
@@ -282,3 +286,10 @@ async def test_coroutines_share_a_connection(program, connect):
     await db.commit()
 
     assert set(ids) == {task.id for task in await queue.get_tasks()} == {ids[0]}
+
+
+async def test_a_missing_await_is_named(program, connect):
+    enqueuer = PostgresEnqueuer(await connect(), await program())
+
+    with pytest.warns(RuntimeWarning, match=r"'PostgresEnqueuer\.enqueue_all' was never awaited"):
+        enqueuer.enqueue_all([Work()])

@@ -7,11 +7,19 @@ import attrs
 import psycopg
 import pytest
 
-from durable_queue import EffectDoneError, QueueStorageFailure, TaskNotFoundError, TaskStateError, TaskStatus
+from durable_queue import (
+    EffectDoneError,
+    FakeQueueClock,
+    QueueStorageFailure,
+    TaskNotFoundError,
+    TaskStateError,
+    TaskStatus,
+)
 from durable_queue._engine.loop import writer
 from durable_queue.encryption import Keys, new_key
 from durable_queue.errors import EncryptionError, RecordLockedError
-from durable_queue.postgres import PostgresEffects, PostgresEnqueuer, _storage
+from durable_queue.postgres import PostgresEffects, PostgresEnqueuer, _client
+from durable_queue.postgres._writing import Write
 from durable_queue.testing import collect_events, crash
 from tests.queue.common import assert_task
 from tests.support import Work
@@ -39,13 +47,13 @@ def waits(postgres):
 
 @pytest.fixture
 def impatient(monkeypatch):
-    monkeypatch.setattr(_storage, "LOCK_TIMEOUT", "10ms")
-    monkeypatch.setattr(writer, "LOCKED_PAUSE", 0.01)
+    monkeypatch.setattr(_client, "LOCK_TIMEOUT", 0.01)
+    monkeypatch.setattr(writer, "LOCKED_PATIENCE", 0.1)
 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr(_storage, "LOCK_TIMEOUT", "1min")
+    monkeypatch.setattr(_client, "LOCK_TIMEOUT", 60)
 
 
 async def test_a_task_that_commits_late_is_not_missed(program, connect):
@@ -111,6 +119,30 @@ async def test_a_snapshot_does_not_hide_the_holder_of_a_key(program, connect, is
         await PostgresEnqueuer(db, queue).enqueue(Work(), **{option: "k"})
 
 
+@pytest.mark.parametrize("isolation", SNAPSHOTS)
+async def test_a_snapshot_does_not_show_a_holder_that_has_ended(program, connect, isolation):
+    queue = await program()
+    holder = await queue.enqueue(Work(), deduplication_key="k")
+    db = await connect(isolation)
+    assert await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k") == holder
+    await queue.cancel(holder)
+
+    with pytest.raises(psycopg.errors.SerializationFailure):
+        await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k")
+
+
+async def test_serializable_enqueues_do_not_conflict_and_keep_their_order(program, connect):
+    queue = await program(clock=FakeQueueClock())
+    ids = [await queue.enqueue(Work())]
+    both = [await connect("SERIALIZABLE") for _ in range(2)]
+
+    ids += [await PostgresEnqueuer(db, queue).enqueue(Work()) for db in both * 3]
+    for db in both:
+        await db.commit()
+
+    assert [task.id for task in await queue.get_tasks()] == ids
+
+
 async def test_a_retry_does_not_take_a_key_that_is_being_taken(program, connect, waits):
     queue, db = await program(), await connect()
     await queue.cancel(old := await queue.enqueue(Work(), deduplication_key="k"))
@@ -160,10 +192,12 @@ async def test_the_locks_of_keys_go_with_their_tasks(program, postgres, schema):
 
 
 async def test_a_run_that_was_asked_for_begins_after_the_commit(program, connect, impatient):
-    """S2.10: and the tasks behind it go on meanwhile."""
+    """S2.10: its dependency and the tasks behind it go on meanwhile."""
     queue, db = await program(succeed, max_concurrent_tasks=2), await connect()
     options = {"deduplication_key": "k", "deduplicate_running": False}
-    holder, behind = await queue.enqueue(Work(), **options), await queue.enqueue(Work())
+    first = await queue.enqueue(Work())
+    holder = await queue.enqueue(Work(), depends_on=[first], **options)
+    behind = await queue.enqueue(Work(), depends_on=[first])
     assert await PostgresEnqueuer(db, queue).enqueue(Work(), **options) == holder
 
     with collect_events(queue) as events:
@@ -181,6 +215,7 @@ async def test_a_holder_that_starts_first_is_followed_and_not_held_up(program, c
     options = {"deduplication_key": "k", "deduplicate_running": False}
     holder = await queue.get_task(await queue.enqueue(Work(), **options))
     fields = attrs.evolve(holder, status=TaskStatus.RUNNING, attempts=1).to_texts()[0]
+    await claiming.execute(f"UPDATE {schema}.key_locks SET key = key")
     await claiming.execute(f"UPDATE {schema}.tasks SET status = 'running', fields = %s", [fields])
     enqueue = await waits(PostgresEnqueuer(db, queue).enqueue(Work(), **options))
 
@@ -201,6 +236,32 @@ async def test_a_call_that_waits_too_long_fails_alone(program, connect, impatien
 
     assert (type(blocked), blocked.kind) == (RecordLockedError, "locked")
     assert [task.id for task in await queue.get_tasks()] == [other]
+
+
+async def test_calls_that_wait_for_a_key_do_not_each_hold_up_the_queue(program, connect, monkeypatch):
+    """S28.7: what the server is told to wait, in all, is far less than a full wait for each."""
+    monkeypatch.setattr(_client, "LOCK_TIMEOUT", 0.5)
+    monkeypatch.setattr(writer, "LOCKED_PATIENCE", 90)
+    queue, db, waits, run = await program(succeed), await connect(), [], Write.run
+
+    async def timed(write, **more):
+        try:
+            return await run(write, **more)
+        except psycopg.errors.LockNotAvailable:
+            waits.append(int(more["lock_timeout"].removesuffix("ms")))
+            raise
+
+    monkeypatch.setattr(Write, "run", timed)
+    await queue.start()
+    holder = await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k", delay=3600)
+    blocked = asyncio.gather(*(queue.enqueue(Work(), deduplication_key="k") for _ in range(20)))
+
+    await queue.result(await queue.enqueue(Work()), timeout=60)
+    await db.commit()
+
+    assert set(await blocked) == {holder}
+    assert len(waits) > 20
+    assert sum(waits) < 3 * 500
 
 
 async def test_a_blocking_enqueue_in_the_event_loop_of_the_queue(program, postgres):

@@ -11,11 +11,11 @@ import pytest
 
 from contract_tests import make_task
 from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, TaskStatus, Update
-from durable_queue.postgres import PostgresQueueStorage, _connection, _schema, _writing
+from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _connection, _schema, _writing
 from tests.support import Work
 from tests.waiting import eventually
 
-RELEASED = {1: "2075bc4eb5a2f5f7"}
+RELEASED = {1: "1a4ab4b8a2caa28f"}
 
 
 async def refusal(storage):
@@ -195,6 +195,26 @@ async def test_two_schemas_are_two_queues(open_postgres, postgres, schema, stack
     await second.acquire_consumer()
 
     assert (await second.get_all(), first.identity == second.identity) == ([], False)
+
+
+async def test_a_renamed_schema_does_not_write_to_its_successor(open_postgres, postgres, schema, connect):
+    """S28.1."""
+    async with open_postgres():
+        postgres.execute(f"ALTER SCHEMA {schema} RENAME TO {schema}_old")
+    enqueuer = PostgresEnqueuer(db := await connect(), schema=f"{schema}_old")
+    enqueuer.register(Work)
+
+    async with open_postgres() as successor:
+        assert "renamed" in str(await refusal(open_postgres(schema=f"{schema}_old", migrate=False)))
+        with pytest.raises(StorageError, match="renamed"):
+            await enqueuer.enqueue(Work())
+        await db.rollback()
+
+        async with open_postgres(schema=f"{schema}_old") as renamed:
+            await renamed.save(make_task())
+            await enqueuer.enqueue(Work())
+            await db.commit()
+            assert (len(await renamed.get_all()), await successor.get_all()) == (2, [])
 
 
 async def test_a_close_leaves_no_session_and_no_thread(open_postgres, postgres):

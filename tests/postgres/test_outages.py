@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import threading
+from functools import partial
 
 import pytest
 
@@ -47,15 +48,12 @@ async def running(queue, handler):
 
 @pytest.fixture
 def quick(monkeypatch):
-    """A tenth of the real times."""
-    times = {
-        _listener: ["HEARTBEAT", "ANSWER_TIMEOUT", "SERVER_TIMEOUT"],
-        _link: ["PATIENCE"],
-        _consumer_lock: ["GIVE_UP_AFTER"],
-    }
-    for module, names in times.items():
-        for name in names:
-            monkeypatch.setattr(module, name, getattr(module, name) / 10)
+    """Shorter times, in the same order."""
+    monkeypatch.setattr(_listener, "HEARTBEAT", 0.2)
+    monkeypatch.setattr(_listener, "ANSWER_TIMEOUT", 1.2)
+    monkeypatch.setattr(_link, "PATIENCE", 0.8)
+    monkeypatch.setattr(_consumer_lock, "GIVE_UP_AFTER", 1.6)
+    monkeypatch.setattr(_listener, "SERVER_TIMEOUT", 3.0)
 
 
 @pytest.fixture(scope="module")
@@ -167,6 +165,20 @@ async def test_a_blocked_event_loop_keeps_the_lock(quick, program, postgres, sch
     threading.Event().wait(_listener.SERVER_TIMEOUT * 1.2)
 
     assert postgres.execute(f"SELECT {schema}.get_consumer(), locker FROM {schema}.consumer") == before
+
+
+async def test_a_take_over_or_a_renewal_that_arrives_late_changes_nothing(open_postgres, postgres, schema):
+    async with open_postgres() as storage, open_postgres() as other:
+        await storage.acquire_consumer()
+        [(tenure, _)] = postgres.execute(
+            f"SELECT tenure, pg_terminate_backend(writer, 5000) FROM {schema}.consumer"
+        )
+        await storage.changes_elsewhere()
+        late = partial(other._opened.connection.query, "test", locker=1)
+
+        assert await late(_consumer_lock._BEGIN_TENURE, tenure="earlier", holder="{}") == []
+        assert await late(_consumer_lock._GO_ON, tenure=tenure, renewals=1, witness="") == []
+        assert await storage.changes_elsewhere() is None
 
 
 async def test_a_deposed_consumer_only_enqueues(open_postgres, postgres, schema, stack):

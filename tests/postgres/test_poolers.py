@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import psycopg
 import pytest
+from sqlalchemy import NullPool, create_engine
 
 from durable_queue import DurableQueue, StorageError
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage
@@ -55,6 +56,20 @@ async def test_a_storage_takes_a_pool_of_sessions_and_an_enqueuer_any(pooled, sc
                 with psycopg.connect(pooled("transaction")) as db:
                     task_id = PostgresEnqueuer(db, queue).enqueue(Work(number), deduplication_key="k")
                 assert await queue.result(task_id, timeout=60) == number
+
+
+async def test_sqlalchemy_leaves_no_prepared_statement_in_a_pool(pooled, program):
+    queue = await program()
+    engine = create_engine(
+        pooled("transaction").replace("postgresql:", "postgresql+psycopg:"), poolclass=NullPool
+    )
+
+    for _ in range(2):
+        with engine.begin() as db:
+            for _ in range(8):
+                PostgresEnqueuer(db, queue).enqueue(Work())
+
+    assert len(await queue.get_tasks()) == 16
 
 
 async def test_a_storage_refuses_a_pool_of_transactions_and_leaves_no_setting(pooled, schema):

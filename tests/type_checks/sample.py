@@ -9,6 +9,7 @@ from typing import Any, assert_type
 
 import aiosqlite
 import attrs
+import psycopg
 import pydantic
 import sqlalchemy
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_scoped_session
@@ -37,6 +38,7 @@ from durable_queue import (
     testing,
 )
 from durable_queue.clock import TimerHandle
+from durable_queue.postgres import PostgresEffects, PostgresEnqueuer
 from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer
 
 
@@ -261,3 +263,13 @@ async def helpers(queue: DurableQueue, blocking: BlockingQueue, clock: testing.F
         lambda storage, clock: BlockingQueue(storage, clock=clock), Mail("")
     ):
         assert_type(record, StoredTask)
+
+
+async def on_postgres(
+    plain: psycopg.Connection, awaited: psycopg.AsyncConnection, session: AsyncSession
+) -> None:
+    assert_type(PostgresEnqueuer(plain).enqueue(crawl.bind("a")), TaskId[int])
+    assert_type(await PostgresEnqueuer(awaited).enqueue_all([Mail("ada")]), list[str])
+    assert_type(await PostgresEffects(session).purge(older_than=5), int)
+    PostgresEnqueuer(session).enqueue(Mail("ada"))  # error
+    PostgresEnqueuer("postgresql://")  # error

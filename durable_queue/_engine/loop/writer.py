@@ -45,8 +45,8 @@ CALLS_PER_WRITE = 256
 MAX_REPEATED_CONFLICTS = 20
 """How often a write may conflict with tasks that it has read again; more means a fault of the storage."""
 
-LOCKED_TRIES, LOCKED_PAUSE = 6, 0.5
-"""How often a call is tried while it meets a locked record, and how many real seconds apart."""
+LOCKED_PATIENCE = 5.0
+"""For how many real seconds a call is tried again while it meets a locked record."""
 
 _ABANDONED = "the queue was stopped or lost its lock before the storage had answered; the call may be stored"
 _CLOSED = "the queue was closed before the storage had answered"
@@ -61,7 +61,7 @@ class _Call:
     needs_consumer: bool
     on_written: Callable[[Any], object] | None
     answer: Any = None
-    refusals: int = 0
+    locked_since: float | None = None
 
 
 class Writer:
@@ -408,9 +408,11 @@ class Writer:
                 self._calls.append(call)
                 self.wake()
 
-        call.refusals += 1
-        if isinstance(error, RecordLockedError) and call.refusals < LOCKED_TRIES:
-            call.future.get_loop().call_later(LOCKED_PAUSE, try_again)
+        loop = call.future.get_loop()
+        call.locked_since = call.locked_since or loop.time()
+        waited = loop.time() - call.locked_since
+        if isinstance(error, RecordLockedError) and waited < LOCKED_PATIENCE:
+            loop.call_later(0.05 + waited / 4, try_again)
         else:
             self._fail(call.future, error)
 

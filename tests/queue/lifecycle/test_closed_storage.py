@@ -24,7 +24,7 @@ from tests.queue.handlers import Handler, HandsOffAndWaits, succeed
 from tests.support import Work
 
 CLOSED = (
-    "the queue has lost its lock on the storage, which was closed or is consumed by another queue; "
+    "the queue has lost its lock on the storage, which was closed, out of reach or is consumed by another queue; "
     "start the queue again to go on"
 )
 TWICE = tries(2)

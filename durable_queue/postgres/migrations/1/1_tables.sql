@@ -134,7 +134,10 @@ CREATE TABLE store (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), keys_in_use t
 INSERT INTO store DEFAULT VALUES;
 
 -- Who has taken the consumer lock last. `locker` is the backend that holds it, `writer` the one that may write.
-CREATE TABLE consumer (id boolean PRIMARY KEY DEFAULT true, tenure text, locker integer, writer integer, holder text);
+-- `renewals` counts how often these were replaced within the tenure, so that a renewal which arrives late is ignored.
+CREATE TABLE consumer (
+    id boolean PRIMARY KEY DEFAULT true, tenure text, locker integer, writer integer, renewals bigint, holder text
+);
 INSERT INTO consumer DEFAULT VALUES;
 
 -- A claim steps over dead index entries until a vacuum, which by default waits for a fifth of the table.

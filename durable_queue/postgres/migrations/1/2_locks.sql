@@ -61,11 +61,14 @@ BEGIN
     RETURN true;
 END $$;
 
+CREATE FUNCTION has_snapshot() RETURNS boolean STABLE
+RETURN current_setting('transaction_isolation') IN ('repeatable read', 'serializable');
+
 -- Returns the keys in use, which then do not change before the commit.
 CREATE FUNCTION hold_keys() RETURNS text LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM pg_advisory_xact_lock_shared(lock_of('store'));
-    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+    IF has_snapshot() THEN
         -- Fails if they have changed since the snapshot.
         PERFORM FROM store FOR SHARE;
     END IF;
@@ -77,4 +80,23 @@ BEGIN
     PERFORM pg_advisory_xact_lock(lock_of('store'));
     UPDATE store SET keys_in_use = new WHERE keys_in_use IS NOT DISTINCT FROM expected;
     RETURN (SELECT keys_in_use IS NOT DISTINCT FROM new FROM store);
+END $$;
+
+-- Under a snapshot, raises a serialization failure if one of these tasks has changed since.
+CREATE FUNCTION check_snapshot(keys text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF has_snapshot() THEN
+        PERFORM FROM tasks WHERE key = ANY (keys) FOR SHARE;
+        -- Gives the locks back, or the consumer would wait for them.
+        RAISE SQLSTATE 'DQ000';
+    END IF;
+EXCEPTION WHEN SQLSTATE 'DQ000' THEN
+END $$;
+
+-- Whoever takes a deduplication key or starts its holder waits for the caller's commit. The argument is shortened.
+CREATE FUNCTION lock_keys(keys text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO key_locks SELECT DISTINCT given COLLATE "C" FROM unnest(keys) AS given
+    WHERE given IS NOT NULL ORDER BY 1
+    ON CONFLICT (key) DO UPDATE SET key = excluded.key;
 END $$;

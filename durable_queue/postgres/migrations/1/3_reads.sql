@@ -7,14 +7,24 @@ BEGIN
     RETURN ARRAY(SELECT shortened(id) FROM json_array_elements_text(ids) AS id);
 END $$;
 
-CREATE FUNCTION get_store(OUT version integer, OUT identity text, OUT keys text, OUT max_sequence bigint)
-LANGUAGE plpgsql AS $$
+-- `called_in` is the schema by which the caller has named this function.
+CREATE FUNCTION get_store(
+    called_in text DEFAULT NULL, OUT version integer, OUT identity text, OUT keys text, OUT max_sequence bigint
+) LANGUAGE plpgsql AS $$
 BEGIN
+    IF current_setting('search_path') <> quote_ident(called_in) || ', pg_temp' THEN
+        RAISE 'the schema has been renamed' USING ERRCODE = 'DQ003';
+    END IF;
     SELECT max(migration.version) INTO version FROM durable_queue_migrations AS migration;
     -- With the number of a table, because a restored copy has the same id.
     SELECT concat_ws(' ', 'postgres', id, 'store'::regclass::oid, current_database()), keys_in_use
     INTO identity, keys FROM store;
-    SELECT coalesce(max(sequence), 0) INTO max_sequence FROM tasks;
+    IF current_setting('transaction_isolation') = 'serializable' THEN
+        -- The read would make any two enqueues conflict. The time in microseconds grows too, and is larger.
+        max_sequence := extract(epoch FROM clock_timestamp()) * 1e6;
+    ELSE
+        SELECT coalesce(max(sequence), 0) INTO max_sequence FROM tasks;
+    END IF;
 END $$;
 
 CREATE FUNCTION get_tasks(ids json) RETURNS SETOF task_texts LANGUAGE plpgsql AS $$
@@ -26,6 +36,10 @@ END $$;
 
 CREATE FUNCTION get_holders(wanted text) RETURNS SETOF task_texts LANGUAGE plpgsql AS $$
 BEGIN
+    IF has_snapshot() THEN
+        -- A holder that has ended since would swallow the new task.
+        PERFORM check_snapshot(ARRAY(SELECT key FROM tasks WHERE active_key = shortened(wanted)));
+    END IF;
     RETURN QUERY
     SELECT id COLLATE "default", fields, payload, result, metadata
     FROM (SELECT * FROM tasks WHERE active_key = shortened(wanted) OFFSET 0) AS task

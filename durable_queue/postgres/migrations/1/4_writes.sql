@@ -18,7 +18,8 @@ BEGIN
 END $$;
 
 CREATE TYPE expected_holders AS (key text, ids text[]);
-CREATE TYPE expected_status AS (id text, statuses text[], may_be_missing boolean, allows_any_status boolean);
+-- `forbids` is what has to wait for the commit: the task's 'deletion', its 'start' too, or any 'change'.
+CREATE TYPE expected_status AS (id text, statuses text[], may_be_missing boolean, forbids text);
 CREATE TYPE expected_dependents AS (ids text[], known text[], only_waiting boolean);
 CREATE TYPE task_edges AS (id text, dependencies text[], awaited boolean[], tolerated boolean[]);
 CREATE TYPE answer AS (id text, body text, is_answered boolean);
@@ -27,7 +28,8 @@ CREATE TYPE answer AS (id text, body text, is_answered boolean);
 CREATE TYPE changes AS (
     tenure text,
     lock_timeout text,
-    -- See `news`.
+    -- An enqueuer does not: under SERIALIZABLE each read is one more way to conflict.
+    wants_news boolean,
     seen bigint[],
     -- For the consumer, unless the caller is that.
     arrival text,
@@ -74,15 +76,18 @@ CREATE FUNCTION hold_preconditions(given changes) RETURNS text[] LANGUAGE plpgsq
 DECLARE
     conflicts text[];
 BEGIN
-    INSERT INTO key_locks SELECT DISTINCT shortened(key) COLLATE "C" FROM unnest(given.holders) ORDER BY 1
-    ON CONFLICT (key) DO UPDATE SET key = excluded.key;
-    -- This lets a dependency be updated, but not deleted.
+    PERFORM lock_keys(ARRAY(
+        SELECT shortened(key) FROM unnest(given.holders)
+        UNION ALL
+        SELECT (SELECT active_key FROM tasks WHERE key = shortened(expected.id)) COLLATE "default"
+        FROM unnest(given.statuses) AS expected WHERE forbids = 'start'
+    ));
     PERFORM FROM tasks
-    WHERE key = ANY (ARRAY(SELECT shortened(id) FROM unnest(given.statuses) WHERE allows_any_status)) FOR KEY SHARE;
+    WHERE key = ANY (ARRAY(SELECT shortened(id) FROM unnest(given.statuses) WHERE forbids <> 'change')) FOR KEY SHARE;
     PERFORM FROM tasks WHERE key = ANY (ARRAY(SELECT shortened(id) FROM unnest(given.deletes) AS id)) FOR UPDATE;
     BEGIN
         PERFORM FROM tasks
-        WHERE key = ANY (ARRAY(SELECT shortened(id) FROM unnest(given.statuses) WHERE NOT allows_any_status)) FOR SHARE;
+        WHERE key = ANY (ARRAY(SELECT shortened(id) FROM unnest(given.statuses) WHERE forbids = 'change')) FOR SHARE;
         conflicts := find_conflicts(given);
         IF cardinality(conflicts) > 0 THEN
             -- Gives the last locks back: such a task may be running now, and its outcome must not wait.
@@ -171,6 +176,7 @@ DECLARE
     relinked text[];
     opened text[];
     closed text[];
+    starting text[];
 BEGIN
     IF given.lock_timeout IS NOT NULL THEN
         PERFORM set_config('lock_timeout', given.lock_timeout, true);
@@ -193,12 +199,16 @@ BEGIN
         SELECT bool_or(old.key IS NULL),
             array_agg(old.key) FILTER (WHERE new.edges_digest IS DISTINCT FROM old.edges_digest),
             array_agg(old.key) FILTER (WHERE new.is_active AND NOT old.is_active),
-            array_agg(old.key) FILTER (WHERE old.is_active AND NOT new.is_active)
-        INTO is_any_missing, relinked, opened, closed
+            array_agg(old.key) FILTER (WHERE old.is_active AND NOT new.is_active),
+            array_agg(new.active_key)
+                FILTER (WHERE new.status = 'running' AND old.status <> 'running' AND new.active_key IS NOT NULL)
+        INTO is_any_missing, relinked, opened, closed, starting
         FROM unnest(changed_rows) AS new
         LEFT JOIN LATERAL (SELECT * FROM tasks WHERE key = new.key OFFSET 0) AS old ON true;
         IF is_any_missing THEN
             RETURN '{"conflicts": []}';
+        ELSIF starting IS NOT NULL THEN
+            PERFORM lock_keys(starting);
         END IF;
     END IF;
     IF inserts <> '' THEN
@@ -249,5 +259,5 @@ BEGIN
     IF given.tenure IS NOT NULL AND NOT pg_try_advisory_xact_lock(lock_of('requests')) THEN
         PERFORM pg_notify(channel_of('requests'), '');
     END IF;
-    RETURN news(given.seen);
+    RETURN CASE WHEN given.wants_news THEN news(given.seen) ELSE '{}' END;
 END $$;

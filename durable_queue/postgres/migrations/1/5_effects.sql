@@ -13,14 +13,7 @@ BEGIN
     ON CONFLICT DO NOTHING RETURNING number INTO added;
     -- After the insert, which may have waited for the write that completes the task and deletes this same step.
     SELECT created_at = at AND status <> 'completed' INTO may_run FROM tasks WHERE key = shortened(id);
-    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-        BEGIN
-            -- Fails if the task has changed since the snapshot. Rolled back, or the consumer would wait for the lock.
-            PERFORM FROM tasks WHERE key = shortened(id) FOR SHARE;
-            RAISE SQLSTATE 'DQ000';
-        EXCEPTION WHEN SQLSTATE 'DQ000' THEN
-        END;
-    END IF;
+    PERFORM check_snapshot(ARRAY[shortened(id)]);
     IF may_run IS NOT TRUE THEN
         DELETE FROM steps WHERE number = added;
         RETURN may_run;
@@ -45,7 +38,7 @@ BEGIN
     END LOOP;
 END $$;
 
-CREATE FUNCTION purge_markers(not_after timestamptz) RETURNS bigint LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+CREATE FUNCTION purge_markers(not_after timestamptz) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     deleted bigint;
 BEGIN

@@ -1,6 +1,7 @@
 -- What a connection of the application calls brings along the settings that those of the storage have.
 
-DO $$
+-- The search path has the name of the schema, so a storage calls this again when that has been renamed.
+CREATE FUNCTION bind_functions() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     name regproc;
 BEGIN
@@ -14,4 +15,7 @@ BEGIN
             name
         );
     END LOOP;
+    ALTER FUNCTION purge_markers SET search_path FROM CURRENT;
 END $$;
+
+SELECT bind_functions();
