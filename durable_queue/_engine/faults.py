@@ -35,6 +35,10 @@ LOG_RESET_AFTER = timedelta(minutes=1)
 
 _CAUSES: dict[StorageErrorKind | None, str] = {
     "locked": ": another connection holds its lock",
+    "full": ": its disk is full",
+    "denied": ": it is read-only, or a permission is missing",
+    "missing": ": its file or schema is gone",
+    "damaged": ": it is damaged",
     "unreachable": ": there is no connection to its server",
 }
 """What the log says in place of an error's text, which in another adapter may hold data."""

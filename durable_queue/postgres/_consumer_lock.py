@@ -11,7 +11,7 @@ import asyncio
 import json
 import secrets
 import weakref
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NoReturn, TypeVar
 
@@ -41,7 +41,7 @@ WHERE locker() = %(locker)s RETURNING true
 _GO_ON: Final = """
 UPDATE consumer SET locker = %(locker)s, writer = pg_backend_pid(), renewals = %(renewals)s
 WHERE tenure = %(tenure)s AND renewals < %(renewals)s
-RETURNING (SELECT fields FROM tasks WHERE key = shortened(%(witness)s))
+RETURNING %(last_write)s <= (SELECT coalesce(max(number), 0) FROM writes)
 """
 _END_OWN_SESSION: Final = """
 SELECT pg_terminate_backend(locker, 2000) FROM consumer WHERE tenure = %(tenure)s AND locker = locker()
@@ -61,6 +61,7 @@ class ConsumerLock:
 
     Attributes:
         tenure: names the time for which it holds the lock; None without the lock.
+        last_write: the number of its last acknowledged write under that tenure, or 0.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class ConsumerLock:
         on_lost: Callable[[], None],
     ) -> None:
         self.tenure: str | None = None
+        self.last_write = 0
         self._address = address
         self._connection = connection
         self._background = background
@@ -84,8 +86,6 @@ class ConsumerLock:
         self._session = self._renewals = 0
         self._was_lost = self._is_acquiring = False
         self._deadline: asyncio.TimerHandle | None = None
-        # An id, and what its row may be unless the server has lost writes that it has acknowledged.
-        self._witness: tuple[str, list[str | None]] = ("", [None])
 
     async def holder(self) -> Consumer | None:
         """Return who holds the lock, or None."""
@@ -119,7 +119,7 @@ class ConsumerLock:
         finally:
             self._is_acquiring = False
         self.tenure, self._session, self._was_lost = tenure, self._connection.sessions, False
-        self._witness = ("", [None])
+        self.last_write = 0
 
     async def release(self) -> None:
         """Release the lock; a no-op without it."""
@@ -175,14 +175,6 @@ class ConsumerLock:
 
         return await self._connection.run(name, fenced)
 
-    def note_write(self, fields: Mapping[str, str | None], *, is_acknowledged: bool) -> None:
-        """Remember something of a write, given `Write.fields`, by which to tell later that the server still has it."""
-        if is_acknowledged and fields:
-            task_id = next(iter(fields))
-            self._witness = (task_id, [fields[task_id]])
-        elif self._witness[0] in fields and fields[self._witness[0]] not in self._witness[1]:
-            self._witness[1].append(fields[self._witness[0]])
-
     async def _is_held(self, tenure: str, *, is_unlocked: bool) -> bool:
         """Restore what a lost session has taken away, unless another queue has had the lock since."""
         if tenure != self.tenure:
@@ -200,11 +192,11 @@ class ConsumerLock:
                 "tenure": tenure,
                 "locker": self._locker,
                 "renewals": self._renewals,
-                "witness": self._witness[0],
+                "last_write": self.last_write,
             }
             rows = await self._connection.fetch(_GO_ON, values)
             # After a failover the last writes may be gone. Only a recovery finds the tasks that are running again.
-            if rows and rows[0][0] in self._witness[1] and tenure == self.tenure:
+            if rows == [(True,)] and tenure == self.tenure:
                 self._session = self._connection.sessions
                 self._cancel_deadline()
                 self._notice_loss()

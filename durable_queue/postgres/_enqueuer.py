@@ -85,10 +85,13 @@ class PostgresEnqueuer(Enqueuer[ConnectionT_co]):
         place = self._transaction.place
 
         async def store(call: Call) -> _T:
-            [(version, identity, keys, max_sequence)] = await call("get_store", self._transaction.schema)
+            [(version, store_id, keys, max_sequence)] = await call("get_store", self._transaction.schema)
             check_version(place, version)
-            if self._own is not None and self._own.identity not in (None, identity):
-                raise StorageError(f"{place}: the connection is to another database than {self._own!r}")
+            if self._own is not None and self._own._store_id not in (None, store_id):  # noqa: SLF001 - one package
+                raise StorageError(
+                    f"{place}: the connection is to another database than {self._own!r}; if the schema has been made "
+                    "anew, open the storage again"
+                )
             transaction = _Enqueue(call, keys_from_text(keys), max_sequence)
             return await submission.store(transaction, transaction.insert)
 

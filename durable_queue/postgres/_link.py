@@ -28,13 +28,15 @@ _SET_UP: Final = """
 SELECT set_config('search_path', quote_ident(%(schema)s) || ', pg_temp', false), count(set_config(name, value, false))
 FROM (VALUES
     ('default_transaction_isolation', 'read committed'), ('lock_timeout', '5s'),
-    ('DateStyle', 'ISO'), ('TimeZone', 'UTC'),
+    ('statement_timeout', '0'), ('transaction_timeout', '0'), ('DateStyle', 'ISO'), ('TimeZone', 'UTC'),
     ('tcp_keepalives_idle', '5'), ('tcp_keepalives_interval', '5'), ('tcp_keepalives_count', '3'),
     ('enable_seqscan', 'off'), ('enable_bitmapscan', 'off'), ('enable_sort', 'off'), ('jit', 'off'),
     ('plan_cache_mode', 'force_generic_plan')
 ) AS setting (name, value)
+WHERE current_setting(name, true) IS NOT NULL
 """
-"""Each query is written for one index. By the statistics of an idle queue, the planner would scan and sort instead."""
+"""A large cascade is one statement, which a timeout of the role would refuse for ever. And each query is written for
+one index; by the statistics of an idle queue, the planner would scan and sort instead."""
 
 _IS_WORKING: Final = "SELECT FROM pg_stat_activity WHERE pid = %(backend)s AND state = 'active'"
 

@@ -263,6 +263,9 @@ WHERE (SELECT fence(%(tenure)s) FROM set_config('lock_timeout', %(lock_timeout)s
 POLL: Final = "SELECT news(%(seen)s::bigint[]) WHERE fence(%(tenure)s, holds => false)"
 FORGET_ARRIVALS: Final = "DELETE FROM arrivals WHERE (SELECT fence(%(tenure)s))"
 
+WHICH_COPY: Final = "SELECT concat_ws(' ', current_database(), 'store'::regclass::oid)"
+"""A restored copy has the id of its original."""
+
 SIZE: Final = """
 SELECT sum(pg_total_relation_size(name))::bigint
 FROM unnest('{tasks,edges,key_locks,steps,markers,requests}'::regclass[]) AS name

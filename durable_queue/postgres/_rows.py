@@ -15,6 +15,9 @@ from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, Stored
 ROWS_PER_TURN: Final = 128
 """How many records are converted before the event loop gets a turn (S4.9)."""
 
+LARGE_PAYLOAD: Final = 1000
+"""The characters beyond which an update sends a digest in place of a payload that stays."""
+
 to_json: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
 
@@ -51,6 +54,8 @@ def task_row(task: StoredTask, edges: dict[str, Any] | None) -> dict[str, Any]:
         "result": result,
         "metadata": metadata,
     }
+    if len(payload) > LARGE_PAYLOAD:
+        row["payload_digest"] = _digest(payload)
     if can_be_claimed(task):
         row["stage"] = "ready" if due is None or due <= task.updated_at else "scheduled"
         row["next_attempt_at"] = due and format_instant(due)
@@ -60,10 +65,14 @@ def task_row(task: StoredTask, edges: dict[str, Any] | None) -> dict[str, Any]:
     if task.held and is_active:
         row["held_after"] = "" if task.last_failure is None else searchable(task.last_failure.error_type)
     if edges is not None:
-        row["edges_digest"] = sha256(to_json(edges).encode()).hexdigest()[:32]
+        row["edges_digest"] = _digest(to_json(edges))
         runs_anyway = task.on_dependency_failure is DependencyFailurePolicy.RUN
         row["may_be_blocked"] = not runs_anyway or task.children is not None or task.takes_outputs
     return {column: value for column, value in row.items() if value is not None}
+
+
+def _digest(text: str) -> str:
+    return sha256(text.encode(errors="surrogatepass")).hexdigest()[:32]
 
 
 def task_edges(task: StoredTask) -> dict[str, Any] | None:

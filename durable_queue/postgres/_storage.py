@@ -89,6 +89,7 @@ class PostgresQueueStorage(QueueStorage):
         self._address = Address(dsn, schema)
         self._may_migrate = migrate
         self._opened: Client | None = None
+        self._store_id: str | None = None
         self.consumer_mailbox = PostgresMailbox(self._client)
 
     def __repr__(self) -> str:
@@ -115,14 +116,15 @@ class PostgresQueueStorage(QueueStorage):
 
         async def prepare() -> Row:
             await _schema.prepare(client.connection.fetch, self._address, may_migrate=self._may_migrate)
-            [(news,)] = await client.call("news", None)
-            client.news.take_in(news)
-            return (await client.call("get_store", self.schema))[0]
+            [(_, store_id, keys, _)] = await client.call("get_store", self.schema)
+            client.keys = keys_from_text(keys)
+            client.news.take_in((await client.call("news", None))[0][0])
+            return store_id, *(await client.connection.fetch(queries.WHICH_COPY))[0]
 
         try:
-            _, self.identity, keys, _ = await client.connection.run("open", prepare)
+            self._store_id, copy = await client.connection.run("open", prepare)
             if self._opened is None:
-                client.keys, self._opened = keys_from_text(keys), client
+                self.identity, self._opened = f"postgres {self._store_id} {copy}", client
                 self._finalizer = weakref.finalize(self, client.abandon)
                 self._finalizer.atexit = False
         finally:
@@ -191,15 +193,18 @@ class PostgresQueueStorage(QueueStorage):
             job = Write(client.call, changes, client.keys, equal_is_saved=equal_is_saved)
             is_following = tenure is not None and client.news.seen is not None
             seen = {"seen": client.news.seen} if is_following else {}
-            answer = None
             try:
                 answer = await job.run(
-                    tenure=tenure, lock_timeout=client.lock_timeout, wants_news=True, **seen
+                    tenure=tenure,
+                    last_write=client.lock.last_write,
+                    lock_timeout=client.lock_timeout,
+                    wants_news=True,
+                    **seen,
                 )
             finally:
                 client.keys = job.keys
-                client.lock.note_write(job.fields, is_acknowledged=answer is not None)
-            self._take_in(client, answer)
+            client.lock.last_write = answer["write"] or client.lock.last_write
+            self._take_in(client, answer["news"])
 
         if changes:
             # Any connection may enqueue; only the consumer changes what is stored (S7.13).

@@ -48,8 +48,8 @@ MAX_WRITE_BYTES = 2**30 - 2**20
 class Write:
     """One list of changes on its way.
 
-    It first assumes what is usual: that a `Save` finds nothing and an `Update` finds a record. Only after a refusal
-    does it read what is stored.
+    It first assumes what is usual: that a `Save` finds nothing and an `Update` finds a record with its payload. Only
+    after a refusal does it read what is stored.
 
     Args:
         call: reaches the server.
@@ -60,7 +60,6 @@ class Write:
 
     Attributes:
         keys: those in use, as far as it knows.
-        fields: for each id of the last try, the column `fields` of its row; None for a deleted one.
     """
 
     def __init__(
@@ -73,7 +72,6 @@ class Write:
         equal_is_saved: bool = True,
     ) -> None:
         self.keys = keys
-        self.fields: dict[str, str | None] = {}
         self._call = call
         self._changes = changes
         self._equal_is_saved = equal_is_saved
@@ -87,7 +85,7 @@ class Write:
         self._unreadable: list[str] = []
 
     async def run(self, **more: Any) -> dict[str, Any]:
-        """Write, and with `wants_news` return the answer of the function `news`.
+        """Write, and return the answer of `write_changes`.
 
         Args:
             more: further parts of the type `changes`. Without `seen`, the consumer is told of the write.
@@ -141,18 +139,25 @@ class Write:
         if readable := set(ids).difference(self._unreadable):
             raise WriteConflictError(task_ids=readable)
 
+    def _keeps_payload(self, task: StoredTask) -> bool:
+        """Whether a change is an update that leaves the payload as it is; before a look that is assumed."""
+        if not self._has_looked:
+            return task.id in self._stored
+        stored = self._stored.get(task.id)
+        return stored is not None and stored.payload_text == task.payload_text
+
     async def _encode(self, final: Mapping[str, StoredTask | None], more: Mapping[str, Any]) -> list[str]:
         """Return the arguments of `write_changes`."""
         inserts: list[str] = []
         updates: list[str] = []
         all_edges = []
-        self.fields = dict.fromkeys(final)
         tasks = [task for task in final.values() if task is not None]
         for number, task in enumerate(tasks, 1):
             if edges := task_edges(task):
                 all_edges.append(edges)
             row = task_row(task, edges)
-            self.fields[task.id] = row["fields"]
+            if "payload_digest" in row and self._keeps_payload(task):
+                del row["payload"]
             (updates if task.id in self._stored else inserts).append(to_json(row))
             if number % ROWS_PER_TURN == 0:
                 await asyncio.sleep(0)

@@ -7,6 +7,7 @@ import threading
 import traceback
 from hashlib import sha256
 
+import attrs
 import pytest
 
 from contract_tests import make_task
@@ -15,7 +16,7 @@ from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _conn
 from tests.support import Work
 from tests.waiting import eventually
 
-RELEASED = {1: "1a4ab4b8a2caa28f"}
+RELEASED = {1: "33f662b18bb22eab"}
 
 
 async def refusal(storage):
@@ -268,6 +269,32 @@ async def test_a_write_beyond_the_limit_of_the_server_is_refused(program, monkey
         await queue.enqueue_all([Work()] * 100)
 
     assert len(await queue.enqueue_all([Work()] * 5)) == len(await queue.get_tasks()) == 5
+
+
+async def test_a_large_payload_is_sent_only_when_it_changes(open_postgres, monkeypatch):
+    tasks = [make_task(str(number), payload={"text": "x" * 6_000}) for number in range(3)]
+    monkeypatch.setattr(_writing, "MAX_WRITE_BYTES", 10_000)
+    async with open_postgres() as storage:
+        for task in tasks:
+            await storage.save(task)
+
+        for payload in tasks[0].payload, {"text": "y" * 6_000}, {}:
+            tasks = [attrs.evolve(task, attempts=task.attempts + 1) for task in tasks]
+            tasks[0] = attrs.evolve(tasks[0], payload=payload)
+            await storage.apply([Update(task) for task in tasks])
+            assert await storage.get_all() == tasks
+
+
+async def test_programs_go_on_after_a_restore(program, connect, postgres, schema):
+    queue = await program(lambda work, context: work.n)
+    await queue.start()
+    postgres.run("pg_dump", "--clean", f"--schema={schema}", "--file=dump.sql", postgres.dsn)
+    postgres.run("psql", "--set=ON_ERROR_STOP=1", "--single-transaction", "--file=dump.sql", postgres.dsn)
+
+    task_id = await PostgresEnqueuer(db := await connect(), queue).enqueue(Work(7))
+    await db.commit()
+
+    assert await queue.result(task_id, timeout=60) == 7
 
 
 async def test_compact_returns_the_space_of_deleted_tasks(program):

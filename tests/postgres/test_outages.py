@@ -127,8 +127,10 @@ async def test_a_write_that_arrives_late_changes_nothing(quick, relay, postgres,
     assert await storage.get("task") == make_task(priority=2)
 
 
-async def test_a_slow_statement_is_not_given_up(quick, program, postgres, schema):
-    queue = await program()
+async def test_a_slow_statement_is_not_given_up(quick, program, postgres, schema, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setenv("PGOPTIONS", "-c statement_timeout=1400")
+        queue = await program()
     postgres.execute(f"""
         CREATE FUNCTION {schema}.slow() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN PERFORM pg_sleep(1.5); RETURN new; END';
@@ -177,7 +179,7 @@ async def test_a_take_over_or_a_renewal_that_arrives_late_changes_nothing(open_p
         late = partial(other._opened.connection.query, "test", locker=1)
 
         assert await late(_consumer_lock._BEGIN_TENURE, tenure="earlier", holder="{}") == []
-        assert await late(_consumer_lock._GO_ON, tenure=tenure, renewals=1, witness="") == []
+        assert await late(_consumer_lock._GO_ON, tenure=tenure, renewals=1, last_write=0) == []
         assert await storage.changes_elsewhere() is None
 
 
@@ -231,6 +233,9 @@ async def test_after_a_failover_that_loses_writes_the_tasks_run_again(own_server
     own_server.start()
     held.go_on.set()
     await queue.result(task_id, timeout=60)
+    # The last write leaves nothing that the replica lacks.
+    await queue.result(later := await queue.enqueue(Work()), timeout=60)
+    await queue.delete(later)
 
     own_server.stop()
     shutil.rmtree(own_server.folder / "data")

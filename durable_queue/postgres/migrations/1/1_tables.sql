@@ -33,6 +33,8 @@ CREATE TYPE task_row AS (
     -- Whether the failure of one dependency may end it while others are active.
     may_be_blocked boolean,
     edges_digest text,
+    -- Of a large payload, so that an update need not send that again.
+    payload_digest text,
     -- Text, because jsonb would rewrite numbers.
     fields text,
     payload text,
@@ -139,6 +141,10 @@ CREATE TABLE consumer (
     id boolean PRIMARY KEY DEFAULT true, tenure text, locker integer, writer integer, renewals bigint, holder text
 );
 INSERT INTO consumer DEFAULT VALUES;
+
+-- The number of the consumer's last write, by which it can tell after a failover whether the server still has that.
+-- A new row each time: the versions of one row would pile up under a long snapshot, and each write would walk them.
+CREATE TABLE writes (number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY);
 
 -- A claim steps over dead index entries until a vacuum, which by default waits for a fifth of the table.
 ALTER TABLE tasks SET (

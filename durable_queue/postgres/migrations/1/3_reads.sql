@@ -9,16 +9,14 @@ END $$;
 
 -- `called_in` is the schema by which the caller has named this function.
 CREATE FUNCTION get_store(
-    called_in text DEFAULT NULL, OUT version integer, OUT identity text, OUT keys text, OUT max_sequence bigint
+    called_in text DEFAULT NULL, OUT version integer, OUT store_id text, OUT keys text, OUT max_sequence bigint
 ) LANGUAGE plpgsql AS $$
 BEGIN
     IF current_setting('search_path') <> quote_ident(called_in) || ', pg_temp' THEN
         RAISE 'the schema has been renamed' USING ERRCODE = 'DQ003';
     END IF;
     SELECT max(migration.version) INTO version FROM durable_queue_migrations AS migration;
-    -- With the number of a table, because a restored copy has the same id.
-    SELECT concat_ws(' ', 'postgres', id, 'store'::regclass::oid, current_database()), keys_in_use
-    INTO identity, keys FROM store;
+    SELECT id, keys_in_use INTO store_id, keys FROM store;
     IF current_setting('transaction_isolation') = 'serializable' THEN
         -- The read would make any two enqueues conflict. The time in microseconds grows too, and is larger.
         max_sequence := extract(epoch FROM clock_timestamp()) * 1e6;

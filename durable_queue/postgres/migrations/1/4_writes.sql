@@ -27,6 +27,7 @@ CREATE TYPE answer AS (id text, body text, is_answered boolean);
 -- Each part may be missing.
 CREATE TYPE changes AS (
     tenure text,
+    last_write bigint,
     lock_timeout text,
     -- An enqueuer does not: under SERIALIZABLE each read is one more way to conflict.
     wants_news boolean,
@@ -114,8 +115,7 @@ BEGIN
         type_key = excluded.type_key, group_key = excluded.group_key, active_key = excluded.active_key,
         ready_type = excluded.ready_type, lane_type = excluded.lane_type, lane = excluded.lane,
         written_by = excluded.written_by,
-        -- A large payload that stays is not written again.
-        payload = CASE WHEN old.payload = excluded.payload THEN old.payload ELSE excluded.payload END;
+        payload_digest = excluded.payload_digest, payload = coalesce(excluded.payload, old.payload);
 END $$;
 
 CREATE FUNCTION delete_tasks(keys text[]) RETURNS void LANGUAGE plpgsql AS $$
@@ -160,8 +160,8 @@ BEGIN
     );
 END $$;
 
--- Writes all the changes and returns `news`. Or it writes none, and returns {"conflicts": ids}: those that break a
--- precondition, or none if the caller is wrong about which ids are stored or which keys are in use.
+-- Writes all the changes and returns {"write": its number, "news": ...}. Or it writes none, and returns
+-- {"conflicts": ids}: those that break a precondition, or none if the caller is wrong about what is stored.
 -- A refusal is no error, which would abort the transaction of the application.
 CREATE FUNCTION write_changes(request json, inserts text, updates text) RETURNS json LANGUAGE plpgsql AS $$
 DECLARE
@@ -170,13 +170,14 @@ DECLARE
     conflicts text[];
     new_rows tasks[];
     changed_rows tasks[];
-    is_any_missing boolean;
+    is_outdated boolean;
     inserted text[];
     deleted text[];
     relinked text[];
     opened text[];
     closed text[];
     starting text[];
+    this_write bigint;
 BEGIN
     IF given.lock_timeout IS NOT NULL THEN
         PERFORM set_config('lock_timeout', given.lock_timeout, true);
@@ -196,16 +197,18 @@ BEGIN
 
     IF updates <> '' THEN
         changed_rows := read_rows(updates);
-        SELECT bool_or(old.key IS NULL),
+        SELECT bool_or(
+                old.key IS NULL OR new.payload IS NULL AND new.payload_digest IS DISTINCT FROM old.payload_digest
+            ),
             array_agg(old.key) FILTER (WHERE new.edges_digest IS DISTINCT FROM old.edges_digest),
             array_agg(old.key) FILTER (WHERE new.is_active AND NOT old.is_active),
             array_agg(old.key) FILTER (WHERE old.is_active AND NOT new.is_active),
             array_agg(new.active_key)
                 FILTER (WHERE new.status = 'running' AND old.status <> 'running' AND new.active_key IS NOT NULL)
-        INTO is_any_missing, relinked, opened, closed, starting
+        INTO is_outdated, relinked, opened, closed, starting
         FROM unnest(changed_rows) AS new
         LEFT JOIN LATERAL (SELECT * FROM tasks WHERE key = new.key OFFSET 0) AS old ON true;
-        IF is_any_missing THEN
+        IF is_outdated THEN
             RETURN '{"conflicts": []}';
         ELSIF starting IS NOT NULL THEN
             PERFORM lock_keys(starting);
@@ -255,9 +258,13 @@ BEGIN
         INSERT INTO arrivals (summary) VALUES (given.arrival);
         PERFORM pg_notify(channel_of('arrivals'), '');
     END IF;
-    -- Only if somebody waits, because the transactions that notify commit one at a time.
-    IF given.tenure IS NOT NULL AND NOT pg_try_advisory_xact_lock(lock_of('requests')) THEN
-        PERFORM pg_notify(channel_of('requests'), '');
+    IF given.tenure IS NOT NULL THEN
+        DELETE FROM writes WHERE number >= given.last_write;
+        INSERT INTO writes DEFAULT VALUES RETURNING number INTO this_write;
+        -- Only if somebody waits, because the transactions that notify commit one at a time.
+        IF NOT pg_try_advisory_xact_lock(lock_of('requests')) THEN
+            PERFORM pg_notify(channel_of('requests'), '');
+        END IF;
     END IF;
-    RETURN CASE WHEN given.wants_news THEN news(given.seen) ELSE '{}' END;
+    RETURN json_build_object('write', this_write, 'news', CASE WHEN given.wants_news THEN news(given.seen) END);
 END $$;
