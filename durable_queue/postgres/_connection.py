@@ -35,10 +35,12 @@ class Connection:
 
     Attributes:
         sessions: how many it has made.
+        on_connect: awaited on each new session before any operation; if it raises, the session is closed.
     """
 
     def __init__(self, address: Address, background: Callable[[], Background]) -> None:
         self.sessions = 0
+        self.on_connect: Callable[[], Awaitable[None]] | None = None
         self._address = address
         self._background = None if runs_psycopg(asyncio.get_running_loop()) else background()
         self._link: Link | None = None
@@ -90,15 +92,24 @@ class Connection:
             raise StorageClosedError(f"{self._address}: the storage is closed")
         try:
             if self._link is None or self._link.has_ended():
-                await self.disconnect()
-                self._link = await self._where_possible(Link.open(self._address))
-                self.sessions += 1
+                await self._connect()
             return await operation()
         except (psycopg.Error, UnicodeError) as error:
             if getattr(error, "sqlstate", None) == READ_ONLY:
                 # After a failover the same name leads to another server.
                 await self.disconnect()
             raise error_for(self._address, name, error)  # noqa: B904 - it has its cause
+
+    async def _connect(self) -> None:
+        await self.disconnect()
+        self._link = await self._where_possible(Link.open(self._address))
+        self.sessions += 1
+        try:
+            if self.on_connect is not None:
+                await self.on_connect()
+        except BaseException:
+            await self.disconnect()
+            raise
 
     def _where_possible(self, coroutine: Coroutine[Any, Any, _T]) -> Awaitable[_T]:
         return coroutine if self._background is None else self._background.run(coroutine)

@@ -86,6 +86,7 @@ class ConsumerLock:
         self._session = self._renewals = 0
         self._was_lost = self._is_acquiring = False
         self._deadline: asyncio.TimerHandle | None = None
+        connection.on_connect = self._go_on
 
     async def holder(self) -> Consumer | None:
         """Return who holds the lock, or None."""
@@ -174,6 +175,11 @@ class ConsumerLock:
             return await operation(None)
 
         return await self._connection.run(name, fenced)
+
+    async def _go_on(self) -> None:
+        # Before reads too: the queue asks whether the write that has failed is stored, and relies on the answer.
+        if self.tenure is not None:
+            await self._is_held(self.tenure, is_unlocked=False)
 
     async def _is_held(self, tenure: str, *, is_unlocked: bool) -> bool:
         """Restore what a lost session has taken away, unless another queue has had the lock since."""

@@ -139,13 +139,6 @@ class Write:
         if readable := set(ids).difference(self._unreadable):
             raise WriteConflictError(task_ids=readable)
 
-    def _keeps_payload(self, task: StoredTask) -> bool:
-        """Whether a change is an update that leaves the payload as it is; before a look that is assumed."""
-        if not self._has_looked:
-            return task.id in self._stored
-        stored = self._stored.get(task.id)
-        return stored is not None and stored.payload_text == task.payload_text
-
     async def _encode(self, final: Mapping[str, StoredTask | None], more: Mapping[str, Any]) -> list[str]:
         """Return the arguments of `write_changes`."""
         inserts: list[str] = []
@@ -156,7 +149,7 @@ class Write:
             if edges := task_edges(task):
                 all_edges.append(edges)
             row = task_row(task, edges)
-            if "payload_digest" in row and self._keeps_payload(task):
+            if "payload_digest" in row and task.id in self._stored and not self._has_looked:
                 del row["payload"]
             (updates if task.id in self._stored else inserts).append(to_json(row))
             if number % ROWS_PER_TURN == 0:

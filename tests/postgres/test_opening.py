@@ -278,7 +278,8 @@ async def test_a_large_payload_is_sent_only_when_it_changes(open_postgres, monke
         for task in tasks:
             await storage.save(task)
 
-        for payload in tasks[0].payload, {"text": "y" * 6_000}, {}:
+        for payload in {"text": "y" * 6_000}, {}, tasks[1].payload:
+            await storage.update(attrs.evolve(tasks[0], payload=payload))
             tasks = [attrs.evolve(task, attempts=task.attempts + 1) for task in tasks]
             tasks[0] = attrs.evolve(tasks[0], payload=payload)
             await storage.apply([Update(task) for task in tasks])

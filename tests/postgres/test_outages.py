@@ -278,3 +278,26 @@ async def test_a_forked_child_does_not_keep_the_lock_of_its_parent(program, post
         sessions = "SELECT FROM pg_stat_activity WHERE application_name = 'durable_queue'"
         await eventually(lambda: len(postgres.execute(sessions)) == 1)
         await queue.start()
+
+
+async def test_a_read_after_a_cut_waits_for_the_write_that_is_under_way(relay, postgres, schema, stack):
+    """S28.3, S10.3: the queue asks whether that was stored, and relies on the answer."""
+    storage = await stack.enter_async_context(
+        PostgresQueueStorage(postgres.dsn_of(port=relay.port), schema=schema)
+    )
+    await storage.save(make_task())
+    await storage.acquire_consumer()
+    postgres.execute(f"""
+        CREATE FUNCTION {schema}.slow() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep(1); RETURN new; END';
+        CREATE TRIGGER slow BEFORE UPDATE ON {schema}.tasks FOR EACH ROW EXECUTE FUNCTION {schema}.slow()
+    """)
+    write = asyncio.ensure_future(storage.update(make_task(priority=1)))
+    await eventually(
+        lambda: write.done() or postgres.execute("SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+    )
+
+    relay.cut()
+    await asyncio.gather(write, return_exceptions=True)
+
+    assert await storage.get("task") == make_task(priority=1)
