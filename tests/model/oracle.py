@@ -661,12 +661,16 @@ class Oracle:
             else:
                 self._fail(item, "TaskInterruptedError")
 
-    def rest(self, noticed: Collection[str] = ()) -> None:
+    def rest(self, noticed: Collection[str] = (), *, after_fault: bool = False) -> None:
         """Let everything happen that the clauses have happen now.
 
         Args:
             noticed: what a storage that is not prompt is known to have found expired.
+            after_fault: whether a write may have failed. Its claim is then repeated alone, so such a storage ends the
+                expired tasks before that one only at a later claim (S10.5).
         """
+        may_overlook = after_fault and not self._is_prompt
+        overlooked = {item.id for item in self._overdue() if may_overlook and item.id not in noticed}
         active = [item for item in self.items.values() if item.is_active]
         for task_id in self.running:
             if self.items[task_id].is_forced:
@@ -676,11 +680,11 @@ class Oracle:
                 [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
             )
             or self._judge(self.items)
-            or self._claim()
+            or self._claim(overlooked)
         ):
             pass
         if self._expire([item for item in self._overdue() if item.id in noticed]):
-            self.rest()
+            self.rest(after_fault=after_fault)
         if not self._is_prompt and any(item.id in noticed for item in active):
             # Such a storage finds expired tasks in an order of its own, so any of them may have come first.
             blocked = [
@@ -754,7 +758,7 @@ class Oracle:
             must_exist - self.items.keys()
         )
 
-    def _claim(self) -> bool:
+    def _claim(self, without: Collection[str]) -> bool:
         """S3.1, S3.2, S8.2: the best ready task starts, unless its time is over."""
         ready = [
             item
@@ -762,6 +766,7 @@ class Oracle:
             if item.status in ("pending", "retryScheduled")
             and (item.due is None or item.due <= self.now)
             and not item.held
+            and item.id not in without
             and self._is_within_limits(item.node)
         ]
         if not ready or self.is_paused or len(self.running) >= self._slots:

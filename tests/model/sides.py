@@ -152,7 +152,7 @@ class Side:
         self._capture = CAPTURED.copy if captures and is_complete else None
         self._retention = retention
         self._must_go: set[str] = set()
-        self._is_set_back = False
+        self._is_set_back = self._has_failed = False
         self._open_storage = open_storage
         self._ids: deque[str] = deque()
         self._at_work: dict[str, asyncio.Queue[Order]] = {}
@@ -423,8 +423,10 @@ class Side:
         self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
         expired = "TaskExpiredError"
         self.oracle.rest(
-            {task.id for task in self.records if _reason(task) == expired and task.status.is_terminal}
+            {task.id for task in self.records if _reason(task) == expired and task.status.is_terminal},
+            after_fault=self._has_failed,
         )
+        self._has_failed = False
         self._check_retention()
         # A key brings the id of a deleted task back.
         for task_id in self.references.keys() - self.oracle.items.keys():
@@ -527,7 +529,7 @@ class Side:
             ]
             times = fault.times if len(set(limited)) == len(limited) else min(fault.times, 2)
             self.storage.fail(WRITES, times=times, after_commit=fault.after_commit)
-            self._is_orderly = times < 3
+            self._is_orderly, self._has_failed = times < 3, True
 
 
 def agree(found: object, expected: object, path: str = "") -> None:
