@@ -232,9 +232,10 @@ async def test_a_close_leaves_no_session_and_no_thread(open_postgres, postgres):
     await eventually(lambda: set(threading.enumerate()) <= set(threads))
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
-async def test_a_storage_that_is_dropped_loses_its_lock(open_postgres):
+async def test_a_storage_that_is_dropped_loses_its_lock(open_postgres, stack):
     dropped = await open_postgres().__aenter__()
+    # Or psycopg would warn of it in a later test.
+    stack.push_async_callback(dropped._opened.connection.close)
     await dropped.acquire_consumer()
     async with open_postgres() as other:
         with pytest.raises(QueueInUseError, match="standby=True"):

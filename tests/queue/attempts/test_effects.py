@@ -1,16 +1,14 @@
 """Effects that are marked as done: whatever becomes of the attempt, nothing does them again (S17)."""
 
 import asyncio
-import sqlite3
-from contextlib import closing, contextmanager
 from datetime import timedelta
 
 import pytest
 
-from durable_queue import EffectDoneError, FakeQueueClock, MemoryQueueStorage, QueueStorageFailure, TaskStatus
-from durable_queue.testing import MemoryEffects, crash
-from durable_queue_sqlite import SqliteEffects
+from durable_queue import EffectDoneError, FakeQueueClock, QueueStorageFailure, TaskStatus
+from durable_queue.testing import crash
 from tests.queue.common import NOW, SECOND, atomic_only, outcome, started, submit, tries
+from tests.queue.effects import effects_of
 from tests.queue.handlers import Handler, fail, succeed
 from tests.support import Other, Work
 from tests.waiting import eventually
@@ -18,16 +16,6 @@ from tests.waiting import eventually
 TWICE = tries(2)
 
 pytestmark = atomic_only  # an adapter of thirteen methods has no markers
-
-
-@contextmanager
-def effects_of(storage, clock):
-    """Give the markers of a storage, in a transaction where it has them."""
-    if isinstance(storage, MemoryQueueStorage):
-        yield MemoryEffects(storage, clock=clock)
-    else:
-        with closing(sqlite3.connect(storage.path)) as database, database:
-            yield SqliteEffects(database, clock=clock)
 
 
 def purge(storage, clock):
