@@ -10,6 +10,7 @@ class TestPostgresQueueStorage(QueueStorageContract):
     durable = True
     answers_expiry = True
     claims_whole_store = True
+    walk_examples = 8  # each step makes a hundred queries
 
     @pytest.fixture
     def open_storage(self, open_postgres):

@@ -16,7 +16,7 @@ from durable_queue import (
     TaskStateError,
 )
 from durable_queue.testing import MemoryEffects, crash
-from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer
+from durable_queue_sqlite import SqliteEnqueuer
 from tests.queue.common import (
     HOUR,
     SECOND,
@@ -30,6 +30,7 @@ from tests.queue.common import (
     submit,
     tries,
 )
+from tests.queue.effects import effects_of
 from tests.queue.handlers import Threaded, fail, succeed
 from tests.support import Work
 
@@ -231,10 +232,8 @@ async def test_an_effect_inside_a_step_marks_the_step(queue, storage, then):
     calls = []
 
     def mark(context):
-        if not hasattr(storage, "path"):
-            return MemoryEffects(storage).done(context, "marked")
-        with closing(sqlite3.connect(storage.path)) as database, database:
-            return SqliteEffects(database).done(context, "marked")
+        with effects_of(storage) as effects:
+            return effects.done(context, "marked")
 
     def book(context):
         calls.append(mark(context))
