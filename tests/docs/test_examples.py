@@ -63,8 +63,8 @@ def run_page(tmp_path, monkeypatch, request):
         monkeypatch.chdir(tmp_path)
         if "DATABASE_URL" in program(page):
             postgres = request.getfixturevalue("postgres")
-            postgres.execute("CREATE DATABASE shop")
-            monkeypatch.setenv("DATABASE_URL", postgres.dsn_of(database="shop"))
+            postgres.execute("CREATE DATABASE documentation")
+            monkeypatch.setenv("DATABASE_URL", postgres.dsn_of(database="documentation"))
         # Never the passwords of whoever runs the tests.
         monkeypatch.setattr("keyring.core._keyring_backend", keyring_in_memory())
         # Classes find their module here when their annotations are resolved.

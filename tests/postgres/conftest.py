@@ -47,6 +47,16 @@ def connect(postgres, schema, stack):
 
 
 @pytest.fixture
+def sessions(postgres):
+    """A function that counts the sessions which storages have opened in this test."""
+    [(began,)] = postgres.execute("SELECT extract(epoch FROM now())")
+    query = """
+        SELECT FROM pg_stat_activity WHERE application_name = 'durable_queue' AND extract(epoch FROM backend_start) > %s
+    """
+    return lambda: len(postgres.execute(query, [began]))
+
+
+@pytest.fixture
 def relay(postgres):
     """Ask for it before `program`, so that it outlives the storages."""
     with Relay(postgres.port) as relay:

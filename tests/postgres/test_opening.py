@@ -218,7 +218,7 @@ async def test_a_renamed_schema_does_not_write_to_its_successor(open_postgres, p
             assert (len(await renamed.get_all()), await successor.get_all()) == (2, [])
 
 
-async def test_a_close_leaves_no_session_and_no_thread(open_postgres, postgres):
+async def test_a_close_leaves_no_session_and_no_thread(open_postgres, sessions):
     threads = threading.enumerate()
     async with open_postgres() as storage:
         await storage.acquire_consumer()
@@ -226,9 +226,9 @@ async def test_a_close_leaves_no_session_and_no_thread(open_postgres, postgres):
         woken = threading.Event()
         with storage.consumer_mailbox.watch(woken.set):
             await eventually(woken.is_set)
+        assert sessions() == 4
 
-    sessions = "SELECT FROM pg_stat_activity WHERE application_name = 'durable_queue'"
-    await eventually(lambda: postgres.execute(sessions), lambda rows: not rows)
+    await eventually(lambda: sessions() == 0)
     await eventually(lambda: set(threading.enumerate()) <= set(threads))
 
 

@@ -269,14 +269,13 @@ asyncio.run(main())
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
-async def test_a_forked_child_does_not_keep_the_lock_of_its_parent(program, postgres, schema):
+async def test_a_forked_child_does_not_keep_the_lock_of_its_parent(program, postgres, schema, sessions):
     queue, pipes = await program(), {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-Wignore", "-c", FORKS, postgres.dsn, schema], **pipes) as parent:  # noqa: ASYNC220
         assert b"forked" in parent.stdout.readline()
         assert parent.wait() == 0
 
-        sessions = "SELECT FROM pg_stat_activity WHERE application_name = 'durable_queue'"
-        await eventually(lambda: len(postgres.execute(sessions)) == 1)
+        await eventually(lambda: sessions() == 1)
         await queue.start()
 
 
