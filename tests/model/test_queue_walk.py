@@ -24,7 +24,7 @@ def test_trees_live_as_the_clauses_say():
 
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
-    monkeypatch.setattr(Oracle, "rest", lambda self, noticed: 1 / 0)
+    monkeypatch.setattr(Oracle, "rest", lambda self, noticed, after_fault: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         go(walks=1, steps=1)
     assert capsys.readouterr().out.count("This walk went wrong:\nstate.open(") == 1
