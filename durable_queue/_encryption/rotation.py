@@ -22,6 +22,9 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 BATCH, PAGE = 250, 25
 
+BATCH_BYTES = 128 * 2**20
+"""A batch ends after so much payload and result: a storage may limit the size of a write."""
+
 
 class Rotation:
     """One batch of a rotation.
@@ -120,12 +123,14 @@ class Rotation:
 async def _next_tasks(storage: QueueStorage, after: StoredTask | None) -> list[StoredTask]:
     """Return a batch in order, of all statuses: between two batches a task may change its status, but not its place."""
     tasks: list[StoredTask] = []
+    size = 0
     # Short pages, because what is left of them is read again for the next batch.
     read = partial(storage.get_by_status, limit=PAGE)
     pages = {status: deque(page) for status in TaskStatus if (page := await read(status, after=after))}
-    while pages and len(tasks) < BATCH:
+    while pages and len(tasks) < BATCH and size < BATCH_BYTES:
         status = min(pages, key=lambda one: order_key(pages[one][0]))
         tasks.append(task := pages[status].popleft())
+        size += len(task.payload_text) + len(task.result_text or "")
         if not pages[status]:
             pages[status].extend(await read(status, after=task))
         if not pages[status]:

@@ -15,6 +15,9 @@ from durable_queue.storage import Rewrite, StoredMarker, StoredStep
 
 BATCH: Final = 250
 
+BATCH_BYTES = 16 * 2**20
+"""A batch ends after so much text. It is written as one `jsonb`, which holds 256 MiB."""
+
 
 class _Walk(NamedTuple):
     """A table, its column with the text, its other columns, and what makes an item of these."""
@@ -54,8 +57,13 @@ async def rewrite_results(
     place, number = map(int, (after or "0 0").split())
     table, text, others, item = _WALKS[place]
     rows = await connection.fetch(
-        f"SELECT number, {text}, {others} FROM {table} WHERE number > %(number)s AND {text} IS NOT NULL "
-        f"ORDER BY number LIMIT {BATCH:d}",
+        f"""
+        SELECT number, {text}, {others} FROM (
+            SELECT *, sum(octet_length({text})) OVER (ORDER BY number) - octet_length({text}) AS before
+            FROM {table} WHERE number > %(number)s AND {text} IS NOT NULL ORDER BY number LIMIT {BATCH:d}
+        ) AS next
+        WHERE before < {BATCH_BYTES:d} ORDER BY number
+        """,
         {"number": number},
     )
     if texts := {row[0]: new for row in rows if (new := rewrite(item(*row[1:]))) != row[1]}:
@@ -64,6 +72,6 @@ async def rewrite_results(
             "WHERE number = ANY (%(numbers)s::bigint[]) AND (SELECT fence(%(tenure)s))",
             {"texts": to_json(texts), "numbers": list(texts), "tenure": tenure},
         )
-    if len(rows) == BATCH:
+    if rows:
         return f"{place} {rows[-1][0]}"
     return f"{place + 1} 0" if place + 1 < len(_WALKS) else None

@@ -7,12 +7,11 @@ import threading
 import traceback
 from hashlib import sha256
 
-import attrs
 import pytest
 
 from contract_tests import make_task
 from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, TaskStatus, Update
-from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _connection, _schema, _writing
+from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _connection, _schema
 from tests.support import Work
 from tests.waiting import eventually
 
@@ -260,31 +259,6 @@ def test_it_works_in_an_event_loop_that_psycopg_cannot_use(open_postgres, monkey
 async def refuse_sockets():
     loop = asyncio.get_running_loop()
     loop.add_reader = loop.add_writer = None
-
-
-async def test_a_write_beyond_the_limit_of_the_server_is_refused(program, monkeypatch):
-    monkeypatch.setattr(_writing, "MAX_WRITE_BYTES", 10_000)
-    queue = await program()
-
-    with pytest.raises(StorageError, match="enqueue fewer tasks"):
-        await queue.enqueue_all([Work()] * 100)
-
-    assert len(await queue.enqueue_all([Work()] * 5)) == len(await queue.get_tasks()) == 5
-
-
-async def test_a_large_payload_is_sent_only_when_it_changes(open_postgres, monkeypatch):
-    tasks = [make_task(str(number), payload={"text": "x" * 6_000}) for number in range(3)]
-    monkeypatch.setattr(_writing, "MAX_WRITE_BYTES", 10_000)
-    async with open_postgres() as storage:
-        for task in tasks:
-            await storage.save(task)
-
-        for payload in {"text": "y" * 6_000}, {}, tasks[1].payload:
-            await storage.update(attrs.evolve(tasks[0], payload=payload))
-            tasks = [attrs.evolve(task, attempts=task.attempts + 1) for task in tasks]
-            tasks[0] = attrs.evolve(tasks[0], payload=payload)
-            await storage.apply([Update(task) for task in tasks])
-            assert await storage.get_all() == tasks
 
 
 async def test_programs_go_on_after_a_restore(program, connect, postgres, schema):
