@@ -19,10 +19,18 @@ class FileTransport(Transport):
         self.folder = Path(folder)
 
     def capture_envelope(self, envelope):
-        (self.folder / f"{envelope.headers['event_id']}.envelope").write_bytes(envelope.serialize())
+        if event := envelope.get_event():
+            (self.folder / f"{event['event_id']}.envelope").write_bytes(envelope.serialize())
+
+
+def stop_sentry():
+    # A client that is only replaced keeps a thread that draws from `random`, and Hypothesis blames a later test.
+    sentry_sdk.get_client().close()
+    sentry_sdk.get_global_scope().set_client(None)
 
 
 def start_sentry(folder):
+    stop_sentry()
     # The other integrations would patch threads and web frameworks for all later tests.
     sentry_sdk.init(
         transport=FileTransport(folder),

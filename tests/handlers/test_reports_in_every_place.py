@@ -49,7 +49,7 @@ def events(tmp_path):
     yield lambda: [
         Envelope.deserialize(file.read_bytes()).get_event() for file in tmp_path.glob("*.envelope")
     ]
-    sentry_sdk.get_global_scope().set_client(None)
+    reporting.stop_sentry()
 
 
 def test_sentry_gets_one_event_for_a_failed_attempt(place, events, tmp_path):
