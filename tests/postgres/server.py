@@ -55,11 +55,13 @@ class Server:
     Args:
         settings: those of postgresql.conf.
         folder: where its files go; the folder for temporary files by default.
+        primary: a server that it follows as a replica, until it is promoted.
     """
 
-    def __init__(self, settings=WITHOUT_SYNC, folder=None):
+    def __init__(self, settings=WITHOUT_SYNC, folder=None, primary=None):
         self.programs = find_programs()
-        self.password = secrets.token_hex(8)
+        self.primary = primary
+        self.password = primary.password if primary else secrets.token_hex(8)
         self.folder = Path(tempfile.mkdtemp(prefix="durable-queue-postgres-", dir=folder))
         with socket.create_server(("127.0.0.1", 0)) as free:
             self.port = free.getsockname()[1]
@@ -103,6 +105,10 @@ class Server:
 
     def create(self):
         """Make the files."""
+        if self.primary:
+            options = ["--write-recovery-conf", "--checkpoint=fast", "--no-sync"]
+            self.run("pg_basebackup", *options, f"--dbname={self.primary.dsn}", "--pgdata=data")
+            return
         (self.folder / "password").write_text(_quick_verifier(self.password))
         (self.folder / "password").chmod(0o644)
         options = [

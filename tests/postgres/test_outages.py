@@ -1,8 +1,7 @@
-"""Connections that are cut or fall silent, and servers that restart or forget (S28.3, S28.4)."""
+"""Connections that are cut or fall silent, and servers that restart (S28.3, S28.4)."""
 
 import asyncio
 import os
-import shutil
 import subprocess
 import sys
 import threading
@@ -11,39 +10,17 @@ from functools import partial
 import pytest
 
 from contract_tests import make_task
-from durable_queue import DurableQueue, FakeQueueClock, QueueInUseError, RunState, StorageError, TaskStatus
+from durable_queue import DurableQueue, FakeQueueClock, QueueInUseError, RunState, StorageError
 from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _link, _listener
+from tests.postgres.held import Held, running
 from tests.postgres.server import Server
 from tests.queue.common import assert_task
 from tests.support import Work
 from tests.waiting import eventually
 
 
-class Held:
-    """A handler that runs until it is let go."""
-
-    def __init__(self):
-        self.began, self.go_on, self.cancelled = asyncio.Event(), asyncio.Event(), asyncio.Event()
-
-    async def __call__(self, work, context):
-        self.began.set()
-        try:
-            await self.go_on.wait()
-        except asyncio.CancelledError:
-            self.cancelled.set()
-            raise
-        return "held"
-
-
 async def succeed(work, context):
     return "quick"
-
-
-async def running(queue, handler):
-    await queue.start()
-    task_id = await queue.enqueue(Work())
-    await handler.began.wait()
-    return task_id
 
 
 @pytest.fixture
@@ -220,30 +197,6 @@ async def test_a_restart_of_the_server_disturbs_nobody(own_server, stack, end, c
 
     assert await producer.result(await producer.enqueue(Work()), timeout=60) == "held"
     assert_task(await producer.get_task(task_id), "completed", interruptions=0)
-
-
-async def test_after_a_failover_that_loses_writes_the_tasks_run_again(own_server, stack):
-    storage = await stack.enter_async_context(PostgresQueueStorage(own_server.dsn, schema="failover"))
-    queue = DurableQueue(storage, storage_retry_delay=0.02, rerun_interrupted=True)
-    stack.push_async_callback(queue.close, grace=0)
-    queue.register(Work, held := Held())
-    task_id = await running(queue, held)
-    own_server.stop()
-    own_server.run(shutil.which("cp"), "-a", "data", "replica")
-    own_server.start()
-    held.go_on.set()
-    await queue.result(task_id, timeout=60)
-    # The last write leaves nothing that the replica lacks.
-    await queue.result(later := await queue.enqueue(Work()), timeout=60)
-    await queue.delete(later)
-
-    own_server.stop()
-    shutil.rmtree(own_server.folder / "data")
-    (own_server.folder / "replica").rename(own_server.folder / "data")
-    own_server.start()
-
-    task = await eventually(lambda: queue.get_task(task_id), lambda task: task.status is TaskStatus.COMPLETED)
-    assert task.interruptions == 1
 
 
 FORKS = """
