@@ -89,4 +89,9 @@ def _parse(dsn: str) -> dict[str, Any]:
 def _is_misread(options: dict[str, Any]) -> bool:
     """Whether a password may have landed in a part that errors name."""
     user, host, port, database = (str(options.get(name, "")) for name in ("user", "host", "port", "dbname"))
-    return ":" in user or "password=" in (user + host + database).lower() or not re.fullmatch(r"[\d,]*", port)
+    return (
+        ":" in user
+        or "password=" in (user + host + database).lower()
+        or any(re.search(r":.*@", part) for part in (host, database))
+        or not re.fullmatch(r"[\d,]*", port)
+    )

@@ -128,6 +128,8 @@ async def test_a_wrong_address_is_named_without_its_password(postgres, wrong, sa
         "postgresql://ann%3Ahunter2@127.0.0.1",
         "postgre://ann:hunter2@127.0.0.1/shop",
         "host=127.0.0.1 password=x hunter2",
+        "host=ann:hunter2@127.0.0.1",
+        "dbname=postgresql://ann:hunter2@127.0.0.1/shop",
         "queue.db",
     ],
 )
