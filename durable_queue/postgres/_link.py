@@ -38,7 +38,9 @@ WHERE current_setting(name, true) IS NOT NULL
 """A large cascade is one statement, which a timeout of the role would refuse for ever. And each query is written for
 one index; by the statistics of an idle queue, the planner would scan and sort instead."""
 
-_IS_WORKING: Final = "SELECT FROM pg_stat_activity WHERE pid = %(backend)s AND state = 'active'"
+_MAY_BE_WORKING: Final = """
+SELECT FROM pg_stat_activity WHERE pid = %(backend)s AND state IN ('active', 'disabled')
+"""
 
 _open: WeakSet[Link] = WeakSet()
 
@@ -80,8 +82,9 @@ class Link:
         Args:
             statement: with ``%(name)s`` for its parameters.
             parameters: their values.
-            seconds: after which the connection is given up. By default that happens once the server does not say that
-                it works on the statement: a proxy keeps a dead connection open, and answers its keepalives.
+            seconds: after which the connection is given up. By default that happens once the server is silent to a new
+                one too, or says that it does not work on the statement: a proxy keeps a dead connection open, and
+                answers its keepalives.
         """
         loop = asyncio.get_running_loop()
         if seconds is None:
@@ -124,16 +127,22 @@ class Link:
         self._inquiry = asyncio.ensure_future(self._abort_unless_working())
 
     async def _abort_unless_working(self) -> None:
-        with suppress(StorageError, psycopg.Error):
-            while True:
-                other = Link(self._address, await _connect(self._address))
-                try:
-                    if not await other.fetch(_IS_WORKING, {"backend": self.backend}, seconds=PATIENCE):
-                        break
-                finally:
-                    await other.close()
+        with suppress(psycopg.Error):
+            while await self._may_be_working():  # noqa: ASYNC110 - there is no event
                 await asyncio.sleep(PATIENCE)
         self.abort()
+
+    async def _may_be_working(self) -> bool:
+        try:
+            connection = await psycopg.AsyncConnection.connect(autocommit=True, **self._address.options)
+        except psycopg.Error as error:
+            # A refusal says nothing about this session: a busy server has no connection to spare.
+            return not isinstance(error, psycopg.errors.ConnectionTimeout)
+        other = Link(self._address, connection)
+        try:
+            return bool(await other.fetch(_MAY_BE_WORKING, {"backend": self.backend}, seconds=PATIENCE))
+        finally:
+            await other.close()
 
     async def _refuse_transaction_pooler(self) -> None:
         """Raise StorageError if this session is shared, before anything is set that would stay on it."""

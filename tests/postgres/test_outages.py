@@ -104,19 +104,26 @@ async def test_a_write_that_arrives_late_changes_nothing(quick, relay, postgres,
     assert await storage.get("task") == make_task(priority=2)
 
 
-async def test_a_slow_statement_is_not_given_up(quick, program, postgres, schema, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setenv("PGOPTIONS", "-c statement_timeout=1400")
-        queue = await program()
+@pytest.mark.parametrize(
+    "limit", ["SET statement_timeout = 1400", "CONNECTION LIMIT 1", "SET track_activities = off"]
+)
+async def test_a_slow_statement_is_not_given_up(quick, postgres, schema, stack, limit):
+    postgres.execute(f"""
+        CREATE ROLE {schema} LOGIN PASSWORD '{postgres.password}';
+        ALTER ROLE {schema} {limit};
+        CREATE SCHEMA AUTHORIZATION {schema}
+    """)
+    stack.callback(postgres.execute, f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
+    storage = await stack.enter_async_context(PostgresQueueStorage(postgres.dsn_of(schema), schema=schema))
     postgres.execute(f"""
         CREATE FUNCTION {schema}.slow() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN PERFORM pg_sleep(1.5); RETURN new; END';
         CREATE TRIGGER slow BEFORE INSERT ON {schema}.tasks FOR EACH ROW EXECUTE FUNCTION {schema}.slow()
     """)
 
-    await queue.enqueue(Work())
+    await storage.save(task := make_task())
 
-    assert queue._storage._opened.connection.sessions == 1
+    assert await storage.get(task.id) == task
 
 
 async def test_a_consumer_that_is_cut_off_stops_and_another_takes_over(quick, relay, program):
