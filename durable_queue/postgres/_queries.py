@@ -265,10 +265,3 @@ FORGET_ARRIVALS: Final = "DELETE FROM arrivals WHERE (SELECT fence(%(tenure)s))"
 
 WHICH_COPY: Final = "SELECT concat_ws(' ', current_database(), 'store'::regclass::oid)"
 """A restored copy has the id of its original."""
-
-SIZE: Final = """
-SELECT sum(pg_total_relation_size(name))::bigint
-FROM unnest('{tasks,edges,key_locks,steps,markers,requests}'::regclass[]) AS name
-"""
-COMPACT: Final = "VACUUM (FULL, ANALYZE) tasks, edges, key_locks, steps, markers, requests"
-OWNS_TABLES: Final = "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = 'tasks'::regclass"

@@ -12,9 +12,9 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from durable_queue.clock import check_instant
-from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
+from durable_queue.errors import CorruptRecordError, StorageClosedError
+from durable_queue.postgres import _compacting, _rewriting, _schema
 from durable_queue.postgres import _queries as queries
-from durable_queue.postgres import _rewriting, _schema
 from durable_queue.postgres._address import DEFAULT_SCHEMA, Address
 from durable_queue.postgres._calls import call_of
 from durable_queue.postgres._client import Client
@@ -157,16 +157,10 @@ class PostgresQueueStorage(QueueStorage):
         free space anyway, so call this only after a large purge, or after `reencrypt` to remove the earlier texts.
 
         Raises:
-            StorageError: the role does not own the tables, or a transaction that uses them stays open.
+            StorageError: the role does not own the tables, or a transaction stays open that may still read the
+                earlier rows.
         """
-        query = partial(self._client().reports.query, "compact")
-        # VACUUM would only warn.
-        if await query(queries.OWNS_TABLES) != [(True,)]:
-            raise StorageError(f"{self._address}: compact needs the role that owns the tables", kind="denied")
-        [(before,)] = await query(queries.SIZE)
-        await query(queries.COMPACT)
-        [(after,)] = await query(queries.SIZE)
-        return max(0, int(before - after))
+        return await _compacting.compact(self._address, self._client().reports)
 
     # Writing
 

@@ -10,7 +10,7 @@ from hashlib import sha256
 import pytest
 
 from contract_tests import make_task
-from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, TaskStatus, Update
+from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, Update
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _connection, _schema
 from tests.support import Work
 from tests.waiting import eventually
@@ -273,14 +273,3 @@ async def test_programs_go_on_after_a_restore(program, connect, postgres, schema
     await db.commit()
 
     assert await queue.result(task_id, timeout=60) == 7
-
-
-async def test_compact_returns_the_space_of_deleted_tasks(program):
-    queue = await program(lambda work, context: None)
-    await queue.enqueue_all([Work()] * 500, group="old")
-    await queue.cancel_group("old")
-    await queue.purge(statuses=[TaskStatus.CANCELLED], older_than=0)
-    await queue.start()
-
-    assert await queue._storage.compact() > 100_000
-    await queue.result(await queue.enqueue(Work()))
