@@ -116,7 +116,8 @@ class Write:
     async def _send(self, *texts: str) -> Any:
         if (size := sum(map(len, texts))) > MAX_WRITE_BYTES:
             raise StorageError(
-                f"a write of {size >> 20} MiB is more than PostgreSQL takes at once; enqueue fewer tasks in a call"
+                f"a write of {size >> 20} MiB is more than PostgreSQL takes at once; "
+                "enqueue, cancel or retry fewer tasks in a call"
             )
         return (await self._call("write_changes", *texts))[0][0]
 

@@ -17,7 +17,7 @@ async def test_a_write_beyond_the_limit_of_the_server_is_refused(program, monkey
     monkeypatch.setattr(_writing, "MAX_WRITE_BYTES", 10_000)
     queue = await program()
 
-    with pytest.raises(StorageError, match="enqueue fewer tasks"):
+    with pytest.raises(StorageError, match="fewer tasks in a call"):
         await queue.enqueue_all([Work()] * 100)
 
     assert len(await queue.enqueue_all([Work()] * 5)) == len(await queue.get_tasks()) == 5
