@@ -14,13 +14,13 @@ class News:
     """Follows the answers of the function `news`.
 
     Attributes:
-        seen: the numbers of the arrivals in the last answer; None until the first poll under a lock.
+        seen: the ids of the arrivals in the last answer; None until the first poll under a lock.
         has_markers: whether any marker was stored then.
         has_steps: whether any step was.
     """
 
     def __init__(self) -> None:
-        self.seen: list[int] | None = None
+        self.seen: list[str] | None = None
         self.has_markers = self.has_steps = False
         self._waiting: list[str] | None = None
 
@@ -33,11 +33,11 @@ class News:
         self.has_markers, self.has_steps = answer["hasMarkers"], answer["hasSteps"]
         if self.seen is None:
             return None
-        arrivals = {int(number): summary for number, summary in (answer["arrivals"] or {}).items()}
-        self.seen = sorted(arrivals)
+        arrivals = answer["arrivals"] or {}
+        self.seen = list(arrivals)
         first: list[tuple[str, str]] = []
         count = 0
-        for summary in (json.loads(arrivals[number]) for number in self.seen):
+        for summary in map(json.loads, arrivals.values()):
             first += map(tuple, summary["first"][: MAX_ARRIVALS - len(first)])
             count += summary["count"]
             self._waiting = self._waiting or []

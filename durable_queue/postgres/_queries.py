@@ -260,7 +260,7 @@ FROM json_array_elements(%(steps)s) AS step
 WHERE (SELECT fence(%(tenure)s) FROM set_config('lock_timeout', %(lock_timeout)s, true))
 """
 
-POLL: Final = "SELECT news(%(seen)s::bigint[]) WHERE fence(%(tenure)s, holds => false)"
+POLL: Final = "SELECT news(%(seen)s::uuid[]) WHERE fence(%(tenure)s, holds => false)"
 FORGET_ARRIVALS: Final = "DELETE FROM arrivals WHERE (SELECT fence(%(tenure)s))"
 
 WHICH_COPY: Final = "SELECT concat_ws(' ', current_database(), 'store'::regclass::oid)"

@@ -56,6 +56,8 @@ PROMOTE_EVERY: Final = 0.1
 PROMOTE_BATCH: Final = 1000
 """How many seconds apart the consumer moves due tasks into the indexes of ready ones, and how many at once."""
 
+_TRANSACTION_IDS: Final = 2**64
+
 
 class PostgresQueueStorage(QueueStorage):
     """Keeps tasks in PostgreSQL 15 or newer, where programs on any machine can enqueue, steer and stand by.
@@ -389,15 +391,22 @@ class PostgresQueueStorage(QueueStorage):
     ) -> KeyHeads:
         """Return where the eligible records of each `limit_key` of a type begin."""
         parameters = {"now": await self._promote(now), "type": searchable(task_type)}
-        if since is not None:
-            parameters |= {"mark": str(since[0]), "since": since[1]}
-        statement = queries.KEY_HEADS if since is None else queries.KEY_HEADS_SINCE
-        rows = await self._client().connection.query("get_key_heads", statement, **parameters)
-        *_, mark, until = rows[0]
-        heads = [
-            (key, (-priority, at, sequence, id_)) for key, priority, at, sequence, id_, *_ in rows if id_
-        ]
-        return KeyHeads(heads=heads, until=until, mark=int(mark))
+        connection = self._client().connection
+
+        async def read() -> KeyHeads:
+            mark, instant = since or (0, now)
+            # A mark holds for one session: a promoted replica gives out the numbers of lost transactions again.
+            session, oldest = divmod(mark, _TRANSACTION_IDS)
+            statement = queries.KEY_HEADS_SINCE if session == connection.sessions else queries.KEY_HEADS
+            rows = await connection.fetch(statement, parameters | {"mark": str(oldest), "since": instant})
+            *_, oldest, until = rows[0]
+            heads = [
+                (key, (-priority, at, sequence, id_)) for key, priority, at, sequence, id_, *_ in rows if id_
+            ]
+            mark = connection.sessions * _TRANSACTION_IDS + int(oldest)
+            return KeyHeads(heads=heads, until=until, mark=mark)
+
+        return await connection.run("get_key_heads", read)
 
     async def get_ready_of_keys(
         self, now: datetime, limit: int, task_type: str, keys: Collection[str]

@@ -1,9 +1,14 @@
 """A streaming replica is promoted, and the address lists both servers (S28.3)."""
 
+from contextlib import asynccontextmanager
+from functools import partial
+
 import pytest
 
-from durable_queue import DurableQueue, TaskStatus
+from contract_tests import make_task
+from durable_queue import DurableQueue, QueueStorageFailure, StorageError, TaskStatus
 from durable_queue.postgres import PostgresQueueStorage
+from durable_queue.testing import collect_events
 from tests.postgres.held import Held, running
 from tests.postgres.server import Server
 from tests.queue.common import assert_task
@@ -24,12 +29,20 @@ def replica(primary):
 
 
 @pytest.fixture
-def program(primary, replica, stack):
-    async def make(work=None):
+def connect(primary, replica, stack):
+    """A function that returns an open storage, by default for whichever server takes writes."""
+
+    def make(target="read-write"):
         dsn = primary.dsn_of(port=f"{primary.port},127.0.0.1:{replica.port}")
-        storage = PostgresQueueStorage(f"{dsn}?target_session_attrs=read-write")
-        await stack.enter_async_context(storage)
-        queue = DurableQueue(storage, storage_retry_delay=0.02, rerun_interrupted=True)
+        return stack.enter_async_context(PostgresQueueStorage(f"{dsn}?target_session_attrs={target}"))
+
+    return make
+
+
+@pytest.fixture
+def program(connect, stack):
+    async def make(work=None, **options):
+        queue = DurableQueue(await connect(**options), storage_retry_delay=0.02, rerun_interrupted=True)
         stack.push_async_callback(queue.close, grace=0)
         queue.register(Work, work)
         return queue
@@ -42,33 +55,74 @@ async def catch_up(replica):
     await eventually(lambda: replica.execute("SELECT WHERE pg_last_wal_replay_lsn() >= %s", [written]))
 
 
-async def test_a_handler_goes_on_if_the_replica_has_every_write(primary, replica, program):
-    consumer, producer = await program(held := Held()), await program()
+@asynccontextmanager
+async def lost_in_failover(replica):
+    """What is written in this block never reaches the replica, which then takes over."""
+    await catch_up(replica)
+    replica.stop()
+    yield
+    replica.primary.kill()
+    replica.start()
+    replica.execute("SELECT pg_promote()")
+
+
+@pytest.mark.parametrize("target", ["read-write", "any"])
+async def test_a_handler_goes_on_if_the_replica_has_every_write(primary, replica, program, target):
+    consumer, producer = await program(held := Held(), target=target), await program(target=target)
     task_id = await running(consumer, held)
     await catch_up(replica)
 
-    primary.kill()
+    with collect_events(consumer) as events:
+        primary.kill()
+        held.go_on.set()
+        await eventually(lambda: any(isinstance(event, QueueStorageFailure) for event in events))
+    with pytest.raises(StorageError, match=r"read-only|connect to the primary"):
+        await producer.enqueue(Work())
     replica.execute("SELECT pg_promote()")
-    held.go_on.set()
 
     assert await producer.result(await producer.enqueue(Work()), timeout=60) == "held"
     assert_task(await producer.wait(task_id, timeout=60), "completed", attempts=1, interruptions=0)
 
 
-async def test_a_task_runs_again_if_the_replica_lacks_its_outcome(primary, replica, program):
+async def test_a_task_runs_again_if_the_replica_lacks_its_outcome(replica, program):
     queue = await program(held := Held())
     task_id = await running(queue, held)
-    await catch_up(replica)
-    replica.stop()
-    held.go_on.set()
-    await queue.result(task_id, timeout=60)
-    # The last write leaves nothing that the replica lacks.
-    await queue.result(later := await queue.enqueue(Work()), timeout=60)
-    await queue.delete(later)
 
-    primary.kill()
-    replica.start()
-    replica.execute("SELECT pg_promote()")
+    async with lost_in_failover(replica):
+        held.go_on.set()
+        await queue.result(task_id, timeout=60)
+        # The last write leaves nothing that the replica lacks.
+        await queue.result(later := await queue.enqueue(Work()), timeout=60)
+        await queue.delete(later)
 
     task = await eventually(lambda: queue.get_task(task_id), lambda task: task.status is TaskStatus.COMPLETED)
     assert task.interruptions == 1
+
+
+async def test_a_key_is_found_although_its_transaction_has_the_number_of_a_lost_one(replica, connect):
+    """C5.16."""
+    storage, task = await connect(), make_task(limit_key="key")
+    now = task.created_at
+    async with lost_in_failover(replica):
+        for number in range(10):
+            await storage.save(make_task(str(number)))
+        before = await storage.get_key_heads(now, task.type)
+
+    await (await connect()).save(task)
+
+    after = await storage.get_key_heads(now, task.type, since=(before.mark, now))
+    assert [key for key, _ in after.heads] == ["key"]
+
+
+async def test_an_arrival_is_noticed_although_it_has_the_number_of_a_lost_one(replica, connect):
+    consumer, producer = await connect(), await connect()
+    waiting = partial(make_task, status=TaskStatus.WAITING, depends_on=["gone"])
+    await consumer.acquire_consumer()
+    await consumer.changes_elsewhere()
+    async with lost_in_failover(replica):
+        await producer.save(waiting("lost"))
+        assert await consumer.changes_elsewhere() == ["lost"]
+
+    await producer.save(waiting("new"))
+
+    assert await consumer.changes_elsewhere() == ["new"]

@@ -15,7 +15,7 @@ from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _conn
 from tests.support import Work
 from tests.waiting import eventually
 
-RELEASED = {1: "33f662b18bb22eab"}
+RELEASED = {1: "eefcd6bb65706a7b"}
 
 
 async def refusal(storage):

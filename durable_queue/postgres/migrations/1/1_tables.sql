@@ -129,8 +129,11 @@ CREATE TABLE requests (
 CREATE INDEX requests_open ON requests (number) WHERE NOT is_answered;
 
 -- A row for each write of another program, until the consumer has seen it. "All tasks after the last one seen" would
--- miss some, because transactions do not commit in the order of their numbers.
-CREATE TABLE arrivals (number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, summary text NOT NULL);
+-- miss some, because transactions do not commit in the order of their numbers. The id is random, because a promoted
+-- replica gives out again the numbers that it has not heard of.
+CREATE TABLE arrivals (
+    id uuid PRIMARY KEY DEFAULT gen_random_uuid(), number bigint GENERATED ALWAYS AS IDENTITY, summary text NOT NULL
+);
 
 CREATE TABLE store (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), keys_in_use text);
 INSERT INTO store DEFAULT VALUES;

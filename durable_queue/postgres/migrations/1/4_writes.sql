@@ -31,7 +31,7 @@ CREATE TYPE changes AS (
     lock_timeout text,
     -- An enqueuer does not: under SERIALIZABLE each read is one more way to conflict.
     wants_news boolean,
-    seen bigint[],
+    seen uuid[],
     -- For the consumer, unless the caller is that.
     arrival text,
     -- What the new records were checked against.
@@ -145,15 +145,15 @@ BEGIN
             WITH ORDINALITY AS edge (dependency, is_awaited, is_tolerated, place);
 END $$;
 
--- What a storage has to know after each write and poll. The consumer passes the numbers of the arrivals that it has
+-- What a storage has to know after each write and poll. The consumer passes the ids of the arrivals that it has
 -- got, and gets the others. They are deleted only then, because an answer can be lost.
-CREATE FUNCTION news(seen bigint[]) RETURNS json LANGUAGE plpgsql AS $$
+CREATE FUNCTION news(seen uuid[]) RETURNS json LANGUAGE plpgsql AS $$
 BEGIN
     IF cardinality(seen) > 0 THEN
-        DELETE FROM arrivals WHERE number = ANY (seen);
+        DELETE FROM arrivals WHERE id = ANY (seen);
     END IF;
     RETURN json_build_object(
-        'arrivals', (SELECT json_object_agg(number, summary) FROM arrivals WHERE seen IS NOT NULL),
+        'arrivals', (SELECT json_object_agg(id, summary ORDER BY number) FROM arrivals WHERE seen IS NOT NULL),
         'hasRequests', EXISTS (SELECT FROM requests WHERE NOT is_answered),
         'hasMarkers', EXISTS (SELECT FROM markers),
         'hasSteps', EXISTS (SELECT FROM steps)
