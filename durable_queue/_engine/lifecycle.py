@@ -12,7 +12,7 @@ from datetime import timedelta
 from functools import partial
 
 from durable_queue._core.recovery import note_stopped, recover_batch
-from durable_queue._core.transaction import checkpoint
+from durable_queue._core.transaction import Page, Transaction, checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
 from durable_queue._engine.attempts.runner import RemoteProcess
 from durable_queue._engine.calls.dispatch import Dispatcher
@@ -30,7 +30,7 @@ from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RecoveryReport, RunState
 from durable_queue.storage import QueueStorage
-from durable_queue.tasks import TaskStatus
+from durable_queue.tasks import StoredTask, TaskStatus
 
 logger = logging.getLogger("durable_queue")
 
@@ -73,7 +73,7 @@ class Lifecycle:
         self._notifier = notifier
         self._faults = faults
         self._retention = retention
-        self._is_starting = self._is_stop_asked = False
+        self._is_starting = self._is_stop_asked = self._has_lost_lock = False
         self._stopping: asyncio.Task[list[str]] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._grace_timers: list[TimerHandle] = []
@@ -81,7 +81,10 @@ class Lifecycle:
         # Handlers that a stop could not end. While one runs, the consumer lock is kept (S7.12).
         self._abandoned: list[Attempt] = []
         self._listener = ConsumerListener(
-            writer, worker, on_requests=self._take_requests_if_stopped, on_lock_lost=self._lose_lock
+            writer,
+            worker,
+            on_requests=self._take_requests_if_stopped,
+            on_lock_lost=self._lose_lock,
         )
 
     @property
@@ -177,6 +180,7 @@ class Lifecycle:
             if self._writer.has_unpublished_requests:
                 # Before the first claim: a request that was left behind may be to cancel or hold a task.
                 await self._dispatcher.serve()
+            self._check_lock()
         except BaseException:
             await self._writer.exclusive(self._release_lock)
             raise
@@ -192,12 +196,19 @@ class Lifecycle:
         worker = self._worker
         at, began = self._clock.now(), self._clock.monotonic()
         statuses: Counter[TaskStatus] = Counter()
-        recover = partial(
-            recover_batch,
-            rule_for=worker.registry.interruption_of,
-            random_fraction=worker.draw_jitter,
-            keep_failures=worker.keep_failures,
-        )
+
+        async def recover(tx: Transaction, after: StoredTask | None) -> tuple[Page, list[TaskStatus]]:
+            recovered = await recover_batch(
+                tx,
+                after=after,
+                rule_for=worker.registry.interruption_of,
+                random_fraction=worker.draw_jitter,
+                keep_failures=worker.keep_failures,
+            )
+            # The running tasks may be those of the next consumer.
+            self._check_lock()
+            return recovered
+
         after = None
         worker.outages.clear()
         while True:
@@ -394,7 +405,14 @@ class Lifecycle:
             self._writer.has_consumer = True
             self._writer.drop_external()
             self._storage.consumer_listener = self._listener
-        self._listener.loop = asyncio.get_running_loop()
+        self._listener.loop, self._has_lost_lock = asyncio.get_running_loop(), False
+
+    def _check_lock(self) -> None:
+        # Not `has_consumer`, which a call may have borrowed since.
+        if self._has_lost_lock:
+            raise QueueInUseError(
+                "the queue has lost the consumer lock while it was starting; start it again"
+            )
 
     async def _release_lock(self) -> None:
         if self._writer.has_consumer:
@@ -420,7 +438,7 @@ class Lifecycle:
         return is_working
 
     def _stop_consuming(self, *, stands_by: bool) -> None:
-        self._writer.has_consumer = False
+        self._writer.has_consumer, self._has_lost_lock = False, True
         if (
             self._status.state in (RunState.IDLE, RunState.STANDBY)
             or self._worker.loop is not asyncio.get_running_loop()

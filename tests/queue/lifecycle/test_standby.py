@@ -181,3 +181,21 @@ async def test_a_standby_waits_for_a_call_that_has_the_lock(queue, standby, stor
     await storage.release_consumer()
 
     await eventually(lambda: standby.run_state is RunState.RUNNING)
+
+
+@pytest.mark.parametrize("moment", ["get_by_status", "changes_elsewhere"])
+async def test_a_start_that_loses_the_lock_stands_by(make_queue, queue, storage, flaky, handler, moment):
+    """S19.2: it neither runs beside the next consumer nor recovers the tasks of that one."""
+    first, gate = make_queue(storage=flaky, standby=True), flaky.gate(moment)
+    starting = asyncio.create_task(first.start())
+    await gate.reached()
+    await storage.release_consumer()
+    storage.notify_lock_lost(stays_open=True)
+    task_id = await started(queue, handler)
+
+    gate.release()
+    await starting
+
+    assert first.run_state is RunState.STANDBY
+    assert_task(await queue.get_task(task_id), "running", interruptions=0)
+    handler.released.set()
