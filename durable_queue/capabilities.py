@@ -111,3 +111,6 @@ class StorageListener(ABC):
     @abstractmethod
     def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:
         """Stop the queue from consuming. An adapter calls this through `QueueStorage.notify_lock_lost`."""
+
+    def reconnected(self) -> None:  # noqa: B027 - optional
+        """Tell the queue, in its event loop, that the store may now be a replica without the last tasks of others."""

@@ -85,6 +85,7 @@ class Lifecycle:
             worker,
             on_requests=self._take_requests_if_stopped,
             on_lock_lost=self._lose_lock,
+            on_reconnected=waits.look_again,
         )
 
     @property

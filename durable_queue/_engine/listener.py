@@ -19,6 +19,7 @@ class ConsumerListener(StorageListener):
         worker: is woken.
         on_requests: takes requests while the worker is not started.
         on_lock_lost: stops consuming; its argument is `stays_open`.
+        on_reconnected: reads again the tasks that are waited for.
 
     Attributes:
         loop: the event loop in which the consumer lock was taken.
@@ -33,11 +34,13 @@ class ConsumerListener(StorageListener):
         *,
         on_requests: Callable[[], None],
         on_lock_lost: Callable[[bool], Callable[[], bool]],
+        on_reconnected: Callable[[], None],
     ) -> None:
         self._writer = writer
         self._worker = worker
         self._on_requests = on_requests
         self._on_lock_lost = on_lock_lost
+        self._on_reconnected = on_reconnected
 
     def wake(self, waiting: Collection[str] = ()) -> None:
         if self.loop is not None:
@@ -51,6 +54,9 @@ class ConsumerListener(StorageListener):
 
     def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:
         return self._on_lock_lost(stays_open)
+
+    def reconnected(self) -> None:
+        self._on_reconnected()
 
     def _wake(self, waiting: list[str]) -> None:
         # Also during a start, which may be past its own look at the store.

@@ -52,7 +52,12 @@ class Client:
         self.connection = Connection(address, background)
         self.reports = Connection(address, background)
         self.lock = ConsumerLock(
-            address, self.connection, background, wake=partial(_wake, owner), on_lost=partial(_depose, owner)
+            address,
+            self.connection,
+            background,
+            wake=partial(_wake, owner),
+            on_lost=partial(_depose, owner),
+            on_renewed=partial(_tell_renewal, owner),
         )
         self.watchers = Watchers(address, background)
         self.news = News()
@@ -145,6 +150,11 @@ def _first_of(backgrounds: list[Background]) -> Background:
 def _wake(owner: weakref.ref[QueueStorage]) -> None:
     if (storage := owner()) is not None and (listener := storage.consumer_listener) is not None:
         listener.wake()
+
+
+def _tell_renewal(owner: weakref.ref[QueueStorage]) -> None:
+    if (storage := owner()) is not None and (listener := storage.consumer_listener) is not None:
+        listener.reconnected()
 
 
 def _depose(owner: weakref.ref[QueueStorage]) -> None:

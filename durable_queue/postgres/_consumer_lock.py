@@ -43,6 +43,10 @@ UPDATE consumer SET locker = %(locker)s, writer = pg_backend_pid(), renewals = %
 WHERE tenure = %(tenure)s AND renewals < %(renewals)s
 RETURNING %(last_write)s <= (SELECT coalesce(max(number), 0) FROM writes)
 """
+_COUNT_WRITE: Final = """
+SELECT count_write(%(last_write)s)
+FROM (SELECT FROM consumer WHERE tenure = %(tenure)s AND writer = pg_backend_pid() FOR SHARE) AS held
+"""
 _END_OWN_SESSION: Final = """
 SELECT pg_terminate_backend(locker, 2000) FROM consumer WHERE tenure = %(tenure)s AND locker = locker()
 """
@@ -58,6 +62,7 @@ class ConsumerLock:
         background: returns where the lock is held.
         wake: tells the queue to look at the store; any thread may call it.
         on_lost: tells the queue that the lock is lost for good.
+        on_renewed: tells the queue that it keeps the lock on a new session.
 
     Attributes:
         tenure: names the time for which it holds the lock; None without the lock.
@@ -72,13 +77,14 @@ class ConsumerLock:
         *,
         wake: Callable[[], None],
         on_lost: Callable[[], None],
+        on_renewed: Callable[[], None],
     ) -> None:
         self.tenure: str | None = None
         self.last_write = 0
         self._address = address
         self._connection = connection
         self._background = background
-        self._wake, self._on_lost = wake, on_lost
+        self._wake, self._on_lost, self._on_renewed = wake, on_lost, on_renewed
         self._loop = asyncio.get_running_loop()
         self._holder = Consumer()
         self._listener: Listener | None = None
@@ -176,6 +182,12 @@ class ConsumerLock:
 
         return await self._connection.run(name, fenced)
 
+    async def count_write(self, tenure: str | None) -> None:
+        """Make all that the server has stored by now count as the last write; only within an operation."""
+        values = {"tenure": tenure, "last_write": self.last_write}
+        for (number,) in await self._connection.fetch(_COUNT_WRITE, values):
+            self.last_write = number
+
     async def _go_on(self) -> None:
         # Before reads too: the queue asks whether the write that has failed is stored, and relies on the answer.
         if self.tenure is not None:
@@ -202,10 +214,14 @@ class ConsumerLock:
             }
             rows = await self._connection.fetch(_GO_ON, values)
             # After a failover the last writes may be gone. Only a recovery finds the tasks that are running again.
-            if rows == [(True,)] and tenure == self.tenure:
+            if has_all := rows == [(True,)]:
+                # Also a write whose answer was lost, and which the queue is about to find stored.
+                await self.count_write(tenure)
+            if has_all and tenure == self.tenure:
                 self._session = self._connection.sessions
                 self._cancel_deadline()
                 self._notice_loss()
+                self._on_renewed()
                 return True
         self._lose(tenure)
         return False

@@ -255,7 +255,8 @@ WHERE task = shortened(%(id)s) AND created_at = %(created_at)s AND name_key = sh
 """
 
 SAVE_STEPS: Final = """
-SELECT add_step(step ->> 0, (step ->> 1)::timestamptz, step ->> 2, step ->> 3)
+SELECT CASE WHEN %(tenure)s::text IS NOT NULL THEN count_write(%(last_write)s) END,
+    count(add_step(step ->> 0, (step ->> 1)::timestamptz, step ->> 2, step ->> 3))
 FROM json_array_elements(%(steps)s) AS step
 WHERE (SELECT fence(%(tenure)s) FROM set_config('lock_timeout', %(lock_timeout)s, true))
 """

@@ -6,7 +6,6 @@ import asyncio
 import weakref
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
-from functools import partial
 from itertools import count
 from types import TracebackType
 from typing import Any, Final, Self
@@ -572,9 +571,13 @@ class PostgresQueueStorage(QueueStorage):
 
         async def save(tenure: str | None) -> None:
             client.news.has_steps = True
-            await client.connection.fetch(
-                queries.SAVE_STEPS, {"steps": rows, "tenure": tenure, "lock_timeout": client.lock_timeout}
-            )
+            values = {
+                "steps": rows,
+                "lock_timeout": client.lock_timeout,
+                "last_write": client.lock.last_write,
+            }
+            [(number, _)] = await client.connection.fetch(queries.SAVE_STEPS, {**values, "tenure": tenure})
+            client.lock.last_write = number or client.lock.last_write
 
         await client.write("save_steps", save)
 
@@ -588,15 +591,26 @@ class PostgresQueueStorage(QueueStorage):
 
     async def set_keys_in_use(self, keys: KeysInUse, expected: KeysInUse) -> bool:
         """Replace the keys in use if they are the expected ones, once no open transaction relies on those."""
-        rows = await self._call("set_keys_in_use", "set_keys", keys_to_text(keys), keys_to_text(expected))
-        return bool(rows[0][0])
+        client = self._client()
+
+        async def replace(tenure: str | None) -> bool:
+            [(is_set,)] = await client.call("set_keys", keys_to_text(keys), keys_to_text(expected))
+            await client.lock.count_write(tenure)
+            return bool(is_set)
+
+        # Any program may put a key into use; but a consumer forgets one only if its rewritten texts are still there.
+        return await client.lock.run("set_keys_in_use", replace, needs_lock=client.lock.tenure is not None)
 
     async def rewrite_results(self, rewrite: Rewrite, after: str | None = None) -> str | None:
         """Replace the texts of the next steps, markers or requests; return where to go on."""
         client = self._client()
-        return await client.lock.run(
-            "rewrite_results", partial(_rewriting.rewrite_results, client.connection, rewrite, after)
-        )
+
+        async def write(tenure: str | None) -> str | None:
+            place = await _rewriting.rewrite_results(client.connection, rewrite, after, tenure)
+            await client.lock.count_write(tenure)
+            return place
+
+        return await client.lock.run("rewrite_results", write)
 
     # How the methods reach the server
 

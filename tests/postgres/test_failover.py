@@ -1,15 +1,27 @@
 """A streaming replica is promoted, and the address lists both servers (S28.3)."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from functools import partial
 
+import attrs
 import pytest
 
 from contract_tests import make_task
-from durable_queue import DurableQueue, QueueStorageFailure, StorageError, TaskStatus
+from durable_queue import (
+    DurableQueue,
+    QueueInUseError,
+    QueueStorageFailure,
+    StorageError,
+    TaskNotFoundError,
+    TaskStatus,
+)
 from durable_queue.postgres import PostgresQueueStorage
+from durable_queue.serialization import JsonText
+from durable_queue.storage import KeysInUse, StoredStep
 from durable_queue.testing import collect_events
 from tests.postgres.held import Held, running
+from tests.postgres.relay import Relay
 from tests.postgres.server import Server
 from tests.queue.common import assert_task
 from tests.support import Work
@@ -32,9 +44,10 @@ def replica(primary):
 def connect(primary, replica, stack):
     """A function that returns an open storage, by default for whichever server takes writes."""
 
-    def make(target="read-write"):
-        dsn = primary.dsn_of(port=f"{primary.port},127.0.0.1:{replica.port}")
-        return stack.enter_async_context(PostgresQueueStorage(f"{dsn}?target_session_attrs={target}"))
+    def make(target="read-write", via=primary, **options):
+        dsn = primary.dsn_of(port=f"{via.port},127.0.0.1:{replica.port}")
+        storage = PostgresQueueStorage(f"{dsn}?target_session_attrs={target}", **options)
+        return stack.enter_async_context(storage)
 
     return make
 
@@ -126,3 +139,57 @@ async def test_an_arrival_is_noticed_although_it_has_the_number_of_a_lost_one(re
     await producer.save(waiting("new"))
 
     assert await consumer.changes_elsewhere() == ["new"]
+
+
+async def test_a_wait_of_the_consumer_for_a_lost_task_ends(replica, program):
+    consumer, producer = await program(), await program()
+    await consumer.start()
+    kept = await producer.enqueue(Work(), delay=3600)
+    async with lost_in_failover(replica):
+        lost = await producer.enqueue(Work(), delay=3600)
+        waits = [asyncio.create_task(consumer.wait(task_id)) for task_id in (kept, lost)]
+        await asyncio.sleep(0)
+        # Behind their reads.
+        await consumer.get_task(lost)
+
+    with pytest.raises(TaskNotFoundError):
+        await asyncio.wait_for(waits[1], 60)
+
+    await consumer.cancel(kept)
+    assert_task(await waits[0], "cancelled")
+
+
+async def test_each_kind_of_lost_write_ends_the_tenure(primary, replica, connect, stack):
+    task, relay = make_task(), stack.enter_context(Relay(primary.port))
+    step = StoredStep(task.id, task.created_at, "first", JsonText("1"))
+
+    async def without_answer(storage):
+        relay.lose_answers()
+        with pytest.raises(StorageError):
+            await storage.delete(task.id)
+        assert await storage.get(task.id) is None
+
+    writes = {
+        "step": lambda storage: storage.save_steps([attrs.evolve(step, name="second")]),
+        "keys": lambda storage: storage.set_keys_in_use(KeysInUse(frozenset({"new"})), KeysInUse()),
+        "rewritten": lambda storage: storage.rewrite_results(lambda _: "2"),
+        "unanswered": without_answer,
+        "nothing": lambda storage: storage.get(task.id),
+    }
+    storages = {
+        name: await connect(via=relay if name == "unanswered" else primary, schema=name) for name in writes
+    }
+    for storage in storages.values():
+        await storage.acquire_consumer()
+        await storage.save(task)
+        await storage.save_steps([step])
+    async with lost_in_failover(replica):
+        for name, write in writes.items():
+            await write(storages[name])
+
+    answers = await asyncio.gather(*(one.update(task) for one in storages.values()), return_exceptions=True)
+
+    assert dict(zip(writes, map(type, answers), strict=True)) == {
+        **dict.fromkeys(writes, QueueInUseError),
+        "nothing": type(None),
+    }

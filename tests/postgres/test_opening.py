@@ -15,7 +15,7 @@ from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _conn
 from tests.support import Work
 from tests.waiting import eventually
 
-RELEASED = {1: "eefcd6bb65706a7b"}
+RELEASED = {1: "a976e067d92172cf"}
 
 
 async def refusal(storage):

@@ -222,6 +222,13 @@ class Waits:
         if self._notifier.waits and (self._poller is None or self._poller.done()) and self._relies_on_others:
             self._poller = asyncio.Task(self._poll(), name="durable_queue wait")
 
+    def look_again(self) -> None:
+        """Read the tasks that are waited for: one that is lost is ended by no transaction."""
+        if self._notifier.waits:
+            if self._poller is not None:
+                self._poller.cancel()
+            self._poller = asyncio.Task(self._poll(), name="durable_queue wait")
+
     @property
     def _relies_on_others(self) -> bool:
         state = self._status.state

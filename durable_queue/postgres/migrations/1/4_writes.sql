@@ -160,6 +160,16 @@ BEGIN
     );
 END $$;
 
+-- Returns the number of a write of the consumer, given that of its last.
+CREATE FUNCTION count_write(last_write bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    this_write bigint;
+BEGIN
+    DELETE FROM writes WHERE number >= last_write;
+    INSERT INTO writes DEFAULT VALUES RETURNING number INTO this_write;
+    RETURN this_write;
+END $$;
+
 -- Writes all the changes and returns {"write": its number, "news": ...}. Or it writes none, and returns
 -- {"conflicts": ids}: those that break a precondition, or none if the caller is wrong about what is stored.
 -- A refusal is no error, which would abort the transaction of the application.
@@ -259,8 +269,7 @@ BEGIN
         PERFORM pg_notify(channel_of('arrivals'), '');
     END IF;
     IF given.tenure IS NOT NULL THEN
-        DELETE FROM writes WHERE number >= given.last_write;
-        INSERT INTO writes DEFAULT VALUES RETURNING number INTO this_write;
+        this_write := count_write(given.last_write);
         -- Only if somebody waits, because the transactions that notify commit one at a time.
         IF NOT pg_try_advisory_xact_lock(lock_of('requests')) THEN
             PERFORM pg_notify(channel_of('requests'), '');
