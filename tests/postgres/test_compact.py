@@ -1,4 +1,4 @@
-"""`compact` returns space, and says so if it could not remove the earlier texts (S28.9)."""
+"""`compact` returns space, and says so if it could not remove the earlier texts."""
 
 import asyncio
 
@@ -38,6 +38,7 @@ def file_has_secret(postgres, schema):
 async def test_an_older_transaction_keeps_the_plain_texts_until_it_ends(
     program, connect, postgres, file_has_secret, monkeypatch, isolation, statement
 ):
+    """S28.9."""
     plain = await program(tasks=[echo])
     await plain.enqueue(echo.bind(SECRET))
     queue, db = await program(encryption=new), await connect(isolation)
