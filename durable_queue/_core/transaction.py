@@ -267,7 +267,9 @@ class Transaction:
         found = {task_id: task for task_id in ids if (task := self.records.get(task_id))}
         unchanged = [task_id for task_id in ids if task_id not in self.records]
         for start in range(0, len(unchanged), READ_BATCH):
-            found |= await self.storage.get_many(unchanged[start : start + READ_BATCH])
+            stored = await self.storage.get_many(batch := unchanged[start : start + READ_BATCH])
+            # In the order of the ids, so that a rule decides the same on every storage.
+            found |= {task_id: stored[task_id] for task_id in batch if task_id in stored}
         return found
 
     async def stored_dependent_ids(self, ids: Collection[str]) -> Collection[str]:

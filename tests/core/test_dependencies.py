@@ -4,10 +4,18 @@ from itertools import combinations, product
 
 import pytest
 
-from durable_queue import TaskCancelled, TaskFailed, TaskFailure, TaskStatus
+from durable_queue import (
+    DependencyCycleError,
+    MemoryQueueStorage,
+    TaskCancelled,
+    TaskFailed,
+    TaskFailure,
+    TaskStatus,
+)
 from durable_queue._core import dependencies, transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
+from durable_queue._core.transaction import Transaction
 from durable_queue.outcomes import Completed, Failed
 from tests.core.world import CANCEL, NOW, POLICIES, World, expected_status, new_transaction, record, stranded
 
@@ -176,3 +184,17 @@ def test_every_world_of_four_tasks_follows_the_clauses(alone, monkeypatch):
         walk(edges, policies, users_cancel=False, pairs=alone, alone=alone) for edges, policies in worlds(4)
     ]
     assert len(steps_walked) == 880
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+async def test_the_cycle_that_is_named_does_not_depend_on_the_order_of_a_read(order):
+    class Storage(MemoryQueueStorage):
+        async def get_many(self, ids):
+            return await super().get_many([*order(ids)])
+
+    storage = Storage()
+    for task in record("a", "parent"), record("b", "parent"):
+        await storage.save(task)
+
+    with pytest.raises(DependencyCycleError, match="parent -> a -> parent"):
+        await dependencies.check_acyclic(Transaction(storage, NOW), "parent", ["a", "b"])
