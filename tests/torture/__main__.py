@@ -133,6 +133,11 @@ def model_walks(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.model", "--no-shrink", "--seed", str(stage.seed))
 
 
+def plain_calls(stage: Stage) -> bool:
+    """Compare generated programs with their plain calls, on three storages, in coroutines, threads and processes."""
+    return stage.command(sys.executable, "-m", "tests.plain_calls", "--seed", str(stage.seed))
+
+
 def multi_process_load(stage: Stage) -> bool:
     """Kill, stop and restart three processes that share a file, for five minutes."""
     return stage.command(sys.executable, "-m", "tests.torture.multi_process", "--seed", str(stage.seed))
@@ -167,6 +172,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "tree": trees,
     "command": jobs_of_the_command,
     "model": model_walks,
+    "calls": plain_calls,
     "multi-process": multi_process_load,
     "postgres": five_on_postgres,
     "pool": pools_of_processes,

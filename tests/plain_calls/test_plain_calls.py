@@ -1,0 +1,46 @@
+"""Seeded programs in each place. For more of them, run ``python -m tests.plain_calls --seed N``."""
+
+from functools import partial
+
+import pytest
+
+from tests.model.databases import postgres_schema, sqlite_file
+from tests.plain_calls.comparison import find_differences, report
+from tests.plain_calls.runs import memory
+
+
+def check(seeds, database, style, **options):
+    if differences := find_differences(seeds, database, style, **options):
+        pytest.fail(report(differences), pytrace=False)
+
+
+@pytest.mark.parametrize(
+    ("seeds", "database", "style", "encrypted", "restarts"),
+    [
+        pytest.param(range(70), memory, "coroutine", False, False, id="memory"),
+        pytest.param(range(100, 120), memory, "thread", True, True, id="memory, keys, restarts"),
+        pytest.param(range(200, 225), sqlite_file, "thread", False, True, id="SQLite, restarts"),
+        pytest.param(range(300, 330), sqlite_file, "coroutine", True, False, id="SQLite, keys"),
+        pytest.param(range(400, 430), sqlite_file, "process", False, False, id="SQLite, processes"),
+    ],
+)
+def test_the_queue_gives_what_the_plain_calls_give(seeds, database, style, encrypted, restarts):
+    """S22.13: every function and decorator receives the same, and the root has the same result or error."""
+    check(seeds, database, style, encrypted=encrypted, restarts=restarts)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("seeds", "style", "encrypted", "restarts"),
+    [(range(500, 550), "thread", True, True), (range(600, 650), "process", False, False)],
+)
+def test_pydantic_models_arrive_as_in_plain_calls(seeds, style, encrypted, restarts):
+    """S22.13: a model also keeps which of its fields were set."""
+    check(seeds, sqlite_file, style, encrypted=encrypted, restarts=restarts, libraries=("pydantic",))
+
+
+@pytest.mark.parametrize(("seeds", "encrypted"), [(range(700, 740), False), (range(800, 840), True)])
+def test_postgres_gives_what_the_plain_calls_give(postgres, seeds, encrypted):
+    """S22.13: also where the database has its own ideas of the order of keys and the form of numbers."""
+    database = partial(postgres_schema, postgres)
+    check(seeds, database, "thread", encrypted=encrypted, restarts=True, libraries=("pydantic",))
