@@ -145,7 +145,7 @@ def _metadata_text(metadata: dict[str, str] | None) -> JsonText | None:
     if not metadata:
         return None
     try:
-        text = json_text.encode(metadata)
+        text = json_text.encode(metadata, sort_keys=True)
     except PayloadError as error:
         raise ValueError(f"the metadata cannot be stored: {error}") from None
     if (size := len(text.encode())) > METADATA_LIMIT:

@@ -23,6 +23,7 @@ from durable_queue._engine.calls.waits import MIN_READ_SECONDS
 from durable_queue._options import EnqueueOptions, SharedOptions
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.fork import Process
+from durable_queue._util.frames import without_our_frames
 from durable_queue.adaptive import ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock
@@ -61,9 +62,10 @@ def _blocking_form(method: Callable[..., Any]) -> Callable[..., Any]:
     def blocking(self: BlockingQueue, *args: Any, **options: Any) -> Any:
         # The loop may hold the closure after the call has returned, so it must not refer to `self`.
         queue = self.asynchronous
-        if is_async:
-            return self._open().call(lambda: method(queue, *args, **options))
-        return self._call_sync(lambda: method(queue, *args, **options))
+        with without_our_frames:
+            if is_async:
+                return self._open().call(lambda: method(queue, *args, **options))
+            return self._call_sync(lambda: method(queue, *args, **options))
 
     blocking.__qualname__ = f"BlockingQueue.{method.__name__}"
     blocking.__module__ = __name__
@@ -87,7 +89,8 @@ def _waiting_form(
         if timeout is not None:
             fallback = Fallback(time_out, max(timeout.total_seconds(), at_least))
         call: Callable[..., object] = partial(method, queue, *args, **options)
-        return self._open().call(lambda: call(timeout=deadline.left()), fallback=fallback)
+        with without_our_frames:
+            return self._open().call(lambda: call(timeout=deadline.left()), fallback=fallback)
 
     return cast("Callable[..., T]", waiting)
 
@@ -100,8 +103,9 @@ def _enqueueing_form(
     @wraps(_blocking_form(method))
     def enqueueing(self: BlockingQueue, *args: Any, **options: Any) -> Any:
         queue = self.asynchronous
-        call = partial(self._open().call, lambda: method(queue, *args, **options))
-        return queue._hooks.capture_here(call)  # noqa: SLF001 - one package
+        with without_our_frames:
+            call = partial(self._open().call, lambda: method(queue, *args, **options))
+            return queue._hooks.capture_here(call)  # noqa: SLF001 - one package
 
     return cast("Callable[..., T]", enqueueing)
 
@@ -135,7 +139,8 @@ class BlockingQueue:
     def __init__(self, storage: QueueStorage, **options: Any) -> None:
         self._clock: QueueClock = options.get("clock") or SystemQueueClock()
         self._stop_grace: Duration | None = options.get("stop_grace")
-        self.asynchronous = DurableQueue(storage, **{**options, "clock": self._clock})
+        with without_our_frames:
+            self.asynchronous = DurableQueue(storage, **{**options, "clock": self._clock})
         self._storage = storage
         self._variables = contextvars.copy_context()
         self._is_closed = False

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from typing import Any, Generic, NoReturn, TypeVar, Unpack, cast
 
 from durable_queue._options import EnqueueOptions, known_options, merged_options
+from durable_queue._util.frames import without_our_frames
 from durable_queue._util.json_text import SCALARS, PlainString
 from durable_queue._util.placeholders import Placeholder
+from durable_queue._util.running import current_attempt
+from durable_queue._util.signatures import (
+    BY_POSITION,
+    POSITIONAL,
+    CallForm,
+    form_of,
+    signature_of,
+    wrappers_of,
+)
 
 __all__ = ["Call", "TaskId"]
 
@@ -35,7 +44,7 @@ class Call(Placeholder, Generic[T_co]):
     It goes wherever an instance of a task class goes. However often its output is used, it is one task.
     """
 
-    __slots__ = ("arguments", "enqueue_options", "function")
+    __slots__ = ("arguments", "enqueue_options", "form", "function", "is_used")
 
     misplaced = "a Call is not a value; write call.output for its result, or pass the call to context.spawn"
 
@@ -44,17 +53,21 @@ class Call(Placeholder, Generic[T_co]):
         function: Declaration | str,
         arguments: Mapping[str, Any],
         options: Mapping[str, Any] = _NO_OPTIONS,
+        form: CallForm | None = None,
     ) -> None:
         self.function = function
         self.arguments = arguments
         self.enqueue_options = options
+        self.form = form
+        # Whether it has been enqueued, spawned or returned, by itself or as the input of another call.
+        self.is_used = False
 
     def __repr__(self) -> str:
         return f"<Call of {self.function}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By name: only the queue needs the function, and its script may not be importable from where this goes.
-        return Call, (str(self.function), self.arguments, self.enqueue_options)
+        return Call, (str(self.function), self.arguments, self.enqueue_options, self.form)
 
     def options(self, **options: Unpack[EnqueueOptions]) -> Call[T_co]:
         """Return another call with these options of `DurableQueue.enqueue` in addition.
@@ -63,7 +76,7 @@ class Call(Placeholder, Generic[T_co]):
             TypeError: an option is unknown.
         """
         added = known_options(options, EnqueueOptions, is_in_graph=True)
-        return Call(self.function, self.arguments, merged_options(self.enqueue_options, added))
+        return Call(self.function, self.arguments, merged_options(self.enqueue_options, added), self.form)
 
     @property
     def output(self) -> T_co:
@@ -71,11 +84,16 @@ class Call(Placeholder, Generic[T_co]):
 
         It may lie at any depth of lists, tuples and dict values. Any other use raises TypeError.
         """
-        return cast(T_co, Output(self, ()))
+        return cast(T_co, self._take_output(()))
 
     def output_or(self, default: _Default) -> T_co | _Default:
         """Return a placeholder like `output`, which gives `default` if the task fails, is cancelled or expires."""
-        return cast(T_co, Output(self, (snapshot(default),)))
+        return cast(T_co, self._take_output((snapshot(default),)))
+
+    def _take_output(self, default: tuple[object, ...]) -> Output:
+        if (attempt := current_attempt.get()) is not None:
+            attempt.note_output(self)
+        return Output(self, default)
 
 
 class Output(Placeholder):
@@ -153,10 +171,11 @@ class Declaration:
         self.function = function
         self.decorated = decorated
         self.options = options
-        self.signature = inspect.signature(function)
+        self.signature = signature_of(function)
         parameters = self.signature.parameters
-        is_positional = all(one.kind <= one.POSITIONAL_OR_KEYWORD for one in parameters.values())
+        is_positional = all(one.kind in BY_POSITION for one in parameters.values())
         self._positions = tuple(parameters) if is_positional else ()
+        self._all_positional = (POSITIONAL,) * len(self._positions)
         # A spawned process knows the main module by another name.
         module = "__main__" if function.__module__ == "__mp_main__" else function.__module__
         stored_as = "" if options.get("type") is None else f" as {options['type']!r}"
@@ -173,12 +192,50 @@ class Declaration:
     def __call__(self, /, *args: Any, **kwargs: Any) -> Call[Any]:
         if args and not kwargs and len(args) == len(self._positions):
             # `Signature.bind` would be half of what a function task costs more than a class task.
-            return Call(self, dict(zip(self._positions, map(snapshot, args), strict=False)))
+            return Call(
+                self,
+                dict(zip(self._positions, map(snapshot, args), strict=False)),
+                _NO_OPTIONS,
+                self._all_positional,
+            )
         try:
             given = self.signature.bind(*args, **kwargs).arguments
         except TypeError as error:
-            raise TypeError(f"{self}: {error}") from None
-        return Call(self, {name: snapshot(value) for name, value in given.items()})
+            with without_our_frames:
+                raise TypeError(f"{self}: {error}{self._other_cause()}") from None
+        arguments = {name: snapshot(value) for name, value in given.items()}
+        return Call(self, arguments, _NO_OPTIONS, form_of(self.signature, args, kwargs))
+
+    def _other_cause(self) -> str:
+        """Return what else may be wrong if the arguments of `bind` do not fit the parameters."""
+        hiding = [
+            name
+            for name, own in wrappers_of(getattr(self.function, "__func__", self.function))
+            if any(one.kind is one.VAR_POSITIONAL for one in own.parameters.values())
+        ]
+        if hiding:
+            return (
+                f". If the decorator {' or '.join(hiding)} supplies an argument, let its wrapper name the parameters "
+                "that a caller gives, in place of *args"
+            )
+        if next(iter(self.signature.parameters), None) in ("self", "cls"):
+            return (
+                ". For a method, write @task as its first decorator, and bind it as instance.method.bind(...)"
+            )
+        return ""
+
+
+class MethodDeclaration(Declaration):
+    """The declaration of a task method for one instance.
+
+    Each lookup of the method makes a new one. Like bound methods, they are equal if function and instance are the same.
+    """
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, MethodDeclaration) and self.function == other.function
+
+    def __hash__(self) -> int:
+        return hash(self.function)
 
 
 def declaration_of(function: object) -> Declaration | None:

@@ -14,11 +14,13 @@ from durable_queue._engine.attempts.context import TaskContext, backend_of
 from durable_queue._engine.attempts.returns import MARKED
 from durable_queue._engine.attempts.running_step import RunningStep as RunningStep
 from durable_queue._engine.attempts.running_step import running_step as running_step
+from durable_queue._engine.notices import MARKER_LOSES_FACTS
 from durable_queue._util.json_text import JsonText
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, as_timedelta
 from durable_queue.errors import EffectDoneError, TaskNotFoundError, TaskStateError
 from durable_queue.memory import Marker, MemoryQueueStorage
-from durable_queue.serialization import encode_result, make_converter
+from durable_queue.serialization import make_converter
+from durable_queue.serialization._codec import write_result
 from durable_queue.storage import StoredStep
 from durable_queue.tasks import TaskStatus, effect_key
 
@@ -65,7 +67,7 @@ class MemoryEffects:
 
     def done(self, context: TaskContext, result: Any = None) -> Any:
         """Mark the effect of a running task as done; see `SqliteEffects.done`."""
-        text = encode_result(self._converter, result)
+        text = checked_result(context, self._converter, result)
         task = self._tasks.get(context.task_id)
         if task is None:
             raise TaskNotFoundError(context.task_id)
@@ -99,6 +101,20 @@ class MemoryEffects:
 def usual_converter() -> cattrs.Converter:
     """Return the default converter for results, cached because it is slow to build."""
     return make_converter()
+
+
+def checked_result(context: TaskContext, converter: cattrs.Converter, result: object) -> JsonText | None:
+    """Return the text of a result that is given to `done`.
+
+    Raises:
+        PayloadError: it cannot be stored, or it marks the whole task and the task's function could not read it.
+    """
+    text, facts = write_result(converter, result)
+    if step_of(context) is None:
+        backend_of(context).check_marker(text, converter)
+        if facts:
+            backend_of(context).warn(MARKER_LOSES_FACTS)
+    return text
 
 
 def marker_result(context: TaskContext, text: JsonText | None) -> JsonText | None:

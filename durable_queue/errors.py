@@ -1,7 +1,7 @@
 """Every exception of the package, in one tree under `DurableQueueError`.
 
 Details that a program can act on are attributes; the message says what went wrong and what to do.
-No message contains a payload, a result, a key or a group.
+No message contains a payload, a result, a key or a group. The one exception is `StoredTraceback`.
 """
 
 from __future__ import annotations
@@ -81,23 +81,58 @@ class TaskStateError(DurableQueueError):
 class TaskFailedError(DurableQueueError):
     """The task whose result was requested has failed or was cancelled.
 
+    The message names the task that failed first, and how to retry. It leaves out the text of that task's error, which
+    may hold secrets. `DurableQueue.result` puts that text and its traceback into ``__cause__``, unless the queue has
+    encryption keys.
+
     Attributes:
         task: its record, with `status` and `last_failure`.
+        cause: the record of the task that failed first: a child or a dependency at any depth, or else `task` itself.
+            None if that record is gone.
     """
 
-    def __init__(self, task: StoredTask) -> None:
+    def __init__(self, task: StoredTask, cause: StoredTask | None = None) -> None:
         super().__init__(task)
         self.task = task
+        self.cause = task if self._cause_id is None else cause
+
+    @property
+    def _cause_id(self) -> str | None:
+        return None if self.task.last_failure is None else self.task.last_failure.cause_task_id
 
     def __str__(self) -> str:
-        failure = self.task.last_failure
-        why = "" if failure is None else f" ({failure.error_type})"
-        if failure is not None and failure.cause_task_id is not None:
-            why += f" because of task {failure.cause_task_id!r}"
-        # Only the queue's own texts are known to be free of the application's data.
-        is_own = failure is not None and failure.kind == "payload" and not failure.is_encrypted
-        more = f": {failure.error}" if failure and is_own else "; see its last_failure.error"
-        return f"task {self.task.id!r} has no result: it is {self.task.status}{why}{more}"
+        task, cause = self.task, self.cause
+        subject = f"task {task.id!r} of {task.type!r}"
+        if cause is task:
+            return f"{subject} {_how_it_ended(task)}. To run it again: queue.retry({task.id!r})"
+        if cause is None:
+            return (
+                f"{subject} has no result because of task {self._cause_id!r}, which is gone or cannot be read"
+            )
+        # The retry of a parent reopens its children without being told.
+        causes = ", causes=True" if task.children is None else ""
+        return (
+            f"{subject} has no result, because {cause.type!r} (task {cause.id!r}) {_how_it_ended(cause)}. "
+            f"To run what has not completed: queue.retry({task.id!r}{causes})"
+        )
+
+
+def _how_it_ended(task: StoredTask) -> str:
+    failure, verb = (
+        task.last_failure,
+        {"failed": "failed", "cancelled": "was cancelled"}.get(task.status.value),
+    )
+    if verb is None:
+        return f"had not completed; it has been retried since, and is {task.status}"
+    if failure is None:
+        return verb
+    # Only the queue's own texts are known to be free of the application's data.
+    text = f": {failure.error}" if failure.kind == "payload" and not failure.is_encrypted else ""
+    return f"{verb} at {failure.failed_at:%Y-%m-%d %H:%M:%S} UTC with {failure.error_type}{text}"
+
+
+class StoredTraceback(DurableQueueError):  # noqa: N818 - never raised
+    """The ``__cause__`` of a `TaskFailedError`. Its text is the stored traceback of the error of a handler."""
 
 
 class UnknownTaskTypeError(DurableQueueError, LookupError):

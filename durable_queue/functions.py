@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from functools import partial, wraps
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
+from collections.abc import Callable, Coroutine, Mapping
+from functools import partial, update_wrapper, wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.calls.register import RegisterOptions
 from durable_queue._util.checks import check_option_names, is_coroutine_function, is_generator_function
-from durable_queue.calls import Call, Declaration
+from durable_queue.calls import Call, Declaration, MethodDeclaration
 
 __all__ = ["TaskFunction", "task"]
 
@@ -33,7 +33,32 @@ class TaskFunction(Protocol[P, Returned_co, Result_co]):
         ...
 
 
+class _Method(Protocol[P, Returned_co]):
+    """A function whose first parameter is named `self`."""
+
+    def __call__(_, self: Any, *args: P.args, **kwargs: P.kwargs) -> Returned_co: ...  # noqa: N805
+
+
+class _TaskMethod(
+    TaskFunction[Concatenate[Any, P], Returned_co, Result_co], Protocol[P, Returned_co, Result_co]
+):
+    """What `task` returns for a method."""
+
+    @overload
+    def __get__(self, instance: None, owner: type | None = None, /) -> Self: ...
+    @overload
+    def __get__(
+        self, instance: object, owner: type | None = None, /
+    ) -> TaskFunction[P, Returned_co, Result_co]: ...
+
+
 class _Decorator(Protocol):
+    @overload
+    def __call__(
+        self, function: _Method[P, Coroutine[Any, Any, T]], /
+    ) -> _TaskMethod[P, Coroutine[Any, Any, T], T]: ...
+    @overload
+    def __call__(self, function: _Method[P, T], /) -> _TaskMethod[P, T, T]: ...
     @overload
     def __call__(
         self, function: Callable[P, Coroutine[Any, Any, T]], /
@@ -42,6 +67,12 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[P, T], /) -> TaskFunction[P, T, T]: ...
 
 
+@overload
+def task(
+    function: _Method[P, Coroutine[Any, Any, T]], /, **options: Unpack[RegisterOptions]
+) -> _TaskMethod[P, Coroutine[Any, Any, T], T]: ...
+@overload
+def task(function: _Method[P, T], /, **options: Unpack[RegisterOptions]) -> _TaskMethod[P, T, T]: ...
 @overload
 def task(
     function: Callable[P, Coroutine[Any, Any, T]], /, **options: Unpack[RegisterOptions]
@@ -55,6 +86,9 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
 
     It registers nothing: pass the function to ``DurableQueue(tasks=[...])`` or to `DurableQueue.register`. Calling it
     still just runs it; ``function.bind(...)`` returns a `Call` to enqueue.
+
+    On a method, take the task function from an instance: ``tasks=[app.upload]`` and ``app.upload.bind(...)``. The
+    instance is not stored.
 
     Its tasks are stored under its name, without the module. Arguments and result are stored as JSON, checked and
     decoded by their annotations. An attempt that a crash interrupts is run again, unless `rerun_interrupted` is False.
@@ -75,14 +109,43 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
         )
     if is_generator_function(function):
         raise TypeError("a task function must not be a generator function; return the result, without yield")
-    decorated = _wrapped(function)
-    declaration = vars(decorated)["bind"] = Declaration(function, decorated, options)
+    decorated = _declared(function, options, Declaration)
+    declaration = decorated.bind
     for parameter in declaration.signature.parameters.values():
         if parameter.annotation in (TaskContext, "TaskContext"):
             raise TypeError(
                 f"a task function takes only its data; drop the parameter {parameter.name!r} of {declaration}, "
                 "and call TaskContext.current() in it"
             )
+    owner = getattr(function, "__qualname__", "").rpartition(".")[0]
+    is_in_class = bool(owner) and not owner.endswith("<locals>") and hasattr(function, "__get__")
+    is_method = is_in_class and next(iter(declaration.signature.parameters), None) == "self"
+    return _Unbound(decorated) if is_method else decorated
+
+
+class _Unbound:
+    """A task method as its class holds it. A function could not tell `bind` which instance it was taken from."""
+
+    def __init__(self, decorated: Any) -> None:
+        self._decorated = decorated
+        update_wrapper(self, decorated)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return self._decorated(*args, **kwargs)
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        if instance is None:
+            return self._decorated
+        declaration = self._decorated.bind
+        return _declared(
+            declaration.function.__get__(instance, owner), declaration.options, MethodDeclaration
+        )
+
+
+def _declared(function: Callable[..., Any], options: Mapping[str, Any], kind: type[Declaration]) -> Any:
+    """Return a task function that calls a function."""
+    decorated = _wrapped(function)
+    vars(decorated)["bind"] = kind(function, decorated, options)
     return decorated
 
 

@@ -19,11 +19,13 @@ class Completed:
         result_text: the encoded result, or None.
         duration: how long the attempt took; None where it was not measured.
         skipped: whether nothing was called, because the effect had been marked as done.
+        result_facts: see `StoredTask`.
     """
 
     result_text: JsonText | None = attrs.field(default=None, repr=False)
     duration: timedelta | None = None
     skipped: bool = False
+    result_facts: str | None = attrs.field(default=None, repr=False)
 
 
 @attrs.frozen(kw_only=True)

@@ -7,8 +7,8 @@ import random
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, cast, overload
+from types import ModuleType, TracebackType
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, overload
 
 import attrs
 import cattrs
@@ -32,12 +32,14 @@ from durable_queue._engine.calls.enqueue import (
     one_node,
     run_factory,
 )
+from durable_queue._engine.calls.failed import failed_error
 from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.register import (
     RegisterOptions,
     RunIn,
     handler_decorator,
+    task_functions,
     with_declared_options,
 )
 from durable_queue._engine.calls.waits import Waits
@@ -50,12 +52,13 @@ from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.migration import Migrate
 from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.registry import ErrorGates, Registry, TaskType
+from durable_queue._engine.registry import Registry
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.runner_host import EngineHost
 from durable_queue._engine.status import Status
 from durable_queue._engine.storage_check import check_storage
 from durable_queue._engine.subscriptions import Subscription
+from durable_queue._engine.task_type import ErrorGates, TaskType
 from durable_queue._options import EnqueueOptions, SharedOptions, label
 from durable_queue._util.checks import (
     check_choice,
@@ -69,6 +72,8 @@ from durable_queue._util.checks import (
     check_plain,
     instant_before,
 )
+from durable_queue._util.facts import facts_text
+from durable_queue._util.frames import without_our_frames
 from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
@@ -78,7 +83,6 @@ from durable_queue.errors import (
     QueueClosedError,
     QueueInUseError,
     QueueStateError,
-    TaskFailedError,
 )
 from durable_queue.events import QueueEvent
 from durable_queue.explanations import Explanation, GroupExplanation
@@ -93,7 +97,8 @@ from durable_queue.limits import RateLimit
 from durable_queue.preview import Preview
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
-from durable_queue.serialization import Task, encode_result
+from durable_queue.serialization import Task
+from durable_queue.serialization._codec import write_result
 from durable_queue.storage import QueueStorage, TaskFilter, check_limit
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -126,7 +131,8 @@ class DurableQueue:
 
     Args:
         storage: where tasks are stored; the caller owns it and closes it after the queue.
-        tasks: task functions to register, each with the options of its `task`.
+        tasks: task functions to register, each with the options of its `task`. A module, alone or in the list, stands
+            for the task functions that it defines or imports.
         clock: the source of time; the system clock by default.
         max_concurrent_tasks: how many handlers run at once; an `AdaptiveConcurrency` lets the queue choose.
         storage_retry_delay: how long the worker waits before it retries a failed storage call.
@@ -153,6 +159,9 @@ class DurableQueue:
             None.
         encryption: the `durable_queue.encryption.Keys` with which payloads, results, metadata and the texts of errors
             are stored. The queue's own reads return plain records.
+        gates: gates by name, which are added before the `tasks` are registered; see `add_gate`.
+        log_tracebacks: whether each failed attempt is logged with the text and the traceback of its error. They may
+            hold secrets, and are logged even if the queue has encryption keys.
 
     Raises:
         TypeError: an argument has the wrong type.
@@ -163,7 +172,8 @@ class DurableQueue:
         self,
         storage: QueueStorage,
         *,
-        tasks: Iterable[object] = (),  # mypy takes a list of different functions for a list of objects
+        # mypy takes a list of different functions for a list of objects.
+        tasks: Iterable[object] | ModuleType = (),
         clock: QueueClock | None = None,
         max_concurrent_tasks: int | AdaptiveConcurrency = 1,
         storage_retry_delay: Duration = timedelta(seconds=1),
@@ -180,6 +190,8 @@ class DurableQueue:
         middleware: Iterable[Middleware] = (),
         capture: Callable[[], Mapping[str, str] | None] | None = None,
         encryption: Keys | None = None,
+        gates: Mapping[str, ManualGate] | None = None,
+        log_tracebacks: bool = False,
     ) -> None:
         check_storage(storage)
         check_kind(clock, QueueClock, "clock", "a QueueClock")
@@ -195,6 +207,7 @@ class DurableQueue:
         if on_unknown_type not in (None, "fail", "hold"):
             raise ValueError('on_unknown_type must be "fail" or "hold"')
         check_kind(rerun_interrupted, bool, "rerun_interrupted", "a bool")
+        check_kind(log_tracebacks, bool, "log_tracebacks", "a bool")
         check_kind(standby, bool, "standby", "a bool")
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
         retention = check_optional_delay(retention, "retention")
@@ -222,6 +235,7 @@ class DurableQueue:
             encrypting=encrypting,
             slots=max_concurrent_tasks,
             keep_failures=failure_history,
+            logs_tracebacks=log_tracebacks,
             random_fraction=random_fraction or random.random,
             wake=self._wake_writer,
         )
@@ -264,15 +278,12 @@ class DurableQueue:
             dispatcher=self._dispatcher,
             standby=standby,
         )
-        check_kind(tasks, Iterable, "tasks", "a list of task functions")
-        for function in tasks:
-            if isinstance(function, type):
-                raise TypeError(
-                    f"tasks takes task functions; call queue.register({function.__qualname__}, handler)"
-                )
-            if not callable(function):
-                raise TypeError(f"tasks takes task functions, not {type(function).__name__}")
-            self.register(cast(Any, function))
+        check_kind(gates, Mapping, "gates", "a dict of gates by name")
+        with without_our_frames:
+            for name, gate in (gates or {}).items():
+                self.add_gate(name, gate)
+            for function in task_functions(tasks):
+                self.register(function)
 
     def __repr__(self) -> str:
         state = "closed" if self._status.is_closed else self.run_state.value
@@ -295,7 +306,7 @@ class DurableQueue:
         rerun_interrupted: bool | None = None,
         max_concurrent: int | None = None,
         rate_limit: RateLimit | None = None,
-        limit_by: Callable[..., str | int | None] | None = None,
+        limit_by: Callable[..., object] | None = None,
         requires: Collection[str] = (),
         defer_on: ErrorGates | None = None,
         version: int = 1,
@@ -323,8 +334,8 @@ class DurableQueue:
             max_concurrent: how many tasks of this type run at once, within the queue's own bound.
             rate_limit: how often they may start; see `add_rate_limit` for one that several types share.
             limit_by: makes `max_concurrent` and `rate_limit` count for each key. It gets the task instance, or those
-                arguments of the function that it names, and returns a string, an int, or None for no limit. Tasks
-                for which it fails share one count.
+                arguments of the function that it names, with their defaults. It returns any value that can be stored,
+                or None for no limit. Tasks for which it fails share one count.
             requires: the names of the gates that must be open for a start; see `add_gate`.
             defer_on: maps exception classes to gates. Such an error closes the gate, the task waits for it to open,
                 and the attempt does not count.
@@ -492,7 +503,8 @@ class DurableQueue:
             QueueClosedError: the queue is closed.
             QueueStateError: the call comes from another event loop.
         """
-        ids = await self._enqueue(one_node(task, options))
+        with without_our_frames:
+            ids = await self._enqueue(one_node(task, options))
         return ids[FIRST]
 
     @overload
@@ -518,7 +530,8 @@ class DurableQueue:
         Raises:
             Exception: as for `enqueue`; nothing is stored then.
         """
-        ids = await self._enqueue(listed_nodes(tasks, options))
+        with without_our_frames:
+            ids = await self._enqueue(listed_nodes(tasks, options))
         return list(ids.values())
 
     async def enqueue_chain(
@@ -537,7 +550,8 @@ class DurableQueue:
         Raises:
             Exception: as for `enqueue`; nothing is stored then.
         """
-        ids = await self._enqueue(chained_nodes(tasks, options))
+        with without_our_frames:
+            ids = await self._enqueue(chained_nodes(tasks, options))
         return list(ids.values())
 
     async def enqueue_graph(
@@ -559,7 +573,8 @@ class DurableQueue:
             DependencyCycleError: nodes depend on each other in a cycle; `cycle` names them.
             Exception: as for `enqueue`; nothing is stored then.
         """
-        return await self._enqueue(graph_nodes(graph, key, group))
+        with without_our_frames:
+            return await self._enqueue(graph_nodes(graph, key, group))
 
     async def schedule(
         self,
@@ -840,18 +855,21 @@ class DurableQueue:
             timeout: how long at most; None for as long as it takes.
 
         Raises:
-            TaskFailedError: it has failed or was cancelled; `task` has the status and the reason.
+            TaskFailedError: it has failed or was cancelled; `cause` is the task that failed first.
             PayloadError: the stored result does not fit the type.
             DecryptionError: the task does not decrypt.
             Exception: as for `wait`.
         """
-        self._check_can_wait("result")
-        task = await self.wait(task_id, timeout=timeout)
-        if task.status is not TaskStatus.COMPLETED:
-            raise TaskFailedError(task)
-        if task.is_encrypted:
-            raise self._encrypting.error_of(task)
-        return self._registry.result_of(task, as_type)
+        with without_our_frames:
+            self._check_can_wait("result")
+            began = self._clock.monotonic()
+            task = await self.wait(task_id, timeout=timeout)
+            if task.status is not TaskStatus.COMPLETED:
+                cause = await self._waits.cause_of(task, check_optional_delay(timeout, "timeout"), began)
+                raise failed_error(task, cause, is_confidential=self._encrypting.layer is not None)
+            if task.is_encrypted:
+                raise self._encrypting.error_of(task)
+            return self._registry.result_of(task, as_type)
 
     @overload
     def subscribe(self, *, buffer: int = 1024) -> Subscription[QueueEvent]: ...
@@ -1115,14 +1133,15 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: the id is not stored.
             HandOffError: the task is not handed off, or under another reference.
-            PayloadError: the result cannot be stored as JSON.
+            PayloadError: the result cannot be stored as JSON, or the return annotation of the task's function cannot
+                read it. The hand-off goes on.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         self._begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
-        text = encode_result(self._registry.converter, result)
-        return await self._call(operations.CompleteHandOff(task_id, reference, text))
+        text, facts = write_result(self._registry.converter, result)
+        return await self._call(operations.CompleteHandOff(task_id, reference, text, facts_text(facts)))
 
     async def fail_hand_off(self, task_id: str, error: BaseException | str, *, reference: str) -> bool:
         """Report that outside work has failed; retried by the task's rules.

@@ -14,7 +14,7 @@ import attrs
 
 from durable_queue._compat.records import guess_kind, unpickle
 from durable_queue._util import envelope, json_text
-from durable_queue._util.json_text import JsonText, Reader, as_object, stored_text, text_list
+from durable_queue._util.json_text import JsonText, Reader, Unordered, as_object, stored_text, text_list
 from durable_queue._util.templates import is_template
 from durable_queue.clock import EPOCH, check_instant
 from durable_queue.errors import CorruptRecordError, FailureKind, PayloadError
@@ -209,7 +209,7 @@ def _metadata_text(metadata: object) -> JsonText | None:
         return metadata
     if not isinstance(metadata, Mapping):
         raise TypeError(f"metadata must be a dict of strings, not {type(metadata).__name__}")
-    return json_text.encode(dict(metadata)) if metadata else None
+    return json_text.encode(dict(metadata), sort_keys=True) if metadata else None
 
 
 def _folded(ids: Iterable[str]) -> tuple[str, ...]:
@@ -236,7 +236,7 @@ class StoredTask:
 
     The constructor takes `payload`, `result` and `metadata` as JSON values; they are held as canonical text and every
     access decodes them afresh. A storage adapter that has the text already hands it over as
-    `durable_queue.serialization.JsonText`.
+    `durable_queue.serialization.JsonText`. The texts keep the order of each dict; the comparison ignores that order.
 
     Attributes:
         id: unique among all tasks.
@@ -280,6 +280,12 @@ class StoredTask:
         children: None unless its handler has returned outputs; the handler is then not called again.
         cancelled_with_parent: whether it was cancelled, or asked to stop, only because an ancestor was.
         metadata_text: the metadata as canonical JSON text; None without any.
+        call_form: how the arguments of a task function were passed, in order: an empty string for a positional
+            parameter, the name for a keyword, and ``**name`` for a keyword that went to that parameter. None for a task
+            class. A storage may drop it. Not compared.
+        payload_facts: an opaque text with what JSON cannot say about the payload, such as the unset fields of a
+            pydantic model; usually None. A storage may drop it. Not compared.
+        result_facts: the same about the result.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -289,7 +295,7 @@ class StoredTask:
     id: str
     type: str
     payload_text: JsonText = attrs.field(
-        alias="payload", factory=lambda: JsonText("{}"), converter=_object_text
+        alias="payload", factory=lambda: JsonText("{}"), converter=_object_text, eq=Unordered
     )
     status: TaskStatus = TaskStatus.PENDING
     attempts: int = 0
@@ -309,7 +315,9 @@ class StoredTask:
     hand_off_reference: str | None = None
     hand_off_deadline: datetime | None = None
     expires_at: datetime | None = None
-    result_text: JsonText | None = attrs.field(alias="result", default=None, converter=stored_text)
+    result_text: JsonText | None = attrs.field(
+        alias="result", default=None, converter=stored_text, eq=Unordered
+    )
     interruptions: int = 0
     payload_version: int = 1
     failures: tuple[TaskFailure, ...] = attrs.field(default=(), converter=tuple)
@@ -326,6 +334,9 @@ class StoredTask:
     children: Children | None = None
     cancelled_with_parent: bool = False
     metadata_text: JsonText | None = attrs.field(alias="metadata", default=None, converter=_metadata_text)
+    call_form: tuple[str, ...] | None = attrs.field(default=None, eq=False)
+    payload_facts: str | None = attrs.field(default=None, eq=False)
+    result_facts: str | None = attrs.field(default=None, eq=False)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
@@ -628,6 +639,9 @@ _OPTIONAL = (
     _Field("tolerated", "tolerated", frozenset(), _nested(lambda ids: frozenset(text_list(ids))), sorted),
     _Field("children", "children", None, _nested(Children.from_json), Children.to_json),
     _Field("cancelled_with_parent", "cancelledWithParent", False, Reader.boolean),
+    _Field("call_form", "callForm", None, _nested(text_list), list),
+    _Field("payload_facts", "payloadFacts", None, Reader.text),
+    _Field("result_facts", "resultFacts", None, Reader.text),
 )
 _optional_values = attrgetter(*(field.name for field in _OPTIONAL))
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from operator import attrgetter
 
 import attrs
 import pytest
@@ -35,6 +38,14 @@ from durable_queue import (
     TaskNotFoundError,
     TaskStatus,
 )
+
+
+def _with_sorted_keys(text: str | None) -> str | None:
+    """Return a text as it is, unless only the order of its keys keeps it from being canonical and sorted."""
+    if text is None:
+        return None
+    write = partial(json.dumps, json.loads(text), separators=(",", ":"), ensure_ascii=False)
+    return write(sort_keys=True) if text == write() else text
 
 
 class RecordsArea(ContractBase):
@@ -181,10 +192,10 @@ class RecordsArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_json_text_comes_back(self, open_storage: OpenStorage) -> None:
-        """C2.5, S1.11: payload and result come back as the same canonical text."""
+        """C2.5, S1.11: payload and result come back as the same canonical text, but for the order of keys."""
         values = [
-            {"float": 1.0, "int": 1, "big": 10**600, "small": 5e-324, "minus": -0.0},
-            {"nested": [[[{"a": []}]]], "": "empty key", "text": "\x01\x7f\u2028 \\u0000 '\" 😀"},
+            {"big": 10**600, "float": 1.0, "int": 1, "minus": -0.0, "small": 5e-324},
+            {"": "empty key", "nested": [[[{"a": []}]]], "text": "\x01\x7f\u2028 \\u0000 '\" 😀"},
             {"large": "x" * 1_000_000},
         ]
         async with open_storage() as storage:
@@ -194,7 +205,45 @@ class RecordsArea(ContractBase):
             for task in tasks:
                 stored = await storage.get(task.id)
                 assert stored is not None
-                assert (stored.payload_text, stored.result_text) == (task.payload_text, task.result_text)
+                assert list(map(_with_sorted_keys, (stored.payload_text, stored.result_text))) == [
+                    task.payload_text,
+                    task.result_text,
+                ]
+
+    @pytest.mark.asyncio
+    async def test_the_order_of_keys_comes_back(self, open_storage: OpenStorage) -> None:
+        """C2.10: a dict keeps its order, unless the adapter gives that up."""
+        value = {"b": {"10": 1, "9": 2, "100": 3}, "a": None}
+        task = make_task("ordered", payload=value, result=value)
+        async with open_storage() as storage:
+            await come_back(storage, [task])
+            stored = await storage.get(task.id)
+        assert stored is not None
+        if (stored.payload_text, stored.result_text) != (task.payload_text, task.result_text):
+            pytest.skip(
+                "this adapter changes the order of keys, so handlers get their dicts in another order"
+            )
+
+    @pytest.mark.asyncio
+    async def test_the_facts_of_a_call_come_back(self, open_storage: OpenStorage) -> None:
+        """C2.11: `call_form`, `payload_facts` and `result_facts` are stored by every write, or else dropped."""
+        first = make_task("t", call_form=("", "ü", "**options"), payload_facts='{"unset":["a"]}')
+        writes = [
+            first,
+            attrs.evolve(first, call_form=(), payload_facts=None, result_facts="{}"),
+            make_task("t"),
+        ]
+        facts_of = attrgetter("call_form", "payload_facts", "result_facts")
+        found = []
+        async with open_storage() as storage:
+            for task in writes:
+                await (storage.save if task is first else storage.update)(task)
+                found += [facts_of(await storage.get("t")), *map(facts_of, await storage.get_all())]
+        if set(found) == {(None, None, None)}:
+            pytest.skip(
+                "this adapter drops these fields, so calls lose their keywords, subclasses and unset fields"
+            )
+        assert found == [facts_of(task) for task in writes for _ in range(2)]
 
     @pytest.mark.asyncio
     async def test_numbers_come_back(self, open_storage: OpenStorage) -> None:

@@ -28,7 +28,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.command == "work":
         from durable_queue._command.work.service import work
 
-        return work(options.target, grace=options.grace, log_level=options.log_level)
+        return work(
+            options.target, grace=options.grace, log_level=options.log_level, tracebacks=options.tracebacks
+        )
     if options.command == "web":
         from durable_queue._command.operate.web import serve
 

@@ -342,6 +342,11 @@ class Parser:
             choices=("DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"),
             help="debug, info (default), warning, error or critical",
         )
+        add(
+            "--tracebacks",
+            action="store_true",
+            help="log each failed attempt with the text and traceback of its error, which may hold secrets",
+        )
 
     def _add_run(self) -> None:
         run = self._add(

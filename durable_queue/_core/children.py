@@ -49,6 +49,7 @@ class NewTasks:
         outputs: for each of these names in order, whether its failure is tolerated.
         created_at: the creation time of the records.
         ids_may_repeat: whether the ids come from the application's generator.
+        result_facts: the facts about the template.
     """
 
     drafts: Sequence[Draft]
@@ -56,6 +57,7 @@ class NewTasks:
     outputs: Mapping[str, bool]
     created_at: datetime
     ids_may_repeat: bool
+    result_facts: str | None = None
 
 
 class Ending(NamedTuple):
@@ -105,7 +107,9 @@ async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -
     ids = [id_of[name] for name in new.outputs]
     await check_acyclic(tx, task.id, ids)
     needed = {id_of[name] for name, is_tolerated in new.outputs.items() if not is_tolerated}
-    return transitions.wait_for_children(task, renamed(new.template, id_of), ids, frozenset(ids) - needed, at)
+    return transitions.wait_for_children(
+        task, renamed(new.template, id_of), ids, frozenset(ids) - needed, at, result_facts=new.result_facts
+    )
 
 
 def is_shared(task: StoredTask) -> bool:

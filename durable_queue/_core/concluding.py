@@ -61,9 +61,10 @@ def conclude(
             Requeued() if isinstance(outcome, Failed) else outcome,
         )
     if isinstance(outcome, Completed):
-        return tx.finish(
-            transitions.complete(task, outcome.result_text, at, skipped=outcome.skipped), outcome.duration
+        record = transitions.complete(
+            task, outcome.result_text, at, result_facts=outcome.result_facts, skipped=outcome.skipped
         )
+        return tx.finish(record, outcome.duration)
     event: type[QueueEvent] | None = TaskRetryScheduled
     duration: timedelta | None = None
     match outcome:

@@ -8,6 +8,7 @@ from datetime import datetime
 from durable_queue._compat.records import PAYLOAD_NOTE
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
+from durable_queue._util.frames import drop_our_frames
 from durable_queue.errors import (
     DecryptionError,
     DependencyFailedError,
@@ -82,14 +83,23 @@ def is_all(error: BaseException, kind: type[BaseException]) -> bool:
     return isinstance(error, kind) or all(isinstance(leaf, kind) for leaf in leaves_of(error))
 
 
-def trace_of(error: BaseException) -> str:
-    """Format a traceback with the frames nearest to the error and the chain of its causes."""
+def trace_of(error: BaseException, *, keeps_our_frames: bool = False) -> str:
+    """Format a traceback with the application's frames nearest to the error, and the chain of its causes."""
     try:
-        return "".join(traceback.TracebackException.from_exception(error, limit=-_FRAMES_KEPT).format())
+        summary = traceback.TracebackException.from_exception(error, limit=-_FRAMES_KEPT)
+        if not keeps_our_frames:
+            drop_our_frames(summary)
+        return "".join(summary.format())
     except (KeyboardInterrupt, SystemExit):
         raise
     except BaseException:  # noqa: BLE001 - the outcome must be stored even if formatting raises
         return f"{type(error).__name__}: <its traceback could not be formatted>\n"
+
+
+def traceback_of(failure: TaskFailure) -> str:
+    """Return a stored failure as Python would print its error; one that was never raised has no frames."""
+    trace = (failure.stack_trace or "").removesuffix(PAYLOAD_NOTE).rstrip("\n")
+    return trace or f"{failure.error_type}: {failure.error}"
 
 
 def dependency_failure(

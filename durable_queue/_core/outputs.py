@@ -10,6 +10,8 @@ from durable_queue._core import transitions
 from durable_queue._core.failures import check_decrypted, failure_of, parked_failure
 from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._util import json_text, templates
+from durable_queue._util.facts import facts_at, facts_text
+from durable_queue._util.templates import Results
 from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -28,7 +30,7 @@ def needed_outputs(task: StoredTask) -> Collection[str]:
     return templates.output_ids(task.payload_text) if task.takes_outputs else ()
 
 
-async def argument_results(records: Records, task: StoredTask) -> dict[str, str | None]:
+async def argument_results(records: Records, task: StoredTask) -> Results:
     """Return the results that a task takes as arguments, by id; a tolerated failure has none.
 
     Raises:
@@ -46,7 +48,7 @@ async def complete_parent(tx: Transaction, task: StoredTask) -> list[StoredTask]
     try:
         check_decrypted(task)
         results = await _results(tx, task, needed_outputs(task))
-        data = templates.filled(task.result_text or "", results)
+        data, facts = templates.filled(task.result_text or "", task.result_facts, results)
         text = json_text.optional_text(data.get(templates.RESULT))
     except DecryptionError as error:
         if not transitions.is_parked_parent(task):
@@ -55,11 +57,12 @@ async def complete_parent(tx: Transaction, task: StoredTask) -> list[StoredTask]
     except (PayloadError, TaskNotFoundError) as error:
         failure = failure_of(error.with_traceback(None), at=tx.now, attempt=task.attempts, kind="payload")
         return [tx.finish(transitions.fail(task, failure, tx.now))]
-    return [tx.finish(transitions.fill_in(task, text, tx.now))]
+    result_facts = facts_text(facts_at(facts, templates.RESULT))
+    return [tx.finish(transitions.fill_in(task, text, tx.now, result_facts=result_facts))]
 
 
-async def _results(records: Records, task: StoredTask, ids: Collection[str]) -> dict[str, str | None]:
-    results: dict[str, str | None] = {}
+async def _results(records: Records, task: StoredTask, ids: Collection[str]) -> Results:
+    results: dict[str, tuple[str | None, str | None]] = {}
     # In the order in which they were stored, which reads the fewest pages.
     left = filter(ids.__contains__, task.depends_on)
     while batch := list(islice(left, READ_BATCH)):
@@ -68,7 +71,7 @@ async def _results(records: Records, task: StoredTask, ids: Collection[str]) -> 
             source = found.get(task_id)
             if source is not None and source.status is TaskStatus.COMPLETED:
                 check_decrypted(source)
-                results[task_id] = source.result_text
+                results[task_id] = source.result_text, source.result_facts
             elif source is None or not task.tolerates(task_id):
                 raise TaskNotFoundError(
                     task_id,

@@ -24,7 +24,10 @@ from durable_queue.tasks import StoredTask, TaskStatus, format_instant
 GROUP = "#schedules"
 """The group of all runs: its pending members that have a rule are the schedules."""
 
-_CONTENT = ("type", "payload_text", "payload_version", "retry_policy", "priority", "limit_key")
+_CALL = ("payload_text", "payload_facts", "call_form")
+"""The fields that say what a function receives. Equal records may differ in them."""
+
+_CONTENT = (*_CALL, "type", "payload_version", "retry_policy", "priority", "limit_key")
 """The fields that a run copies from the task of its factory."""
 
 TaskFactory: TypeAlias = Callable[[datetime], StoredTask]
@@ -68,7 +71,7 @@ async def set_up(
     )
     if current is None:
         tx.put(run, TaskEnqueued)
-    elif run != current:
+    elif run != current or any(getattr(run, name) != getattr(current, name) for name in _CALL):
         run = changed(run, updated_at=tx.now)
         tx.put(run)
     return run

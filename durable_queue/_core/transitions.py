@@ -59,11 +59,16 @@ def claim(task: StoredTask, now: datetime) -> StoredTask:
 
 
 def complete(
-    task: StoredTask, result_text: JsonText | None, now: datetime, *, skipped: bool = False
+    task: StoredTask,
+    result_text: JsonText | None,
+    now: datetime,
+    *,
+    result_facts: str | None = None,
+    skipped: bool = False,
 ) -> StoredTask:
     """Complete a running task; `skipped` if its effect was already marked as done."""
     copy = _begin_move("complete", task, COMPLETED, now)
-    copy.result_text, copy.skipped = result_text, skipped
+    copy.result_text, copy.result_facts, copy.skipped = result_text, result_facts, skipped
     return freeze(copy)
 
 
@@ -119,7 +124,13 @@ def hand_off(task: StoredTask, reference: str, deadline: datetime | None, now: d
 
 
 def wait_for_children(
-    task: StoredTask, template: JsonText, ids: Sequence[str], tolerated: frozenset[str], now: datetime
+    task: StoredTask,
+    template: JsonText,
+    ids: Sequence[str],
+    tolerated: frozenset[str],
+    now: datetime,
+    *,
+    result_facts: str | None = None,
 ) -> StoredTask:
     """Make a running task the parent of some tasks; its attempt is over, and with it any expiry or hand-off."""
     return _move(
@@ -128,6 +139,7 @@ def wait_for_children(
         WAITING,
         now,
         result_text=template,
+        result_facts=result_facts,
         children=Children(ids=ids, tolerated=tolerated, own_dependencies=len(task.depends_on)),
         depends_on=tuple(dict.fromkeys([*task.depends_on, *ids])),
         cancelled_with_parent=False,
@@ -137,14 +149,18 @@ def wait_for_children(
     )
 
 
-def fill_in(task: StoredTask, result_text: JsonText | None, now: datetime) -> StoredTask:
+def fill_in(
+    task: StoredTask, result_text: JsonText | None, now: datetime, *, result_facts: str | None = None
+) -> StoredTask:
     """Complete a parent with the result that its children have given it."""
-    return _move("fill_in", _unparked(task), COMPLETED, now, result_text=result_text)
+    return _move(
+        "fill_in", _unparked(task), COMPLETED, now, result_text=result_text, result_facts=result_facts
+    )
 
 
 def forget_children(task: StoredTask) -> StoredTask:
     """Undo `wait_for_children`, without changing the status."""
-    return changed(task, children=None, depends_on=task.own_dependencies, result_text=None)
+    return changed(task, children=None, depends_on=task.own_dependencies, result_text=None, result_facts=None)
 
 
 def bring_forward(task: StoredTask, now: datetime, retry_policy: RetryPolicy | None = None) -> StoredTask:
@@ -305,6 +321,9 @@ def thaw(task: StoredTask) -> Any:
     copy.children = task.children
     copy.cancelled_with_parent = task.cancelled_with_parent
     copy.metadata_text = task.metadata_text
+    copy.call_form = task.call_form
+    copy.payload_facts = task.payload_facts
+    copy.result_facts = task.result_facts
     return copy
 
 

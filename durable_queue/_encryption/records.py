@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from contextlib import suppress
+from operator import attrgetter
 from typing import NamedTuple
 
 import attrs
@@ -25,6 +26,15 @@ from durable_queue.errors import DecryptionError, PayloadError
 from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
 _SCHEDULE = "$schedule"
+_PAYLOAD_FACTS = "payload facts"
+
+_OWN_TEXTS = {"result_text": "result", "result_facts": "result facts", "metadata_text": "metadata"}
+"""The optional texts that are bound to the id of their task, each with the name of its place."""
+
+_OPTIONAL_TEXTS = ("payload_facts", *_OWN_TEXTS)
+
+_optional_texts = attrgetter(*_OPTIONAL_TEXTS)
+_payload_fields = attrgetter("payload_text", "payload_facts", "type", "schedule")
 
 _NOTHING = StoredTask(id="-", type="-", payload=JsonText(""), created_at=EPOCH)
 
@@ -46,18 +56,19 @@ def encrypt(cipher: Cipher, task: StoredTask, before: Pair | None = None) -> Sto
     """
     plain, stored = before or (_NOTHING, _NOTHING)
     copy = thaw(task)
-    if (task.payload_text, task.type, task.schedule) == (plain.payload_text, plain.type, plain.schedule):
-        copy.payload_text = stored.payload_text
+    if _payload_fields(task) == _payload_fields(plain):
+        copy.payload_text, copy.payload_facts = stored.payload_text, stored.payload_facts
     else:
         copy.payload_text = _encrypt_payload(cipher, task)
-    if (text := task.result_text) is not None:
-        is_same = text == plain.result_text
-        copy.result_text = stored.result_text if is_same else cipher.encrypt(text, Place("result", task.id))
-    if (text := task.metadata_text) is not None:
-        is_same = text == plain.metadata_text
-        copy.metadata_text = (
-            stored.metadata_text if is_same else cipher.encrypt(text, Place("metadata", task.id))
-        )
+        if task.payload_facts is not None:
+            place = _payload_place(task, None if task.schedule is None else task.schedule.name)
+            copy.payload_facts = cipher.encrypt(task.payload_facts, place._replace(field=_PAYLOAD_FACTS))
+    for field, name in _OWN_TEXTS.items():
+        if (text := getattr(task, field)) is not None:
+            is_same = text == getattr(plain, field)
+            setattr(
+                copy, field, getattr(stored, field) if is_same else cipher.encrypt(text, Place(name, task.id))
+            )
     if task.last_failure is not None or task.failures:
         known = dict(zip(_failures_of(plain), _failures_of(stored), strict=True))
         copy.failures = tuple(known.get(one) or _encrypt_failure(cipher, task, one) for one in task.failures)
@@ -74,11 +85,13 @@ def decrypt(cipher: Cipher, task: StoredTask) -> StoredTask:
     """
     copy = thaw(task)
     try:
-        copy.payload_text = cipher.decrypt(task.payload_text, _payload_place(task, _named_schedule(task)))
-        if task.result_text is not None:
-            copy.result_text = cipher.decrypt(task.result_text, Place("result", task.id))
-        if task.metadata_text is not None:
-            copy.metadata_text = cipher.decrypt(task.metadata_text, Place("metadata", task.id))
+        place = _payload_place(task, _named_schedule(task))
+        copy.payload_text = cipher.decrypt(task.payload_text, place)
+        if task.payload_facts is not None:
+            copy.payload_facts = cipher.decrypt(task.payload_facts, place._replace(field=_PAYLOAD_FACTS))
+        for field, name in _OWN_TEXTS.items():
+            if (text := getattr(task, field)) is not None:
+                setattr(copy, field, cipher.decrypt(text, Place(name, task.id)))
         if task.last_failure is not None:
             copy.last_failure = _decrypt_failure(cipher, task, task.last_failure)
         if task.failures:
@@ -97,7 +110,7 @@ def with_mark(cipher: Cipher, task: StoredTask) -> StoredTask:
 
 def has_only_key(task: StoredTask, key_id: str) -> bool:
     """Whether all that is to be encrypted of a stored record has this key."""
-    texts = [text for text in (task.payload_text, task.result_text, task.metadata_text) if text is not None]
+    texts = [text for text in (task.payload_text, *_optional_texts(task)) if text is not None]
     if task.last_failure is not None or task.failures:
         texts += [JsonText(one.error) for one in _failures_of(task) if one.is_encrypted or has_contents(one)]
     return set(map(key_id_of, texts)) == {key_id}
@@ -108,10 +121,9 @@ def without_contents(task: StoredTask) -> StoredTask:
     return changed(
         task,
         payload_text=JsonText("{}"),
-        result_text=None,
-        metadata_text=None,
         last_failure=None,
         failures=(),
+        **dict.fromkeys(_OPTIONAL_TEXTS),
     )
 
 

@@ -7,11 +7,18 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-_BY_NAME = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
+from durable_queue._util.signatures import (
+    BY_NAME,
+    BY_POSITION,
+    POSITIONAL,
+    VAR_KEYWORD,
+    CallForm,
+    wrappers_of,
+)
 
 
 class Arguments:
-    """The arguments of one call, with defaults; each is an attribute, like a field of a task instance."""
+    """The arguments of one call; each is an attribute, like a field of a task instance."""
 
     # Private, because a parameter may have any other name.
     __slots__ = ("__dict__", "_args", "_kwargs")
@@ -26,10 +33,10 @@ class Arguments:
 
 
 def arguments_of(signature: inspect.Signature, given: dict[str, Any]) -> Arguments:
-    """Return the arguments of a call from those that were given, by name."""
+    """Return some arguments together with the defaults of the others, all by position where that is possible."""
     args = []
     for name, parameter in signature.parameters.items():
-        if name not in given or parameter.kind is not _BY_NAME[0]:
+        if name not in given or parameter.kind is not parameter.POSITIONAL_OR_KEYWORD:
             break
         args.append(given[name])
     else:
@@ -37,6 +44,71 @@ def arguments_of(signature: inspect.Signature, given: dict[str, Any]) -> Argumen
     bound = inspect.BoundArguments(signature, given)
     bound.apply_defaults()
     return Arguments(bound.arguments, bound.args, bound.kwargs)
+
+
+class Passing:
+    """Passes the stored arguments to one task function in the way in which they were bound.
+
+    A decorator of the function sees the difference between a keyword, a positional argument and one that is left out.
+
+    Args:
+        handler: the function with its decorators.
+        signature: its parameters.
+    """
+
+    def __init__(self, handler: Callable[..., Any], signature: inspect.Signature) -> None:
+        self._signature = signature
+        parameters = signature.parameters.values()
+        self._positional = [one for one in parameters if one.kind in BY_POSITION]
+        self._var_positional = next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")
+        self._var_keyword = next((one.name for one in parameters if one.kind is one.VAR_KEYWORD), "")
+        self._all_positional = (
+            (POSITIONAL,) * len(parameters) if len(self._positional) == len(parameters) else None
+        )
+        self._strict_wrapper = next(
+            (own for _, own in wrappers_of(handler) if not _takes_anything(own)), None
+        )
+
+    def arguments(self, given: dict[str, Any], form: CallForm | None) -> Arguments:
+        """Return the arguments of a call, from their values by parameter and the stored form of the call."""
+        if form is None or (form == self._all_positional and len(given) == len(form)):
+            return arguments_of(self._signature, given)
+        rest = dict(given)
+        further = rest.pop(self._var_positional, ())
+        count = len(self._positional) if further else self._count_positional(given, form)
+        args = (*(rest.pop(one.name, one.default) for one in self._positional[:count]), *further)
+        kwargs = _in_order(rest, rest.pop(self._var_keyword, {}), form)
+        if self._strict_wrapper is not None:
+            try:
+                self._strict_wrapper.bind(*args, **kwargs)
+            except TypeError:
+                # The plain call would fail, but programs of 0.3.0 rely on the way in which that release has called.
+                return arguments_of(self._signature, given)
+        return Arguments(given, args, kwargs)
+
+    def _count_positional(self, given: Mapping[str, Any], form: CallForm) -> int:
+        """Return how many parameters are passed by position; the function may have changed since the call was bound."""
+        count, stored = 0, form.count(POSITIONAL)
+        for index, one in enumerate(self._positional):
+            continues = index == count < stored and one.name not in form
+            if one.name in given and (continues or one.kind is one.POSITIONAL_ONLY):
+                count = index + 1
+        return count
+
+
+def _takes_anything(signature: inspect.Signature) -> bool:
+    kinds = [one.kind for one in signature.parameters.values()]
+    return kinds == [inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD]
+
+
+def _in_order(named: dict[str, Any], further: dict[str, Any], form: CallForm) -> dict[str, Any]:
+    """Return the keywords that have a parameter and the further ones, in the order in which they were written."""
+    further_names = iter(further)
+    order = (
+        next(further_names, "") if one.startswith(VAR_KEYWORD) else one for one in form if one != POSITIONAL
+    )
+    keywords = named | further
+    return {name: keywords[name] for name in order if name in keywords} | keywords
 
 
 def call_with(function: Callable[..., Any], arguments: Arguments) -> Any:
@@ -58,7 +130,7 @@ def taking_arguments(
         # Some builtins have no signature.
         return lambda arguments: call_with(function, arguments)
     named = [
-        name for name, one in own.parameters.items() if one.kind in _BY_NAME and name in signature.parameters
+        name for name, one in own.parameters.items() if one.kind in BY_NAME and name in signature.parameters
     ]
     required = [
         name

@@ -16,13 +16,14 @@ from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._engine.arguments import arguments_of
 from durable_queue._engine.hooks import Enqueueing, Hooks
-from durable_queue._engine.registry import Registry, TaskType
+from durable_queue._engine.registry import Registry
+from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue.calls import Call
 from durable_queue.clock import EPOCH, QueueClock
-from durable_queue.serialization._values import FunctionCodec
+from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask
 
 _MILLISECOND = timedelta(milliseconds=1)
@@ -180,14 +181,15 @@ class Drafting:
         """Give a thawed record its payload and what follows from that; return the names of the outputs in it."""
         task, codec = node.task, task_type.codec
         if not isinstance(codec, FunctionCodec):
-            record.payload_text = codec.encode(task)
+            record.payload_text, record.payload_facts = task_type.write(task)
             if task_type.limit_by is not None:
                 record.limit_key = task_type.limit_key(task)
             return ()
         assert isinstance(task, Call)
         assert task_type.signature is not None
+        record.call_form, task.is_used = task.form, True
         if not has_outputs(task.arguments):
-            record.payload_text = codec.encode(task.arguments)
+            record.payload_text, record.payload_facts = task_type.write(task.arguments)
             if task_type.limit_by is not None:
                 record.limit_key = task_type.limit_key(
                     arguments_of(task_type.signature, dict(task.arguments))
@@ -201,10 +203,11 @@ class Drafting:
         inherited = inherited_options(record.group, record.priority, node.options.get("metadata"))
         template = Template(
             self._drafter.registry,
-            {name: (value, codec.parameters.get(name, Any)) for name, value in task.arguments.items()},
+            task_type,
+            {name: (value, codec.type_of(name)) for name, value in task.arguments.items()},
             lambda call: self.name_of(call, inherited, node.parent_id, is_input=True),
         )
-        record.payload_text = template.text
+        record.payload_text, record.payload_facts = template.text, template.facts_text
         record.tolerated = tolerated_among(template.outputs).difference(record.depends_on)
         record.depends_on = tuple(dict.fromkeys([*record.depends_on, *template.outputs]))
         return list(template.outputs)

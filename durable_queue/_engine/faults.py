@@ -136,7 +136,8 @@ class Faults:
         self, operation: str, error: BaseException, consecutive: int = 1, *, is_final: bool = False
     ) -> None:
         """Emit a QueueStorageFailure."""
-        trace = storable(trace_of(error), STACK_TRACE_LIMIT)
+        # The queue has called the storage, so its own frames say where that was.
+        trace = storable(trace_of(error, keeps_our_frames=True), STACK_TRACE_LIMIT)
         _clear_tracebacks(error)
         if self._hooks.observer is not None:
             self._hooks.observer.storage_failed(operation, error)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any, TypeAlias
 
 from durable_queue._util import json_text
@@ -16,11 +17,12 @@ Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
 """Takes a payload and its version and returns the payload of the next version."""
 
 
-def migrated(task: StoredTask, newest: int, migrate: Migrate | None) -> JsonText:
+def migrated(task: StoredTask, payload: Any, newest: int, migrate: Migrate | None) -> Any:
     """Return the payload of a task in the form of another version; the record stays as it is (S16.2).
 
     Args:
         task: the record.
+        payload: its decoded payload, with any outputs filled in. It is not changed.
         newest: the version that is wanted.
         migrate: migrates by one version; None where older payloads decode as they are.
 
@@ -32,14 +34,14 @@ def migrated(task: StoredTask, newest: int, migrate: Migrate | None) -> JsonText
             f"the payload has version {task.payload_version}, the type {task.type!r} has version {newest} here"
         )
     if migrate is None:
-        return task.payload_text
-    text = task.payload_text
-    payload = task.payload
+        return payload
+    if not isinstance(payload, dict):
+        raise PayloadError(f"the stored payload is not a JSON object but {type(payload).__name__}")
+    payload = deepcopy(payload)
     for version in range(task.payload_version, newest):
-        text = _migrate_once(task.type, payload, version, migrate)
-        # Decode again, so that calls of `migrate` share no objects.
-        payload = json_text.decode(text)
-    return text
+        # Through the text, so that calls of `migrate` share no objects.
+        payload = json_text.decode(_migrate_once(task.type, payload, version, migrate))
+    return payload
 
 
 def _migrate_once(name: str, payload: dict[str, Any], version: int, migrate: Migrate) -> JsonText:

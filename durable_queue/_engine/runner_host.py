@@ -19,9 +19,9 @@ from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.registry import TaskType
 from durable_queue._engine.status import Status
 from durable_queue._engine.subscriptions import Subscription
+from durable_queue._engine.task_type import TaskType
 from durable_queue.clock import QueueClock
 from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate

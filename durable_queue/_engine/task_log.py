@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue.outcomes import Interrupted
 from durable_queue.tasks import StoredTask, kind_of
 
@@ -33,6 +34,20 @@ def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted, *, is
         _failure_summary(task, raised_at, rule, is_confidential=is_confidential),
         extra={"task_id": task.id, "task_type": task.type},
     )
+
+
+def log_traceback(task: StoredTask) -> None:
+    """Log the text and the traceback of the attempt of a task that has just failed, for `log_tracebacks`."""
+    failure = task.last_failure
+    if failure is not None and has_contents(failure) and not failure.is_encrypted:
+        logger.warning(
+            "attempt %d of task %r of type %r raised:\n%s",
+            failure.attempt,
+            task.id,
+            task.type,
+            traceback_of(failure),
+            extra={"task_id": task.id, "task_type": task.type},
+        )
 
 
 def _failure_summary(

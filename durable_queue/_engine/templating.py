@@ -3,27 +3,33 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, get_args
+from functools import partial
+from typing import Any
 
+from durable_queue._engine import notices
 from durable_queue._engine.registry import Registry
+from durable_queue._engine.task_type import TaskType
 from durable_queue._util import json_text
-from durable_queue._util.json_text import JsonText
+from durable_queue._util.facts import MAKERS, Facts, facts_text, put_facts
+from durable_queue._util.json_text import SCALARS, JsonText
 from durable_queue._util.placeholders import placeholders_in
+from durable_queue._util.signatures import BY_NAME, BY_POSITION
 from durable_queue._util.templates import template_of
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.errors import PayloadError
-from durable_queue.serialization import encode_result
 from durable_queue.serialization._annotations import (
     alternatives,
-    class_of,
-    field_types,
+    element_types,
     is_anything,
     is_instance,
-    is_typed_dict,
-    type_name,
+    key_type,
+    union_of,
+    value_type,
 )
-from durable_queue.serialization._collection_hooks import SCALARS
-from durable_queue.serialization._misreading import read_as_text
+from durable_queue.serialization._codec import write_result
+from durable_queue.serialization._round_trip import wrong_class
+from durable_queue.serialization._untyped import annotation_for, first_non_json
+from durable_queue.serialization._values import Reading
 
 _Path = tuple[str | int, ...]
 
@@ -37,82 +43,112 @@ def has_outputs(value: object) -> bool:
 
 
 class Template:
-    """The template of some named values.
+    """The template of the arguments of a call, or of the result of a parent.
 
     Args:
         registry: encodes the data, and knows what the calls return.
+        reader: the type of that call or parent.
         values: by name, each with its annotation.
         name_of: returns the name by which the drafts know the task of a call.
         is_result: whether what has no annotation is encoded like a result, and not only if it is JSON.
 
     Attributes:
         text: the template, with names in place of ids.
+        facts_text: the facts about it.
         outputs: for each of these names in the order written, whether its failure is tolerated in every place.
 
     Raises:
-        PayloadError: data does not fit its annotation.
+        PayloadError: data does not fit its annotation, or an output would be misread.
     """
 
     def __init__(
         self,
         registry: Registry,
+        reader: TaskType,
         values: Mapping[str, tuple[object, Any]],
         name_of: Callable[[Call[Any]], str],
         *,
         is_result: bool = False,
     ) -> None:
-        self._registry, self._name_of, self._is_result = registry, name_of, is_result
-        self._checked: tuple[Any, Any] = Any, Any
+        self._registry, self._reader, self._name_of, self._is_result = registry, reader, name_of, is_result
+        self._values = values
         self._places: list[_Path] = []
-        self._last_default: tuple[object, Any, object] | None = None
+        self._facts: list[tuple[_Path, Facts]] = []
+        self._last_default: tuple[object, Any, tuple[object, Facts]] | None = None
+        self._last_reading: tuple[Any, Any, Reading] | None = None
         self.outputs: dict[str, bool] = {}
         data = {
             name: self._encode(value, annotation, (name,)) for name, (value, annotation) in values.items()
         }
-        self.text: JsonText = template_of(data, self._places)
+        self.text: JsonText = template_of(dict(sorted(data.items())), self._places)
+        facts: Facts = {}
+        for path, node in self._facts:
+            put_facts(facts, path, node)
+        self.facts_text = facts_text(facts)
 
     def _encode(self, value: Any, annotation: Any, path: _Path) -> object:
         if isinstance(value, Output):
-            call, default = source_of(value)
-            self._check(self._registry.returns_of(call), annotation, path)
-            name = self._name_of(call)
-            self._places.append((name, *path))
-            self.outputs[name] = bool(default) and self.outputs.get(name, True)
-            return self._default(default[0], annotation, path) if default else None
-        if not has_outputs(value):
-            return self._data(value, annotation, path)
+            data, facts = self._output(value, annotation, path)
+        elif has_outputs(value):
+            return self._container(value, annotation, path)
+        else:
+            data, facts = self._data(value, annotation, path)
+        if facts:
+            self._facts.append((path, facts))
+        return data
+
+    def _output(self, output: Output, annotation: Any, path: _Path) -> tuple[object, Facts]:
+        """Note the place of an output, and return what stands there meanwhile."""
+        call, default = source_of(output)
+        maker = self._registry.of(call)
+        reading = self._reading(maker.returns, annotation)
+        if reading.refusal is not None:
+            raise self._error(reading.refusal, path)
+        if reading.changed is not None:
+            self._warn_of_json(reading.changed, path)
+        if reading.guessed is not None:
+            maker.notices.warn(notices.result_is_guessed(reading.guessed))
+        name = self._name_of(call)
+        self._places.append((name, *path))
+        self.outputs[name] = bool(default) and self.outputs.get(name, True)
+        data, facts = self._default(default[0], annotation, path) if default else (None, {})
+        return data, facts | {MAKERS: [maker.name]} if reading.has_subclass else facts
+
+    def _reading(self, returns: Any, annotation: Any) -> Reading:
+        """Compare the two annotations of an output; those of a long list are mostly the same."""
+        last = self._last_reading
+        if last is None or last[0] is not returns or last[1] is not annotation:
+            last = self._last_reading = (
+                returns,
+                annotation,
+                self._registry.codecs.reading(returns, annotation),
+            )
+        return last[2]
+
+    def _container(self, value: Any, annotation: Any, path: _Path) -> object:
         if len(path) > json_text.DEPTH_LIMIT:
             raise self._error(f"nested deeper than {json_text.DEPTH_LIMIT} levels", path)
-        errors, known = [], len(self._places)
+        errors, places, facts = [], len(self._places), len(self._facts)
         for kind in alternatives(annotation):
             if is_anything(kind) or is_instance(value, kind):
                 try:
-                    return self._container(value, kind, path)
+                    return self._members(value, kind, path)
                 except PayloadError as error:
                     errors.append(error)
-                    del self._places[known:]
-        wrong_type = f"must be of type {type_name(annotation)}, not {type(value).__name__}"
-        raise errors[0] if errors else self._error(wrong_type, path)
+                    del self._places[places:], self._facts[facts:]
+        raise errors[0] if errors else self._error(wrong_class(value, annotation), path)
 
-    def _check(self, returns: Any, annotation: Any, path: _Path) -> None:
-        """Refuse an output whose value would come back changed; those of a long list are mostly of one type."""
-        if returns is not self._checked[0] or annotation is not self._checked[1]:
-            if kind := read_as_text(returns, annotation):
-                reason = f"this output's {type_name(kind)} would come back as a str; annotate it without str"
-                raise self._error(reason, path)
-            self._checked = returns, annotation
-
-    def _container(self, value: Any, kind: Any, path: _Path) -> object:
+    def _members(self, value: Any, kind: Any, path: _Path) -> object:
         if isinstance(value, dict):
             return dict(self._member(key, item, kind, path) for key, item in value.items())
-        hints = get_args(kind) or (Any,)
-        if class_of(kind) is not tuple or hints[-1] is Ellipsis or not get_args(kind):
-            hints = hints[:1] * len(value)
+        hints = element_types(kind, len(value))
         if len(hints) != len(value):
             raise self._error(f"must have {len(hints)} elements, not {len(value)}", path)
+        if is_anything(kind) and isinstance(value, tuple):
+            self._warn_of_json(tuple, path)
         return [self._encode(item, hints[index], (*path, index)) for index, item in enumerate(value)]
 
-    def _default(self, value: object, annotation: Any, path: _Path) -> object:
+    def _default(self, value: object, annotation: Any, path: _Path) -> tuple[object, Facts]:
         """Encode the default of an output; those of a long list are mostly one object."""
         last = self._last_default
         if last is None or last[0] is not value or last[1] is not annotation:
@@ -120,22 +156,40 @@ class Template:
         return last[2]
 
     def _member(self, key: Any, item: object, kind: Any, path: _Path) -> tuple[str, object]:
-        key_type: Any
-        if is_typed_dict(kind):
-            key_type, item_type = str, field_types(kind).get(key, Any)
-        else:
-            key_type, item_type = (*get_args(kind), Any, Any)[:2]
-        if key_type not in (str, Any) or type(key) is not str:
-            [key] = self._data({key: None}, Any if key_type is Any else dict[key_type, None], path)
+        item_type, declared = value_type(kind, key), key_type(kind)
+        if declared not in (str, Any) or type(key) is not str:
+            [key], _ = self._data({key: None}, Any if declared is Any else dict[declared, None], path)  # type: ignore[valid-type]
         return key, self._encode(item, item_type, (*path, key))
 
-    def _data(self, value: object, annotation: Any, path: _Path) -> Any:
+    def _data(self, value: object, annotation: Any, path: _Path) -> tuple[Any, Facts]:
         try:
             if self._is_result and is_anything(annotation):
-                return json_text.decode(encode_result(self._registry.converter, value) or "null")
-            return json_text.decode(self._registry.codecs.of(annotation).encode(value))
+                text, facts = write_result(self._registry.converter, value)
+                if found := first_non_json(value):
+                    self._warn_of_json(found, path)
+            else:
+                text, facts = self._registry.codecs.of(annotation).write(value)
         except PayloadError as error:
             raise self._error(error.reason, path, error.path[1:]) from None
+        return json_text.decode(text or "null"), facts
+
+    def _warn_of_json(self, found: Any, path: _Path) -> None:
+        """Warn that JSON changes a value of some type; the handler of a class has no annotation to add."""
+        signature, name = self._reader.signature, str(path[0])
+        if signature is None or notices.JSON in self._reader.notices.given:
+            return
+        value = self._values[name][0]
+        suggest = partial(
+            annotation_for, type_of={Output: lambda one: self._registry.of(source_of(one)[0]).returns}
+        )
+        if self._is_result:
+            notice = notices.result_becomes_json(found, suggest(value))
+        else:
+            # The annotation of `*args` and `**kwargs` is that of one member.
+            is_variadic = signature.parameters[name].kind not in (*BY_POSITION, *BY_NAME)
+            members = list(value.values() if type(value) is dict else value) if is_variadic else [value]  # type: ignore[call-overload]
+            notice = notices.argument_becomes_json(name, found, union_of(map(suggest, members)))
+        self._reader.notices.warn(notice)
 
     def _error(self, reason: str, path: _Path, rest: str = "") -> PayloadError:
         steps = path[1:] if self._is_result else path

@@ -11,15 +11,20 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
+import cattrs
+
 from durable_queue._core.failures import trace_of
+from durable_queue._engine.arguments import Arguments
 from durable_queue._engine.attempts.backend import Backend, current_backend
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.middleware import Middleware, call_inside
 from durable_queue._engine.attempts.places import place_of
+from durable_queue._engine.attempts.returns import last_unused
 from durable_queue._engine.attempts.runner import RaisedElsewhere, RemoteProcess
+from durable_queue._engine.notices import Notice, output_is_unused, result_does_not_fit
 from durable_queue._ordering import dependencies_first
 from durable_queue._util import json_text
 from durable_queue._util.error_json import error_from_json, error_to_json, text_of
@@ -30,6 +35,8 @@ from durable_queue.clock import SystemQueueClock
 from durable_queue.effects import usual_converter
 from durable_queue.errors import QueueStateError
 from durable_queue.serialization import encode_result
+from durable_queue.serialization._functions import annotation_of, check_result
+from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
@@ -66,6 +73,8 @@ class RemoteBackend(Backend):
         self._marker_cipher = marker_cipher
         self._simulated_time = simulated_time
         self._dependencies = dependencies
+        self._function: Callable[..., Any] | None = None
+        self._notices: list[Notice] = []
 
     def run_handler(
         self,
@@ -84,10 +93,17 @@ class RemoteBackend(Backend):
 
     def _attempt(self, handler: Callable[..., Any], task: object, middleware: Sequence[Middleware]) -> Any:
         current_backend.set(self)
+        self._function = handler if isinstance(task, Arguments) else None
         value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
         self.has_returned = True
         calls = _calls_in([value, *(spawned.task for spawned in self.spawned)])
-        return self.returned(value)._replace(calls=calls) if calls or self.spawned else value
+        for call in calls:
+            call.is_used = True
+        if unused := last_unused(self.taken):
+            self.warn(output_is_unused(str(unused.function)))
+        if not (calls or self.spawned or self._notices):
+            return value
+        return self.returned(value)._replace(calls=calls, taken=(), notices=self._notices)
 
     def _call_to_end(self, handler: Callable[..., Any], task: object) -> Any:
         value = call_handler(handler, task, self)
@@ -97,6 +113,18 @@ class RemoteBackend(Backend):
         if value is None:
             self.check_finished()
         return value
+
+    def check_marker(self, text: str | None, converter: cattrs.Converter) -> None:
+        if self._function is None:
+            return
+        # A TypeError means that this converter lacks a hook of the queue's, and so cannot judge.
+        with suppress(TypeError):
+            returns = annotation_of(self._function, "return")
+            if not check_result(_codecs_of(converter), returns, text, self.task.type):
+                self.warn(result_does_not_fit(returns))
+
+    def warn(self, notice: Notice) -> None:
+        self._notices.append(notice)
 
     def marker_cipher(self) -> MarkerCipher | None:
         return self._marker_cipher
@@ -129,6 +157,9 @@ class RemoteBackend(Backend):
 
     def hand_off(self, *_: Any, **__: Any) -> NoReturn:
         _refuse("hand_off")
+
+
+_codecs_of = lru_cache(8)(ValueCodecs)
 
 
 def _calls_in(values: list[object]) -> list[Call[Any]]:

@@ -1,7 +1,7 @@
 """Canonical JSON: strict encoding and decoding, and typed access to the objects of stored records.
 
 Records hold payloads and results as text, so they are immutable, each attempt decodes its own copy, and rewriting a
-record needs no encoding. Records are compared by this text, so it has a single form: sorted keys and no spaces.
+record needs no encoding. The text has no spaces, and the keys of an object stand in the order of its dict.
 """
 
 from __future__ import annotations
@@ -33,6 +33,9 @@ ITEM_SIZE = 2
 SCALARS: frozenset[type[Any]] = frozenset({str, int, float, bool, type(None)})
 """The types of the JSON values that hold no others."""
 
+OUTPUTS = "$outputs"
+"""The first key of a template, by which its text is recognized."""
+
 _SHORT_INT = 10**9
 _INT_BOUND = 10**DIGIT_LIMIT
 
@@ -51,12 +54,13 @@ class JsonText(str):
     __slots__ = ()
 
 
-def encode(value: object, *, checked: bool = False) -> JsonText:
+def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> JsonText:
     """Return the canonical text of a value made of dict, list, str, int, float, bool and None.
 
     Args:
         value: the value.
         checked: whether the caller knows that it would pass `check`.
+        sort_keys: whether equal values must give the same text, whatever the order of their dicts.
 
     Returns:
         Text that decodes to an equal value of the same types.
@@ -66,7 +70,7 @@ def encode(value: object, *, checked: bool = False) -> JsonText:
     """
     if not checked:
         check(value)
-    text = "".join(_chunks(value, False))
+    text = "".join((_sorted_chunks if sort_keys else _chunks)(value, False))
     try:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
     except UnicodeEncodeError:
@@ -97,7 +101,8 @@ def decode(text: str) -> Any:
         raise PayloadError("nested too deeply to decode here") from None
     except ValueError as error:
         detail = error.msg if isinstance(error, json.JSONDecodeError) else "a number is out of range"
-        raise PayloadError(f"stored text is not valid JSON ({detail})") from None
+    # Raised outside the handler, because the error of the json module holds the whole text.
+    raise PayloadError(f"stored text is not valid JSON ({detail})")
 
 
 def _finite(text: str) -> float:
@@ -111,13 +116,15 @@ def _refuse_constant(name: str) -> Any:
     raise PayloadError(f"{name} is not JSON")
 
 
-def _make_encoder() -> Callable[[object, bool], Iterable[str]]:
+def _make_encoder(*, sort_keys: bool) -> Callable[[object, bool], Iterable[str]]:
     """Return a function like `JSONEncoder.iterencode` for values that have passed `check`."""
-    encoder = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+    encoder = json.JSONEncoder(
+        sort_keys=sort_keys, separators=(",", ":"), ensure_ascii=False, allow_nan=False
+    )
     try:
         # The same options, without the check for cycles. This is not a documented interface, hence the fallback.
         return json.encoder.c_make_encoder(  # type: ignore[attr-defined, no-any-return]
-            None, encoder.default, json.encoder.encode_basestring, None, ":", ",", True, False, False
+            None, encoder.default, json.encoder.encode_basestring, None, ":", ",", sort_keys, False, False
         )
     except (AttributeError, TypeError):
         return encoder.iterencode
@@ -125,8 +132,32 @@ def _make_encoder() -> Callable[[object, bool], Iterable[str]]:
 
 # The json module would build these on every call, which costs more than converting a small payload: up to 9% of the
 # instructions of an enqueue.
-_chunks = _make_encoder()
+_chunks = _make_encoder(sort_keys=False)
+_sorted_chunks = _make_encoder(sort_keys=True)
 _decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
+
+
+class Unordered:
+    """A JSON text, or None, that equals another if they differ only in the order of their keys."""
+
+    __slots__ = ("_text",)
+
+    def __init__(self, text: str | None) -> None:
+        self._text = text or ""
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Unordered) or len(self._text) != len(other._text):
+            return False
+        return self._text == other._text or self._sorted() == other._sorted()
+
+    def __hash__(self) -> int:
+        return len(self._text)
+
+    def _sorted(self) -> str:
+        try:
+            return "".join(_sorted_chunks(decode(self._text), False))
+        except PayloadError:
+            return self._text
 
 
 def check_size(size: int) -> int:
@@ -333,8 +364,13 @@ def optional_text(result: object) -> JsonText | None:
 
 
 def stored_text(value: object) -> JsonText | None:
-    """Do what `optional_text` does, for a value from a storage: an encrypted one may be a third beyond the limit."""
+    """Do what `optional_text` does, for a value from a storage, which may have changed the order of its keys.
+
+    Encrypted texts and templates are recognized by their first key. An encrypted text may be a third beyond the limit.
+    """
     if type(value) is dict and type(value.get(envelope.KEY)) is str:
         check({**value, envelope.KEY: ""})
-        return JsonText("".join(_chunks(value, False)))
+        return JsonText("".join(_sorted_chunks(value, False)))
+    if type(value) is dict and OUTPUTS in value:
+        value = {OUTPUTS: None, **value}
     return optional_text(value)

@@ -9,24 +9,26 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeAlias
 
 from durable_queue._util import envelope, json_text
-from durable_queue._util.json_text import JsonText
+from durable_queue._util.facts import MAKERS, Facts, facts_at, facts_from, put_facts
+from durable_queue._util.json_text import OUTPUTS, JsonText
 from durable_queue.errors import PayloadError
 
 RESULT = "value"
 """The one other key in the template of a result."""
 
-_OUTPUTS = "$outputs"
-_BEGINNING = '{"$outputs":[["'
-"""Canonical JSON has sorted keys, and no name of a parameter comes before this one."""
+Results: TypeAlias = Mapping[str, tuple[str | None, str | None]]
+"""The `result_text` and `result_facts` of some tasks, by id."""
+
+_BEGINNING = f'{{"{OUTPUTS}":[["'
 
 
 def template_of(data: dict[str, Any], places: Sequence[Sequence[str | int]]) -> JsonText:
     """Return the template of some data; each place is an id followed by a path."""
     json_text.check(data)
-    return json_text.encode({_OUTPUTS: places, **data}, checked=True)
+    return json_text.encode({OUTPUTS: places, **data}, checked=True)
 
 
 def is_template(text: str) -> bool:
@@ -37,42 +39,56 @@ def is_template(text: str) -> bool:
 def readable_part(text: str) -> dict[str, Any]:
     """Return what stays readable of a payload that is encrypted, so that `is_template` and `output_ids` work."""
     ids = output_ids(text)
-    return {_OUTPUTS: [[task_id] for task_id in sorted(ids)]} if ids else {}
+    return {OUTPUTS: [[task_id] for task_id in sorted(ids)]} if ids else {}
 
 
 def output_ids(text: str) -> set[str]:
     """Return the ids of the tasks whose outputs a text has places for; none if it is not a valid template."""
     if is_template(text):
         with suppress(PayloadError, LookupError, TypeError):
-            return {place[0] for place in json_text.decode(text)[_OUTPUTS]}
+            return {place[0] for place in json_text.decode(text)[OUTPUTS]}
     return set()
 
 
 def renamed(template: str, id_of: Mapping[str, str]) -> JsonText:
     """Return a template with other ids."""
     data = json_text.decode(template)
-    for place in data[_OUTPUTS]:
+    for place in data[OUTPUTS]:
         place[0] = id_of[place[0]]
     return json_text.encode(data, checked=True)
 
 
-def filled(template: str, results: Mapping[str, str | None]) -> dict[str, Any]:
-    """Return the data of a template with results in their places; the place of any other task keeps its default.
+def filled(template: str, template_facts: str | None, results: Results) -> tuple[dict[str, Any], Facts]:
+    """Return the data of a template with results in their places, and the facts about that data.
+
+    The place of a task without a result keeps its default.
 
     Raises:
         PayloadError: the template or a result is damaged.
     """
     data: dict[str, Any] = json_text.decode(template)
+    facts = facts_from(template_facts)
     try:
-        for task_id, *path, last in data.pop(_OUTPUTS):
-            if task_id in results:
-                holder = data
-                for step in path:
-                    holder = holder[step]
-                text = results[task_id]
-                holder[last] = None if text is None else json_text.decode(text)
+        for task_id, *path in data.pop(OUTPUTS):
+            if task_id not in results:
+                facts_at(facts, *path).pop(MAKERS, None)
+                continue
+            holder = data
+            for step in path[:-1]:
+                holder = holder[step]
+            text, result_facts = results[task_id]
+            holder[path[-1]] = None if text is None else json_text.decode(text)
+            if facts or result_facts:
+                put_facts(facts, path, _facts_of_output(facts_at(facts, *path), facts_from(result_facts)))
     except PayloadError:
         raise
     except (AttributeError, LookupError, TypeError, ValueError):
         raise PayloadError("the stored places of the outputs are damaged") from None
-    return data
+    return data, facts
+
+
+def _facts_of_output(of_place: Facts, of_result: Facts) -> Facts:
+    """Return the facts about a result in its place. Of the place's own, all but the maker were about the default."""
+    if MAKERS not in of_place:
+        return of_result
+    return of_result | {MAKERS: [*of_place[MAKERS], *of_result.get(MAKERS, ())]}

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-from collections import ChainMap
+from collections import ChainMap, Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from datetime import date, datetime
 from operator import is_
-from types import UnionType
+from types import NoneType, UnionType
 from typing import (
     Annotated,
     Any,
@@ -30,7 +31,7 @@ from typing import (
 import attrs
 from cattrs.cols import is_namedtuple
 
-from durable_queue.serialization._pydantic import all_marks, field_infos, is_model
+from durable_queue.serialization._pydantic import all_marks, field_infos, is_model, is_of
 
 # Python has it since 3.13; before, typing_extensions has one of its own.
 _READ_ONLY = frozenset({"typing.ReadOnly", "typing_extensions.ReadOnly"})
@@ -44,8 +45,21 @@ def origin_of(kind: Any) -> Any:
 def type_name(kind: Any) -> str:
     """Return the name of a type for error messages."""
     if get_origin(kind) is None and isinstance(kind, type):
-        return kind.__qualname__
+        return "None" if kind is NoneType else kind.__qualname__
     return str(kind).replace("typing.", "")
+
+
+def type_names(*kinds: Any) -> list[str]:
+    """Return the names of some types for one error message; classes that share a name get their modules."""
+    names = list(map(type_name, kinds))
+    full = [
+        f"{kind.__module__}.{name}" if names.count(name) > 1 and isinstance(kind, type) else name
+        for kind, name in zip(kinds, names, strict=True)
+    ]
+    # As when the cell of a notebook has been run again.
+    return [
+        f"another definition of {name}" if name in full[:index] else name for index, name in enumerate(full)
+    ]
 
 
 def is_anything(kind: Any) -> bool:
@@ -89,6 +103,7 @@ def is_alias(kind: Any) -> bool:
         or get_origin(kind) in (Annotated, Final)
         or kind is LiteralString
         or isinstance(kind, (NewType, TypeVar))
+        or is_of(kind, "FutureDatetime", "FutureDate")
     )
 
 
@@ -100,6 +115,9 @@ def aliased(kind: Any) -> Any:
         return _resolved(kind.__supertype__, kind.__module__, {})
     if kind is LiteralString:
         return str
+    if is_of(kind, "FutureDatetime", "FutureDate"):
+        # Their constraint is left to models, because a stored time is past when its task runs.
+        return datetime if is_of(kind, "FutureDatetime") else date
     if isinstance(kind, ForwardRef):
         return _resolved(kind.__forward_arg__, str(kind.__forward_module__), {})
     if isinstance(kind, TypeVar):
@@ -129,6 +147,14 @@ def is_instance(value: object, kind: Any) -> bool:
     try:
         return isinstance(value, class_of(kind))
     except TypeError:  # not every annotation supports `isinstance`
+        return False
+
+
+def is_subclass(kind: Any, bases: Any) -> bool:
+    """Whether one of the `alternatives` has the class of another, or a subclass; `bases` may be a tuple of classes."""
+    try:
+        return issubclass(class_of(kind), class_of(bases))
+    except TypeError:  # not every annotation is a class
         return False
 
 
@@ -182,6 +208,30 @@ def field_types(kind: Any) -> dict[str, Any]:
             return {field.name: field.type or Any for field in attributes(kind)}
         return {name: hint for name, (hint, _) in member_types(kind).items()}
     return {}
+
+
+def key_type(kind: Any) -> Any:
+    """Return the declared type of the keys of a mapping."""
+    return str if is_typed_dict(kind) else (*get_args(kind), Any)[0]
+
+
+def value_type(kind: Any, key: object = None) -> Any:
+    """Return the declared type of the values of a mapping; for a typed dict, of the value with this key."""
+    if is_typed_dict(kind):
+        return field_types(kind).get(str(key), Any)
+    return int if get_origin(kind) is Counter else (*get_args(kind), Any, Any)[1]
+
+
+def fixed_types(kind: Any) -> tuple[Any, ...]:
+    """Return the type of each element of a tuple that has a fixed length; nothing for any other type."""
+    if is_named_tuple(kind):
+        return tuple(field_types(kind).values())
+    return get_args(kind) if origin_of(kind) is tuple and Ellipsis not in get_args(kind) else ()
+
+
+def element_types(kind: Any, length: int) -> tuple[Any, ...]:
+    """Return the declared type of each element of a list, a tuple or a set; a tuple may declare another length."""
+    return fixed_types(kind) or (get_args(kind) or (Any,))[:1] * length
 
 
 def member_types(kind: Any) -> dict[str, tuple[Any, bool]]:

@@ -15,15 +15,17 @@ from cattrs.errors import (
 
 from durable_queue._util import json_text
 from durable_queue._util.checks import check_name
-from durable_queue._util.json_text import JsonText
+from durable_queue._util.facts import Facts
+from durable_queue._util.json_text import JsonText, Unordered
 from durable_queue._util.placeholders import placeholders_in
 from durable_queue.errors import PayloadError
-from durable_queue.serialization._annotations import has_fields, type_name
+from durable_queue.serialization._annotations import has_fields, type_name, type_names
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
 from durable_queue.serialization._converter import Converter, configure, scalar_fields
 from durable_queue.serialization._pydantic import is_old_model
 from durable_queue.serialization._pydantic_hooks import old_model_advice
-from durable_queue.serialization._round_trip import Comparison, wrong_type
+from durable_queue.serialization._round_trip import Comparison, are_equal, wrong_type
+from durable_queue.serialization._unset import read_with_facts, write_with_facts
 
 _T = TypeVar("_T")
 
@@ -71,7 +73,10 @@ def make_converter() -> cattrs.Converter:
     Models and dataclasses of pydantic 2 are stored like dataclasses, by field name, and validated when they are read.
     pydantic's types work outside of them too, but without their constraints. A secret is stored with its real value.
 
-    Dict keys may have any of these types. Keys that are not written as strings are stored as their JSON text.
+    The integers, floats and bools of numpy are accepted for `int`, `float` and `bool`.
+
+    A dict keeps its order. Its keys may have any of these types. Keys that are not written as strings are stored as
+    their JSON text.
 
     Register hooks for classes of your own on the result and pass it to ``DurableQueue(converter=...)``.
     """
@@ -119,6 +124,34 @@ class PayloadCodec(Generic[_T]):
     """
 
     def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
+        self._codec = ClassCodec(converter, task_class)
+        self.task_class = task_class
+
+    def encode(self, task: _T) -> JsonText:
+        """Return the canonical JSON text of a task, after checking that it decodes to an equal task.
+
+        Tasks are compared with ``==``, or field by field if the class does not define equality.
+
+        Raises:
+            TypeError: the task is not an instance of the class itself.
+            PayloadError: a value cannot be stored or would come back changed; the message names its path.
+        """
+        return self._codec.write(task)[0]
+
+    def decode(self, text: str) -> _T:
+        """Return a new task decoded from a payload.
+
+        Raises:
+            PayloadError: the text is not a JSON object, or a value in it is of the wrong type; the message has
+                the path and the expected type, and never the value.
+        """
+        return self._codec.read(json_text.decode(text), {})
+
+
+class ClassCodec(Generic[_T]):
+    """Does what `PayloadCodec` does, together with the facts that a record keeps beside the text."""
+
+    def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
         if not isinstance(task_class, type):
             raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")
         if is_old_model(task_class):
@@ -141,20 +174,14 @@ class PayloadCodec(Generic[_T]):
         # hooks, `enqueue_all` takes up to a quarter more instructions.
         self._scalars = scalar_fields(converter, task_class)
 
-    def encode(self, task: _T) -> JsonText:
-        """Return the canonical JSON text of a task, after checking that it decodes to an equal task.
-
-        Tasks are compared with ``==``, or field by field if the class does not define equality.
-
-        Raises:
-            TypeError: the task is not an instance of the class itself.
-            PayloadError: a value cannot be stored or would come back changed; the message names its path.
-        """
+    def write(self, task: _T) -> tuple[JsonText, Facts]:
+        """Return the text of a task and the facts about it; see `PayloadCodec.encode`."""
         if type(task) is not self.task_class:
             raise TypeError(
-                f"expected a task of class {self.task_class.__qualname__}, not {type(task).__qualname__}"
+                "expected a task of class {}, not {}".format(*type_names(self.task_class, type(task)))
             )
         problem: tuple[str, str]
+        facts: Facts = {}
         try:
             value = self._small_scalars(task)
             if value is not None:
@@ -162,20 +189,21 @@ class PayloadCodec(Generic[_T]):
                 again = self.task_class(**value)
             else:
                 size_with(self._unstructure, task)
-                value = self._unstructure(task)
+                value, facts = write_with_facts(self._unstructure, task)
                 json_text.check(value, type_error=_NotJsonError)
                 text = json_text.encode(value, checked=True)
                 if type(value) is not dict:
                     raise mismatch("an object", value)
-                again = self._structure(json_text.decode(text), self.task_class)
-            if again == task:
-                return text
+                again = read_with_facts(self._structure, json_text.decode(text), self.task_class, facts)
+            if are_equal(again, task):
+                return text, facts
             comparison = Comparison()
             found = comparison.difference(task, again, self.task_class)
             if found is None and (
-                comparison.is_complete or json_text.encode(self._unstructure(again)) == text
+                comparison.is_complete
+                or Unordered(json_text.encode(self._unstructure(again))) == Unordered(text)
             ):
-                return text
+                return text, facts
             problem = found or ("does not come back equal", "$")
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
@@ -185,20 +213,14 @@ class PayloadCodec(Generic[_T]):
         # Raised outside the handler, so that no chained exception carries the value.
         raise _refusal(task, *problem)
 
-    def decode(self, text: str) -> _T:
-        """Return a new task decoded from a payload.
-
-        Raises:
-            PayloadError: the text is not a JSON object, or a value in it is of the wrong type; the message has
-                the path and the expected type, and never the value.
-        """
+    def read(self, data: Any, facts: Facts) -> _T:
+        """Return a new task from the JSON value of a payload; see `PayloadCodec.decode`."""
         try:
-            value = json_text.decode(text)
-            if type(value) is not dict:
-                raise mismatch("an object", value)
-            if self._needs_no_hooks(value):
-                return self.task_class(**value)
-            task: _T = self._structure(value, self.task_class)
+            if type(data) is not dict:
+                raise mismatch("an object", data)
+            if self._needs_no_hooks(data):
+                return self.task_class(**data)
+            task: _T = read_with_facts(self._structure, data, self.task_class, facts)
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
         else:
@@ -241,10 +263,16 @@ def encode_result(converter: cattrs.Converter, value: object) -> JsonText | None
     Raises:
         PayloadError: the value holds something that is not JSON; the message names its type and path.
     """
+    return write_result(converter, value)[0]
+
+
+def write_result(converter: cattrs.Converter, value: object) -> tuple[JsonText | None, Facts]:
+    """Return what `encode_result` does, and the facts about that text."""
     if value is None:
-        return None
+        return None, {}
     try:
-        return json_text.encode(_Plain(converter)(value))
+        data, facts = (value, {}) if type(value) in SCALARS else write_with_facts(_Plain(converter), value)
+        return json_text.encode(data), facts
     except Exception as error:  # noqa: BLE001  # application hooks may raise anything
         problem = _explain(error, type(value))
     raise _refusal(value, *problem)

@@ -115,7 +115,8 @@ _OBJECTS = frozenset({dict, collections.abc.Mapping, collections.abc.MutableMapp
 _OTHER_OBJECTS = frozenset({OrderedDict, Counter, defaultdict, ChainMap})
 
 
-def _is_array(kind: Any) -> bool:
+def is_array(kind: Any) -> bool:
+    """Whether a type is a list, a tuple, a set or one of their abstract types; a named tuple is not."""
     return (get_origin(kind) or kind) in _ARRAYS
 
 
@@ -189,7 +190,7 @@ def _typed_dict(kind: Any, converter: cattrs.Converter) -> Read:
                     raise Refusal("is missing")
             except Exception as error:  # noqa: BLE001  # application hooks may raise anything
                 raise Inside(name, inner, error) from None
-        return found
+        return {name: found[name] for name in value if name in found}
 
     return read
 
@@ -200,6 +201,11 @@ def _is_object(kind: Any) -> bool:
 
 def _is_other_object(kind: Any) -> bool:
     return get_origin(kind) in _OTHER_OBJECTS and bool(get_args(kind))
+
+
+def is_mapping(kind: Any) -> bool:
+    """Whether a type is a dict, one of its kinds in `collections`, or an abstract mapping; a typed dict is not."""
+    return _is_object(kind) or (get_origin(kind) or kind) in _OTHER_OBJECTS
 
 
 def _object(kind: Any, converter: cattrs.Converter) -> Read:
@@ -323,7 +329,7 @@ def _write_key(hook: Write, key: Any) -> Any:
     if type(written) is str:
         return written
     try:
-        return str(json_text.encode(written))
+        return str(json_text.encode(written, sort_keys=True))
     except PayloadError:
         return key  # to be refused with its path
 
@@ -359,7 +365,7 @@ def _named_tuple_writer(kind: Any, converter: cattrs.Converter) -> Write:
 
 READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Read]], ...] = (
     (is_typed_dict, _typed_dict),
-    (_is_array, _array),
+    (is_array, _array),
     (_is_object, _object),
     (_is_other_object, _other_object),
     (is_named_tuple, _named_tuple),
@@ -368,7 +374,7 @@ READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Re
 
 WRITERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, cattrs.Converter], Write]], ...] = (
     (is_typed_dict, _typed_dict_writer),
-    (_is_array, _array_writer),
+    (is_array, _array_writer),
     (_is_object, _object_writer),
     (lambda kind: _is_other_object(kind) or kind in _OTHER_OBJECTS, _object_writer),
     (is_named_tuple, _named_tuple_writer),

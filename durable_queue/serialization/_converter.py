@@ -61,6 +61,7 @@ from durable_queue.serialization._collection_hooks import (
     writer_by_class,
 )
 from durable_queue.serialization._model_hooks import model_reader, model_writer
+from durable_queue.serialization._numpy import is_numpy_scalar, plain_scalar
 from durable_queue.serialization._pydantic import is_model, is_validated
 from durable_queue.serialization._pydantic_hooks import FALLBACKS, HOOKS
 from durable_queue.serialization._union_hooks import (
@@ -126,7 +127,9 @@ class Converter(cattrs.Converter):
                 lambda value: self.get_unstructure_hook(value.__class__ if extends(value, type) else type)
             )
         # A hook registered for int would also take the enums and subclasses that the application has a hook for.
-        if hook in (identity, write_enum) and inspect.isclass(type) and not issubclass(type, Enum | bool):
+        if hook in (identity, write_enum) and inspect.isclass(type) and not issubclass(type, Enum):
+            if is_numpy_scalar(type):
+                return plain_scalar
             return next((write for plain, write in _PLAIN.items() if issubclass(type, plain)), hook)
         return hook
 
@@ -188,9 +191,9 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
     for hint in declared.values():
         if hint not in (str, int, float, bool):
             return None
-        if _hooks_for(converter, hint) != (_SCALAR_READERS[hint], _PLAIN.get(hint, identity)):
+        if _hooks_for(converter, hint) != (_SCALAR_READERS[hint], _PLAIN[hint]):
             return None
-    return declared
+    return dict(sorted(declared.items()))
 
 
 def _hooks_for(converter: Converter, kind: type) -> tuple[Read, Write]:
@@ -205,7 +208,7 @@ def _plain_writer(plain: type, convert: Write) -> Write:
             return value
         if plain is str and isinstance(value, Enum):
             return write_enum(value)
-        return convert(value) if isinstance(value, plain) else value
+        return convert(value) if isinstance(value, plain) else plain_scalar(value)
 
     return write
 
@@ -213,6 +216,7 @@ def _plain_writer(plain: type, convert: Write) -> Write:
 # Not str(value) and the like, which a subclass may override.
 _PLAIN = {
     str: _plain_writer(str, str.__str__),
+    bool: _plain_writer(bool, bool),
     int: _plain_writer(int, int.__int__),
     float: _plain_writer(float, float.__float__),
 }
@@ -402,7 +406,9 @@ def _fields_writer(kind: Any, converter: Converter) -> Write:
     _check_not_under_way(kind, converter)
     if _is_like_model(kind, converter):
         return model_writer(kind, converter)
-    origin, fields, overrides = origin_of(kind), attributes(kind), _overrides(kind, converter)
+    origin, overrides = origin_of(kind), _overrides(kind, converter)
+    # Sorted, so that the stored text does not depend on the order in which a class declares its fields.
+    fields = sorted(attributes(kind), key=lambda field: field.name)
     hook = make_dict_unstructure_fn_from_attrs(
         fields, origin, converter, _cattrs_omit_if_default=converter.omit_if_default, **overrides
     )

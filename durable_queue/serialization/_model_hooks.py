@@ -8,6 +8,7 @@ and sets in any order. So it is used only where nothing else can be read back.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Collection
 from typing import Annotated, Any
 
 import cattrs
@@ -35,6 +36,8 @@ from durable_queue.serialization._pydantic import (
     without_arguments,
 )
 from durable_queue.serialization._pydantic_hooks import CODECS, PARSERS, SERIALIZERS, first_problem, is_known
+from durable_queue.serialization._round_trip import are_equal
+from durable_queue.serialization._unset import note_unset, unset_of
 
 
 class _Layout:
@@ -43,13 +46,16 @@ class _Layout:
     Attributes:
         hints: the types of the fields that the converter reads and writes.
         left_to_pydantic: the names of the other fields.
+        has_fields_set: whether its instances remember which fields were set.
         is_opaque: whether the class has a form of its own as a whole, so that all is left to pydantic.
         places: for each field, the keys that lead to it in pydantic's input.
+        defaults: the default of each field; a marker of pydantic for a field that has none, or has a factory.
     """
 
     def __init__(self, kind: Any, converter: cattrs.Converter) -> None:
         self.origin = origin = origin_of(kind)
         self.is_root = is_root_model(origin)
+        self.has_fields_set = is_model(origin) and not self.is_root
         config = origin.model_config if is_model(origin) else getattr(origin, "__pydantic_config__", {})
         self.keeps_extras = is_model(origin) and config.get("extra") == "allow"
         decorators = origin.__pydantic_decorators__
@@ -63,6 +69,7 @@ class _Layout:
             names = [each.name for each in dataclasses.fields(origin) if each.init]
             hints = {name: hints[name] for name in names if infos[name].init is not False}
         self.places = {name: _place(name, infos[name], config) for name in hints}
+        self.defaults = {name: infos[name].default for name in hints}
         self.hints = {
             name: hint
             for name, hint in hints.items()
@@ -128,6 +135,13 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
     hooks = {name: converter.get_structure_hook(hint) for name, hint in layout.hints.items()}
 
     def read(value: Any, _: Any) -> Any:
+        unset = unset_of(value) if layout.has_fields_set else ()
+        instance = validate(value, unset)
+        if unset:
+            instance.__pydantic_fields_set__.difference_update(unset)
+        return instance
+
+    def validate(value: Any, unset: Collection[str]) -> Any:
         if layout.is_root or layout.is_opaque:
             return layout.validate(hooks["root"](value, layout.hints["root"]) if hooks else value)
         if type(value) is not dict:
@@ -136,13 +150,17 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
         for name, (*outer, last) in layout.places.items():
             if name not in value:
                 continue
+            try:
+                field = hooks[name](value[name], layout.hints[name]) if name in hooks else value[name]
+            except Exception as error:  # noqa: BLE001  # application hooks may raise anything
+                raise Inside(name, layout.hints[name], error) from None
+            if name in unset and are_equal(field, layout.defaults[name]):
+                # Left out, so that validators see the input that they saw when the model was made.
+                continue
             holder = data
             for key in outer:
                 holder = holder.setdefault(key, {})
-            try:
-                holder[last] = hooks[name](value[name], layout.hints[name]) if name in hooks else value[name]
-            except Exception as error:  # noqa: BLE001  # application hooks may raise anything
-                raise Inside(name, layout.hints[name], error) from None
+            holder[last] = field
         return layout.validate(data)
 
     return read
@@ -164,10 +182,11 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
         if layout.is_root or layout.is_opaque:
             return hooks["root"](value.root) if hooks else layout.dump(value)
         extras = (layout.keeps_extras and value.model_extra) or {}
-        written = {key: write_extra(item) for key, item in extras.items()}
+        written = {name: hook(field_value(value, name)) for name, hook in hooks.items()}
         if layout.left_to_pydantic:
-            written |= layout.dump(value, include=layout.left_to_pydantic)
-        return written | {name: hook(field_value(value, name)) for name, hook in hooks.items()}
+            written = layout.dump(value, include=layout.left_to_pydantic) | written
+        fields = {name: written[name] for name in sorted(written)}
+        return fields | {key: write_extra(item) for key, item in extras.items() if key not in fields}
 
     def write(value: Any) -> Any:
         if not is_own(value):
@@ -177,8 +196,14 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
             # Nothing else reads a result back before it is stored, and pydantic may have masked or dropped a value.
             again = read(json_text.decode(json_text.encode(written)), kind)
             for name in sorted(layout.left_to_pydantic):
-                if field_value(again, name) != field_value(value, name):
+                if are_equal(field_value(again, name), field_value(value, name)) is False:
                     raise Refusal(f"{type_name(kind)}.{name} does not come back equal from pydantic's JSON")
+        if (
+            layout.has_fields_set
+            and type(written) is dict
+            and (unset := layout.places.keys() - value.model_fields_set)
+        ):
+            note_unset(written, sorted(unset))
         return written
 
     def measure(value: Any) -> int:

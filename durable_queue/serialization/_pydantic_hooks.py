@@ -67,7 +67,7 @@ def _by_schema(kind: Any, _: Any) -> Read:
 
 
 def _by_schema_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    if is_of(kind, "AwareDatetime", "PastDatetime", "FutureDatetime"):
+    if is_of(kind, "AwareDatetime", "PastDatetime"):
         return converter.get_unstructure_hook(datetime)  # an instant has one form, whatever its zone
     adapter = _adapter(kind)
 

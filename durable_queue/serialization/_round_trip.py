@@ -16,6 +16,7 @@ import attrs
 from durable_queue._util import json_text
 from durable_queue.serialization import _annotations
 from durable_queue.serialization._annotations import (
+    alternatives,
     class_of,
     extends,
     has_fields,
@@ -24,23 +25,42 @@ from durable_queue.serialization._annotations import (
     is_named_tuple,
     is_typed_dict,
     type_name,
+    type_names,
 )
 from durable_queue.serialization._collection_hooks import SCALARS
+from durable_queue.serialization._numpy import plain_scalar
 from durable_queue.serialization._pydantic import field_value, is_model, without_arguments
 
 Problem: TypeAlias = tuple[str, str]
 """A reason and a path."""
 
 # Needed for each task whose list comes back as a tuple, and resolving annotations is slow.
-_alternatives = lru_cache(1024)(_annotations.alternatives)
+_alternatives = lru_cache(1024)(alternatives)
 _field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.field_types)
+
+
+def are_equal(one: Any, other: Any) -> bool | None:
+    """Return whether two values are equal; None if ``==`` gives no single truth value, as for a numpy array."""
+    try:
+        answer = plain_scalar(one == other)
+    except (TypeError, ValueError):
+        # A list or a dataclass has asked for the truth of such an answer.
+        return None
+    return answer if isinstance(answer, bool) else None
+
+
+def wrong_class(value: object, declared: Any) -> str:
+    """Return the reason for refusing a value that is not of its declared type."""
+    members = alternatives(declared)
+    namesake = next((one for one in members if type_name(one) == type_name(type(value))), None)
+    return "must be of type {}, not {}".format(*type_names(namesake or declared, type(value)))
 
 
 class Comparison:
     """Compares a task with what comes back; a collection may come back as another that its annotation admits.
 
     Attributes:
-        is_complete: False once it has met a value whose class has no equality.
+        is_complete: False once it has met a value whose class has no equality, or none with a single truth value.
     """
 
     def __init__(self) -> None:
@@ -48,7 +68,7 @@ class Comparison:
 
     def difference(self, ours: Any, theirs: Any, declared: Any, path: str = "$") -> Problem | None:
         """Return the first value that the round trip changed, or None."""
-        if ours == theirs:
+        if are_equal(ours, theirs):
             return None
         if isinstance(ours, datetime) and isinstance(theirs, datetime):
             return None if _in_utc(ours) == _in_utc(theirs) else ("does not come back equal", path)
@@ -58,7 +78,9 @@ class Comparison:
         ]
         may_change = members and isinstance(ours, Collection) and not has_fields(kind)
         if kind is not other and not may_change and not {kind, other} <= {int, float}:
-            return f"comes back as {other.__qualname__} instead of {kind.__qualname__}", path
+            if not any(is_anything(each) or is_instance(ours, each) for each in _alternatives(declared)):
+                return wrong_class(ours, declared), path
+            return "comes back as {} instead of {}".format(*type_names(other, kind)), path
         for member in members or [kind]:
             if (found := self._inner_difference(ours, theirs, member, path)) is None:
                 break
@@ -67,7 +89,7 @@ class Comparison:
     def _inner_difference(self, ours: Any, theirs: Any, declared: Any, path: str) -> Problem | None:
         kind, unequal = type(ours), ("does not come back equal", path)
         if is_model(kind):
-            if ours.__pydantic_private__ != theirs.__pydantic_private__:
+            if not are_equal(ours.__pydantic_private__, theirs.__pydantic_private__):
                 return "has a private attribute that does not come back equal; make it a field", path
             hints = _field_types(type(theirs))
             ours, theirs = (
@@ -85,15 +107,17 @@ class Comparison:
             if set(map(_in_utc, ours)) != theirs.keys():
                 return "has a key that does not come back equal", path
             if isinstance(theirs, OrderedDict) and list(map(_in_utc, ours)) != list(theirs):
-                return "would lose its order, because keys are stored sorted; use a list of pairs", path
+                return "does not come back in its order", path
             parts = _parts(ours, declared)
         elif isinstance(ours, AbstractSet):
             return None if set(map(_in_utc, ours)) == set(theirs) else unequal
         elif type(theirs) in (list, deque) or isinstance(theirs, tuple):
             if len(ours) != len(theirs):
                 return unequal
-            parts = () if list(ours) == list(theirs) else _parts(ours, declared)
-        elif kind is type(theirs) and ours.__eq__(theirs) is NotImplemented:
+            parts = () if are_equal(list(ours), list(theirs)) else _parts(ours, declared)
+        elif kind is type(theirs) and (
+            are_equal(ours, theirs) is None or ours.__eq__(theirs) is NotImplemented
+        ):
             self.is_complete = False
             return None
         else:
@@ -122,7 +146,7 @@ def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | N
         return None
     fitting = [member for member in members if is_instance(value, without_arguments(member))]
     if not fitting:
-        return f"must be of type {type_name(declared)}, not {kind.__qualname__}", path
+        return wrong_class(value, declared), path
     if path == target and extends(value, fitting[0]):
         return f"must be of type {type_name(declared)}, not its subclass {kind.__qualname__}", path
     for key, item, hint in _parts(value, fitting[0]) if path != target else ():

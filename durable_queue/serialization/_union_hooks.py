@@ -24,7 +24,7 @@ from durable_queue.serialization._annotations import (
     is_instance,
     is_literal,
     is_typed_dict,
-    type_name,
+    type_names,
     union_of,
 )
 from durable_queue.serialization._collection_hooks import (
@@ -39,6 +39,7 @@ from durable_queue.serialization._collection_hooks import (
     size_with,
 )
 from durable_queue.serialization._pydantic import is_model, is_root_model, is_validated
+from durable_queue.serialization._round_trip import are_equal
 
 _Literals: TypeAlias = dict[tuple[type, Any], Any]
 
@@ -185,7 +186,7 @@ def _by_fields(members: Sequence[Any], converter: cattrs.Converter) -> Read:
     except TypeError:
         if any(map(is_validated, members)):  # cattrs takes each `Field()` for a default
             return _by_trial(members, converter)
-        names = " and ".join(map(type_name, members))
+        names = " and ".join(type_names(*members))
         raise TypeError(f"{names} need a Literal field, or required fields, that tell them apart") from None
     # Made again at the first use: the hook of a recursive class does not know its renamed fields yet.
     chooser = cache(make_chooser)
@@ -207,20 +208,18 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
             with suppress(Exception):  # application hooks may raise anything
                 found[member] = hook(value, member)
         if not found:
-            raise Refusal(f"is not a valid {' or '.join(map(type_name, members))}")
+            raise Refusal(f"is not a valid {' or '.join(type_names(*members))}")
         if len(found) > 1:
-            text = json_text.encode(value)
+            text = json_text.encode(value, sort_keys=True)
             found = {
                 member: made
                 for member, made in found.items()
-                if json_text.encode(converter.unstructure(made, member)) == text
+                if json_text.encode(converter.unstructure(made, member), sort_keys=True) == text
             } or found
         first, *others = found.values()
         # Equal is not enough: named tuples and enums of different classes can be equal.
-        if any(other != first or repr(other) != repr(first) for other in others):
-            raise Refusal(
-                f"could be {' or '.join(map(type_name, found))} once it is stored; declare only one"
-            )
+        if any(are_equal(other, first) is False or repr(other) != repr(first) for other in others):
+            raise Refusal(f"could be {' or '.join(type_names(*found))} once it is stored; declare only one")
         return first
 
     return ByTrial(read)

@@ -1,27 +1,43 @@
-"""From the arguments and results of functions to JSON text and back, by their annotations."""
+"""From single values to JSON text and back, by their annotations."""
 
 from __future__ import annotations
 
 import dataclasses
-import inspect
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
-from typing import Any, get_type_hints
+from typing import Any, NamedTuple, TypeAlias
 
 import cattrs
 
 from durable_queue._util import json_text
+from durable_queue._util.facts import MAKERS, Facts, facts_at, has_makers, members_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import PayloadError
-from durable_queue.serialization._annotations import is_anything, type_name
-from durable_queue.serialization._codec import PayloadCodec, encode_result
+from durable_queue.serialization._annotations import (
+    alternatives,
+    element_types,
+    field_types,
+    is_named_tuple,
+    is_typed_dict,
+    key_type,
+    origin_of,
+    type_name,
+    value_type,
+)
+from durable_queue.serialization._codec import ClassCodec
+from durable_queue.serialization._collection_hooks import is_array, is_mapping
+from durable_queue.serialization._misreading import changed_by_json, guessed_from_json, misreading
+from durable_queue.serialization._subclasses import narrowed
+
+ReturnsOf: TypeAlias = Callable[[str], Any]
+"""Takes the type name of a function, and returns its return annotation; `Any` if the function is not known."""
 
 _BEFORE, _AFTER = '{"value":', "}"
 
 
-def _codec_of(converter: cattrs.Converter, fields: Mapping[str, Any]) -> PayloadCodec[Any]:
+def codec_of(converter: cattrs.Converter, fields: Mapping[str, Any]) -> ClassCodec[Any]:
     """Return the codec of a class with these fields, so that values have the rules and the errors of a task's."""
-    return PayloadCodec(converter, dataclasses.make_dataclass("Arguments", fields.items(), repr=False))
+    return ClassCodec(converter, dataclasses.make_dataclass("Arguments", fields.items(), repr=False))
 
 
 class ValueCodec:
@@ -33,23 +49,28 @@ class ValueCodec:
 
     def __init__(self, converter: cattrs.Converter, annotation: Any) -> None:
         try:
-            self._codec = _codec_of(converter, {"value": annotation})
+            self._codec = codec_of(converter, {"value": annotation})
         except TypeError as error:
             raise TypeError(
                 f"{type_name(annotation)} cannot be stored ({error.__cause__ or error})"
             ) from error
 
-    def encode(self, value: object) -> JsonText:
-        """Return the canonical text; PayloadError if the value is of another type or would come back changed."""
+    def write(self, value: object) -> tuple[JsonText, Facts]:
+        """Return the text of a value and the facts about it.
+
+        Raises:
+            PayloadError: the value is of another type, or would come back changed.
+        """
         try:
-            return JsonText(self._codec.encode(self._codec.task_class(value))[len(_BEFORE) : -len(_AFTER)])
+            text, facts = self._codec.write(self._codec.task_class(value))
         except PayloadError as error:
             raise _unwrapped(error) from None
+        return JsonText(text[len(_BEFORE) : -len(_AFTER)]), facts and facts_at(facts, "value")
 
-    def decode(self, text: str | None) -> Any:
-        """Return the value of a text, where None stands for null; PayloadError if it is of another type."""
+    def read(self, data: object, facts: Facts) -> Any:
+        """Return the value that some JSON stands for; PayloadError if it is of another type."""
         try:
-            return self._codec.decode(f"{_BEFORE}{text or 'null'}{_AFTER}").value
+            return self._codec.read({"value": data}, facts and {".value": facts}).value
         except PayloadError as error:
             raise _unwrapped(error) from None
 
@@ -58,111 +79,112 @@ def _unwrapped(error: PayloadError) -> PayloadError:
     return PayloadError(error.reason, "$" + error.path.removeprefix("$").removeprefix(".value"))
 
 
+class Reading(NamedTuple):
+    """What happens to the output of a function where another annotation reads it.
+
+    Attributes:
+        has_subclass: whether the function returns a subclass of a class that the reader declares.
+        refusal: why the output would be misread, or None.
+        changed: a type in the output that arrives as JSON, or None.
+        guessed: a type that the reader makes of JSON, although the function declares none; or None.
+    """
+
+    has_subclass: bool
+    refusal: str | None
+    changed: Any
+    guessed: Any
+
+
+def _reading(made: Any, read: Any) -> Reading:
+    narrow = narrowed(made, read)
+    return Reading(
+        narrow is not read,
+        misreading(made, narrow),
+        changed_by_json(made, narrow),
+        guessed_from_json(made, narrow),
+    )
+
+
 class ValueCodecs:
-    """The codecs of one converter, each made once."""
+    """The codecs of one converter, each made once.
+
+    Attributes:
+        reading: takes a return annotation and the annotation of a reader, and returns their `Reading`.
+    """
 
     def __init__(self, converter: cattrs.Converter) -> None:
         self.converter = converter
-        self._cached = lru_cache(1024)(partial(ValueCodec, converter))
+        self._codec_of = _cached(partial(ValueCodec, converter))
+        self._narrowed = _cached(narrowed)
+        self.reading: Callable[[Any, Any], Reading] = _cached(_reading)
 
     def of(self, annotation: Any) -> ValueCodec:
         """Return the codec of a type; TypeError if it cannot be stored."""
-        try:
-            hash(annotation)
-        except TypeError:
-            return ValueCodec(self.converter, annotation)
-        return self._cached(annotation)
+        codec: ValueCodec = self._codec_of(annotation)
+        return codec
 
-
-class FunctionCodec:
-    """Turns the arguments and results of one function into JSON text and back.
-
-    Attributes:
-        parameters: the type of each argument by name; a tuple for ``*args``, and a dict for ``**kwargs``.
-        returns: the type of the result.
-
-    Raises:
-        TypeError: an annotation cannot be resolved, or its type cannot be stored.
-    """
-
-    def __init__(
-        self, codecs: ValueCodecs, function: Callable[..., Any], signature: inspect.Signature
-    ) -> None:
-        name = getattr(function, "__qualname__", "the function")
-        hints = _hints_of(function, name)
-        self.parameters = {one.name: _type_of(one, hints) for one in signature.parameters.values()}
-        self.returns = hints.get("return", Any)
-        for what, annotation in (*self.parameters.items(), ("return", self.returns)):
-            try:
-                codecs.of(annotation)
-            except TypeError as error:
-                part = "the result" if what == "return" else f"the parameter {what!r}"
-                raise TypeError(
-                    f"{part} of {name}: {error}; change the annotation or register a hook on the converter"
-                ) from error
-        self._converter = codecs.converter
-        self._result = None if is_anything(self.returns) else codecs.of(self.returns)
-        self._required = frozenset(
-            one.name
-            for one in signature.parameters.values()
-            if one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
-        )
-        # Only given arguments are stored, so that a default need not be storable.
-        self._for_names = lru_cache(256)(self._make_codec)
-
-    def _make_codec(self, names: frozenset[str]) -> PayloadCodec[Any]:
-        if unknown := names.difference(self.parameters):
-            raise PayloadError("is not a parameter of the registered function", f"$.{min(unknown)}")
-        return _codec_of(self._converter, {name: self.parameters[name] for name in sorted(names)})
-
-    def encode(self, arguments: Mapping[str, Any]) -> JsonText:
-        """Return the payload of some arguments; PayloadError if one does not fit its annotation."""
-        codec = self._for_names(frozenset(arguments))
-        return codec.encode(codec.task_class(**arguments))
-
-    def decode(self, text: str) -> dict[str, Any]:
-        """Return the arguments in a payload, except those that have no parameter any more.
+    def read(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
+        """Return the value that some JSON stands for. Each output in it has the subclass that its function returns.
 
         Raises:
-            PayloadError: one is missing, or does not fit its annotation.
+            PayloadError: it is of another type.
         """
-        names = self._required
-        if len(names) < len(self.parameters) and isinstance(data := json_text.decode(text), dict):
-            names = names.union(data.keys() & self.parameters.keys())
-        arguments: dict[str, Any] = vars(self._for_names(names).decode(text))
-        return arguments
+        for maker in facts.get(MAKERS, ()):
+            annotation = self._narrowed(returns_of(maker), annotation)
+        errors = []
+        if any(has_makers(facts_at(facts, step)) for step, _ in members_of(data) if facts):
+            for kind in alternatives(annotation):
+                if _holds(kind, data):
+                    try:
+                        return self._read_members(data, kind, facts, returns_of)
+                    except PayloadError as error:
+                        errors.append(error)
+        if errors:
+            raise errors[0]
+        return self.of(annotation).read(data, facts)
 
-    def encode_result(self, value: object) -> JsonText | None:
-        """Return the text of a result, or None for None; PayloadError if it does not fit the annotation."""
-        if self._result is None or (type(value) is self.returns and type(value) in (int, str, type(None))):
-            return encode_result(self._converter, value)
-        text = self._result.encode(value)
-        return None if text == "null" else text
+    def read_member(
+        self, holder: Any, step: str | int, annotation: Any, facts: Facts, returns_of: ReturnsOf
+    ) -> Any:
+        """Do what `read` does for one member of a JSON object or list; the facts are those of the holder."""
+        try:
+            return self.read(holder[step], annotation, facts_at(facts, step), returns_of)
+        except PayloadError as error:
+            raise PayloadError(error.reason, "$" + json_text.step(step) + error.path[1:]) from None
 
-    def decode_result(self, text: str | None) -> Any:
-        """Return a stored result; PayloadError if it does not fit the annotation."""
-        if self._result is None:
-            return None if text is None else json_text.decode(text)
-        return self._result.decode(text)
-
-
-def _hints_of(function: Callable[..., Any], name: str) -> dict[str, Any]:
-    inner = inspect.unwrap(function)
-    while isinstance(inner, partial):
-        inner = inspect.unwrap(inner.func)
-    try:
-        return get_type_hints(
-            inner if inspect.isroutine(inner) else type(inner).__call__, include_extras=True
+    def _read_members(self, data: Any, kind: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
+        """Read a container member by member, because each member may have a class of its own."""
+        read = partial(self.read_member, data, facts=facts, returns_of=returns_of)
+        if is_typed_dict(kind):
+            return {key: read(key, value_type(kind, key)) for key in data if key in field_types(kind)}
+        # The hook for `Any` passes a member on as it is, so the codecs below only build the container.
+        if is_mapping(kind):
+            members = {key: read(key, value_type(kind)) for key in data}
+            return self.of(origin_of(kind)[key_type(kind), Any]).read(members, {})
+        elements = [read(index, hint) for index, hint in enumerate(element_types(kind, len(data)))]
+        return (
+            origin_of(kind)(*elements)
+            if is_named_tuple(kind)
+            else self.of(origin_of(kind)).read(elements, {})
         )
-    except Exception as error:
-        raise TypeError(
-            f"the annotations of {name} cannot be resolved ({error}); define or import their types at the top level "
-            "of its module, and not under TYPE_CHECKING"
-        ) from error
 
 
-def _type_of(parameter: inspect.Parameter, hints: Mapping[str, Any]) -> Any:
-    hint = hints.get(parameter.name, Any)
-    if parameter.kind is parameter.VAR_POSITIONAL:
-        return tuple[hint, ...]  # type: ignore[valid-type]
-    return dict[str, hint] if parameter.kind is parameter.VAR_KEYWORD else hint  # type: ignore[valid-type]
+def _holds(kind: Any, data: Any) -> bool:
+    """Whether a type is a container that a JSON object or list may stand for."""
+    if type(data) is dict:
+        return is_mapping(kind) or (is_typed_dict(kind) and origin_of(kind).__required_keys__ <= data.keys())
+    return (is_array(kind) or is_named_tuple(kind)) and len(element_types(kind, len(data))) == len(data)
+
+
+def _cached(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function of annotations that remembers its answers; not every annotation is hashable."""
+    remembering = lru_cache(1024)(function)
+
+    def call(*annotations: Any) -> Any:
+        try:
+            hash(annotations)
+        except TypeError:
+            return function(*annotations)
+        return remembering(*annotations)
+
+    return call

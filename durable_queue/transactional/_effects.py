@@ -14,6 +14,7 @@ from durable_queue._engine.attempts.context import TaskContext
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, as_timedelta
 from durable_queue.effects import (
     RunningStep,
+    checked_result,
     marker_result,
     note_marker,
     second_marker,
@@ -21,7 +22,7 @@ from durable_queue.effects import (
     stored_step,
     usual_converter,
 )
-from durable_queue.serialization import JsonText, encode_result
+from durable_queue.serialization import JsonText
 from durable_queue.storage import KeysInUse, StoredStep
 from durable_queue.transactional._connections import AsyncConnection, ConnectionT_co, SyncConnection, named
 
@@ -93,10 +94,11 @@ class Effects(ABC, Generic[ConnectionT_co]):
                 that the transaction is rolled back; the task completes as skipped.
             TaskStateError: this task has marked its effect before.
             TaskNotFoundError: the task is not in this database.
-            PayloadError: the result cannot be stored as JSON.
+            PayloadError: the result cannot be stored as JSON, or the return annotation of the task's function
+                cannot read it.
             StorageError: no transaction is open, the database has no queue, or it has refused.
         """
-        text = encode_result(self._converter, result)
+        text = checked_result(context, self._converter, result)
         made_at = self._clock.now()
 
         async def mark(writer: MarkerWriter) -> Any:

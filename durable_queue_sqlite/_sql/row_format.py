@@ -80,6 +80,8 @@ fixed_fields: Final = attrgetter(
     "tolerated",
     "children",
     "metadata_text",
+    "call_form",
+    "payload_facts",
     "depends_on",
 )
 """Returns the fields behind `fixed_columns`, to compare them without encoding."""
@@ -130,6 +132,10 @@ def _relations_of(task: StoredTask) -> str | int:
     if task.metadata_text is not None:
         # Not among the details, which differ from task to task only where the state does.
         relations["metadata"] = task.metadata_text
+    if task.payload_facts is not None:
+        relations["payloadFacts"] = task.payload_facts
+    if task.call_form is not None:
+        relations["callForm"] = task.call_form
     return _encode_json(relations) if relations else NO_TEXT
 
 
@@ -182,6 +188,8 @@ def _details_of(task: StoredTask) -> str | None:
         details["attemptsReset"] = True
     if task.schedule is not None:
         details["schedule"] = task.schedule.to_json()
+    if task.result_facts is not None:
+        details["resultFacts"] = task.result_facts
     return _encode_json(details) if details else None
 
 
@@ -355,16 +363,15 @@ class _Object:
 
     def relations(self) -> dict[str, Any]:
         """Return the fields that `_relations_of` has written."""
-        tolerated = self.take("tolerated", list, default=())
-        if not all(isinstance(item, str) for item in tolerated):
-            raise CorruptRecordError("must be a list of strings", field="tolerated")
         metadata = self.take("metadata", str)
         return {
             "metadata": None if metadata is None else _body(metadata),
             "key": self.take("key", str),
             "parent_id": self.take("parentId", str),
-            "tolerated": frozenset(tolerated),
+            "tolerated": frozenset(self.strings("tolerated") or ()),
             "children": self.converted("children", Children.from_json),
+            "payload_facts": self.take("payloadFacts", str),
+            "call_form": self.strings("callForm"),
         }
 
     def details(self) -> dict[str, Any]:
@@ -382,6 +389,7 @@ class _Object:
             "cancelled_with_parent": self.take("cancelledWithParent", bool, default=False),
             "attempts_reset": self.take("attemptsReset", bool, default=False),
             "schedule": self.converted("schedule", ScheduleRule.from_json),
+            "result_facts": self.take("resultFacts", str),
         }
 
     def take(self, key: str, kind: type, default: Any = None) -> Any:
@@ -390,6 +398,12 @@ class _Object:
         if value is not default and type(value) is not kind:
             raise CorruptRecordError(f"must be of type {kind.__name__}", field=key)
         return value
+
+    def strings(self, key: str) -> tuple[str, ...] | None:
+        items = self.take(key, list)
+        if items and not all(isinstance(item, str) for item in items):
+            raise CorruptRecordError("must be a list of strings", field=key)
+        return None if items is None else tuple(items)
 
     def instant(self, key: str) -> datetime | None:
         micros = self.take(key, int)

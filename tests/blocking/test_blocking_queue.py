@@ -123,7 +123,7 @@ def test_calls_from_many_threads(make_queue, storage):
 
 
 def test_errors_are_those_of_the_queue(queue):
-    """S13.1: an error arrives as it was raised, and its traceback leads from the caller to the place."""
+    """S13.1: an error arrives as it was raised, and its traceback has only the frame of the caller."""
     queue.register(Anything)
 
     with pytest.raises(TaskNotFoundError, match="nothing"):
@@ -131,8 +131,7 @@ def test_errors_are_those_of_the_queue(queue):
     with pytest.raises(PayloadError) as caught:
         queue.enqueue(Anything(float("nan")))
     places = [frame.name for frame in traceback.extract_tb(caught.value.__traceback__)]
-    assert places[0] == "test_errors_are_those_of_the_queue"
-    assert "encode" in places
+    assert places == ["test_errors_are_those_of_the_queue"]
     with pytest.raises(TypeError, match="priorty"):
         queue.enqueue(Anything(1), priorty=1)
 

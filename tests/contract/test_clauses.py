@@ -38,6 +38,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
         *full_task().to_json(),
         *("startedAt", "attemptsReset", "name"),
         *("key", "limitKey", "parentId", "tolerated", "children", "cancelledWithParent", "metadata"),
+        *("callForm", "payloadFacts", "resultFacts"),
     }
 
 
@@ -57,6 +58,9 @@ def test_the_full_record_has_no_default():
         "children",
         "cancelled_with_parent",
         "metadata_text",
+        "call_form",
+        "payload_facts",
+        "result_facts",
     ]
 
 

@@ -5,7 +5,6 @@ import subprocess
 import sys
 
 import pytest
-from pydantic import BaseModel
 
 from durable_queue import DurableQueue, MemoryQueueStorage, task
 from tests.architecture.sources import ROOT
@@ -43,21 +42,6 @@ async def test_models_pass_between_functions():
         task_id = await queue.enqueue(collect.bind([load.bind(LOGIN).output]))
 
         assert await queue.result(task_id) == {"first": PAGE, "again": PAGE}
-
-
-async def test_every_field_of_a_stored_model_counts_as_set():
-    """S22.12."""
-
-    class Patch(BaseModel):
-        name: str | None = None
-        age: int | None = None
-
-    @task
-    def changed(patch: Patch) -> set[str]:
-        return patch.model_fields_set
-
-    async with DurableQueue(MemoryQueueStorage(), tasks=[changed]) as queue:
-        assert await queue.result(await queue.enqueue(changed.bind(Patch(age=3)))) == {"name", "age"}
 
 
 WITHOUT_MODELS = """

@@ -169,8 +169,8 @@ def with_private_value():
         (Page, LOGIN, "$.x: must be of type Page, not Login"),
         (Cat, Kitten(), "$.x: must be of type Cat, not its subclass Kitten"),
         (Cat | Kitten, Cat(), "$.x: could be Cat or Kitten once it is stored; declare only one"),
-        (HttpUrl, str(URL), "$.x: comes back as HttpUrl instead of str"),
-        (SecretStr, SECRET, "$.x: comes back as SecretStr instead of str"),
+        (HttpUrl, str(URL), "$.x: must be of type HttpUrl, not str"),
+        (SecretStr, SECRET, "$.x: must be of type SecretStr, not str"),
     ],
 )
 def test_what_would_not_come_back_equal_is_refused(hint, value, message):

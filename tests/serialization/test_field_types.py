@@ -48,7 +48,7 @@ def task_with(kind, **others):
         (dict[timedelta, int], {timedelta(seconds=1): 1}, '{"1000000":1}'),
         (dict[float, int], {0.5: 1, 2.0: 1}, '{"0.5":1,"2.0":1}'),
         (dict[bool, int], {True: 1}, '{"true":1}'),
-        (dict[int | None, int], {None: 2, 1: 1}, '{"1":1,"null":2}'),
+        (dict[int | None, int], {None: 2, 1: 1}, '{"null":2,"1":1}'),
         (dict[UUID | int, int], {FIVE: 1, 5: 1}, '{"00000000-0000-0000-0000-000000000005":1,"5":1}'),
         (dict[Literal[1, 2], int], {2: 1}, '{"2":1}'),
         (dict[UserId, int], {UserId(9): 1}, '{"9":1}'),

@@ -21,11 +21,15 @@ def nested(depth):
     return value
 
 
-def test_text_has_sorted_keys_and_no_spaces():
+def test_text_has_no_spaces_and_keeps_the_order_of_keys():
     """S1.6, S1.11: a value has one text, with minimal escapes, and the text is marked as canonical."""
     value = {"b": [1, 2.5, None, True, False], "a": {"z": "x y", "k": {}}, "Z": []}
 
-    assert json_text.encode(value) == '{"Z":[],"a":{"k":{},"z":"x y"},"b":[1,2.5,null,true,false]}'
+    assert json_text.encode(value) == '{"b":[1,2.5,null,true,false],"a":{"z":"x y","k":{}},"Z":[]}'
+    assert (
+        json_text.encode(value, sort_keys=True)
+        == '{"Z":[],"a":{"k":{},"z":"x y"},"b":[1,2.5,null,true,false]}'
+    )
     assert json_text.encode(["é😀", 'q"\\', "\n\0"]) == '["é😀","q\\"\\\\","\\n\\u0000"]'
     assert type(json_text.encode({})) is json_text.JsonText
 
@@ -159,7 +163,7 @@ def test_the_text_is_the_same_without_the_c_encoder(monkeypatch):
     value = {"b": [1, 0.1, None, True], "a": "é\n"}
     text = json_text.encode(value)
     monkeypatch.setattr("json.encoder.c_make_encoder", None)
-    monkeypatch.setattr(json_text, "_chunks", json_text._make_encoder())
+    monkeypatch.setattr(json_text, "_chunks", json_text._make_encoder(sort_keys=False))
     assert json_text.encode(value) == text
 
 

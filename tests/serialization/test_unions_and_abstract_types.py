@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
@@ -101,10 +101,9 @@ def test_a_value_comes_back_as_its_field_declares(kind, value, back):
     [
         (Iterable[int], iter([1]), "list_iterator is not JSON"),
         (Iterable[str], {"a": 1}, "must be a list, not an object"),
-        (Sequence[Path], ["a"], "$.field[0]: comes back as"),
-        (Sequence[tuple[int]], [[1]], "$.field[0]: comes back as tuple instead of list"),
-        (Mapping[str, str], FirstValues(a=["b", "c"]), "$.field.a: comes back as str instead of list"),
-        (OrderedDict[str, int], OrderedDict(b=1, a=2), "would lose its order"),
+        (Sequence[Path], ["a"], "$.field[0]: must be of type Path, not str"),
+        (Sequence[tuple[int]], [[1]], "$.field[0]: must be of type tuple[int], not list"),
+        (Mapping[str, str], FirstValues(a=["b", "c"]), "$.field.a: must be of type str, not list"),
         (Path | UUID, FIVE, "could be Path or UUID once it is stored"),
         (Size | Spot, Size(1), "could be Size or Spot once it is stored"),
         (str | Path, Path("a"), "comes back as str"),
@@ -142,7 +141,7 @@ def test_the_hooks_of_an_application_for_a_union_come_first():
     text = '{"field":{"_type":"%s","radius":1,"side":2}}'
 
     for codec in codec_of(kind, converter), codec_of(kind, converter.copy()):
-        assert codec.encode(kind(Circle(1))) == '{"field":{"_type":"Circle","radius":1}}'
+        assert codec.encode(kind(Circle(1))) == '{"field":{"radius":1,"_type":"Circle"}}'
         assert [codec.decode(text % name).field for name in ("Circle", "Square")] == [Circle(1), Square(2)]
 
 

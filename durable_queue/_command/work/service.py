@@ -32,9 +32,9 @@ _BUFFER = 100_000
 """How many events may wait for the log; one transaction can end a whole graph."""
 
 
-def work(target: str, *, grace: timedelta | None, log_level: str | None) -> int:
+def work(target: str, *, grace: timedelta | None, log_level: str | None, tracebacks: bool = False) -> int:
     """Run the queue that MODULE:NAME leads to, and return the exit status."""
-    service = _Service(target, grace, log_level)
+    service = _Service(target, grace, log_level, tracebacks=tracebacks)
     try:
         # Not `with ExitStack()`: an error that is raised at a factory's `yield` would skip its cleanup.
         with closing(ExitStack()) as stack:
@@ -46,10 +46,13 @@ def work(target: str, *, grace: timedelta | None, log_level: str | None) -> int:
 
 
 class _Service:
-    def __init__(self, target: str, grace: timedelta | None, log_level: str | None) -> None:
+    def __init__(
+        self, target: str, grace: timedelta | None, log_level: str | None, *, tracebacks: bool
+    ) -> None:
         self._target = target
         self._grace = grace
         self._log_level = log_level
+        self._tracebacks = tracebacks
         self._has_started = False
 
     async def run(self, made: object) -> int:
@@ -58,8 +61,9 @@ class _Service:
             queue = await resolve(self._target, made, stack)
             # Only now: a handler of ours would disable the `basicConfig` of the module or the factory.
             log.configure(self._log_level)
+            inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
+            inner._worker.logs_tracebacks |= self._tracebacks  # noqa: SLF001
             if self._grace is None:
-                inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
                 self._grace = inner._stop_grace  # noqa: SLF001
             try:
                 await (self._run_blocking(queue) if isinstance(queue, BlockingQueue) else self._run(queue))

@@ -30,7 +30,7 @@ from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
-from durable_queue._engine.registry import TaskType
+from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
 from durable_queue._util.json_text import SCALARS
@@ -180,8 +180,8 @@ class Attempt:
         if value is None and task_type.is_plain and backend.requested is None:
             backend.check_finished()
         self._in_handler = False
-        if backend.requested is None and not backend.spawned and type(value) in SCALARS:
-            return Completed(result_text=task_type.encode_result(value), duration=self._elapsed())
+        if backend.requested is None and not (backend.spawned or backend.taken) and type(value) in SCALARS:
+            return task_type.completed(value, self._elapsed())
         outcome, self.new_tasks = await ending_of(
             task,
             task_type,

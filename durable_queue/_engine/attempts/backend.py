@@ -11,10 +11,15 @@ from contextvars import ContextVar
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+import cattrs
+
 from durable_queue._engine.attempts.running_step import RunningStep, running_step
+from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
+from durable_queue._util.running import current_attempt
+from durable_queue.calls import Call
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError, TaskTimeoutError
 from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask
@@ -24,7 +29,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-current_backend: ContextVar[Backend | None] = ContextVar("durable_queue_current", default=None)
+current_backend: ContextVar[Backend | None] = current_attempt
 """The backend of the handler that runs here, or that has started this task or thread (S7.7)."""
 
 
@@ -43,12 +48,16 @@ class HandlerReturn(NamedTuple):
         value: the return value.
         spawned: the tasks that it has spawned.
         has_marked: whether it has marked its effect.
+        taken: the calls whose outputs it has taken; none from another process, which checks them itself.
+        notices: the warnings that it has earned in another process.
     """
 
     calls: Sequence[object]
     value: object
     spawned: Sequence[Spawned]
     has_marked: bool
+    taken: Sequence[Call[Any]] = ()
+    notices: Sequence[Notice] = ()
 
 
 class Backend(ABC):
@@ -63,12 +72,14 @@ class Backend(ABC):
         has_ended: whether the attempt is over.
         has_returned: whether the handler has returned; its steps may still run.
         spawned: the tasks to store if it returns.
+        taken: the calls whose outputs the handler has taken.
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
     """
 
     has_seen_request = has_marked = has_ended = has_returned = False
     spawned: Sequence[Spawned] = ()
+    taken: Sequence[Call[Any]] = ()
     context: weakref.ref[Any] | None = None
     exceeded: timedelta | None = None
 
@@ -124,9 +135,15 @@ class Backend(ABC):
         # One expression, because several threads of the handler may be the first.
         vars(self).setdefault("spawned", []).append(spawned)
 
+    def note_output(self, call: Call[Any]) -> None:
+        """Note that the handler has taken the output of a call; it is warned if it then drops that output."""
+        # A thread or a task that the handler has started may outlive it.
+        if not (self.has_ended or self.has_returned):
+            vars(self).setdefault("taken", []).append(call)
+
     def returned(self, value: object) -> HandlerReturn:
         """Return the handler's value together with what else counts now that it has returned."""
-        return HandlerReturn((), value, self.spawned, self.has_marked)
+        return HandlerReturn((), value, self.spawned, self.has_marked, self.taken)
 
     def submit(
         self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop
@@ -150,6 +167,17 @@ class Backend(ABC):
     def marker_cipher(self) -> MarkerCipher | None:
         """Return what encrypts the result of the task's marker; None if the queue has no keys."""
         return None
+
+    def check_marker(self, text: str | None, converter: cattrs.Converter) -> None:  # noqa: B027 - a test has no function
+        """Raise PayloadError if the task's function could not read this result of its marker.
+
+        Args:
+            text: the result.
+            converter: for a place that does not have the queue's.
+        """
+
+    def warn(self, notice: Notice) -> None:  # noqa: B027 - a test has no queue
+        """Have the queue log a warning about the task's type."""
 
     def stored_step(self, step: StoredStep) -> StoredStep:
         """Return a step as it is stored."""

@@ -11,6 +11,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
+import cattrs
 
 from durable_queue._core.outputs import argument_results
 from durable_queue._engine.attempts.backend import Backend, calling_backend
@@ -21,9 +22,11 @@ from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.limits.limiter import Limiter
+from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_name, is_generator_function
 from durable_queue._util.loops import is_in, running_loop
+from durable_queue._util.templates import Results
 from durable_queue.clock import QueueClock, check_instant, later
 from durable_queue.errors import (
     EffectDoneError,
@@ -84,7 +87,7 @@ class Services:
         self._step_store = self._step_store or StepStore(self.storage, self.faults, self.is_started)
         return Steps(task, cancel_requested, self._step_store, self.drafter.registry.converter)
 
-    async def argument_results(self, task: StoredTask) -> Mapping[str, str | None]:
+    async def argument_results(self, task: StoredTask) -> Results:
         """Return the results that a task takes as arguments; a storage that fails costs it no attempt."""
         return await argument_results(PatientReader(self.storage, self.faults, self.is_started), task)
 
@@ -134,6 +137,14 @@ class LocalBackend(Backend):
 
     def marker_cipher(self) -> MarkerCipher | None:
         return self.services.encrypting.marker_cipher(self.task)
+
+    def check_marker(self, text: str | None, converter: cattrs.Converter) -> None:  # noqa: ARG002 - the queue's is at hand
+        if task_type := self.services.drafter.registry.types.get(self.task.type):
+            task_type.check_reported(text)
+
+    def warn(self, notice: Notice) -> None:
+        if task_type := self.services.drafter.registry.types.get(self.task.type):
+            task_type.notices.warn(notice)
 
     def stored_step(self, step: StoredStep) -> StoredStep:
         return self.services.encrypting.stored_step(step)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -12,14 +13,15 @@ from durable_queue._core.scheduling import GROUP
 from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_options, options_of
-from durable_queue._engine.registry import TaskType
+from durable_queue._engine.notices import output_is_unused
+from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options import merged_options
 from durable_queue._util.checks import AUTOMATIC
 from durable_queue._util.templates import RESULT
+from durable_queue.calls import Call
 from durable_queue.errors import TaskStateError
 from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed
-from durable_queue.serialization._values import FunctionCodec
 from durable_queue.tasks import StoredTask, effect_key
 
 MARKED = (
@@ -48,12 +50,12 @@ async def ending_of(
         if isinstance(outcome, Postponed):
             outcome = attrs.evolve(outcome, duration=duration)
         elif isinstance(outcome, Completed) and not is_parent:
-            outcome.result_text = task_type.encode_result(returned.value)
-        if not (is_parent or returned.spawned):
-            return Ending(outcome)
-        if returned.has_marked:
-            raise TaskStateError(MARKED)
-        return Ending(outcome, await _new_tasks(task, task_type, returned, drafter, is_parent=is_parent))
+            outcome = task_type.completed(returned.value, duration)
+        new_tasks = None
+        if is_parent or returned.spawned:
+            if returned.has_marked:
+                raise TaskStateError(MARKED)
+            new_tasks = await _new_tasks(task, task_type, returned, drafter, is_parent=is_parent)
     except Exception as error:  # noqa: BLE001 - the application's generator of ids may raise anything
         return Ending(
             failed_outcome(
@@ -66,6 +68,16 @@ async def ending_of(
                 duration=duration,
             )
         )
+    for notice in returned.notices:
+        task_type.notices.warn(notice)
+    if unused := last_unused(returned.taken):
+        task_type.notices.warn(output_is_unused(str(unused.function)))
+    return Ending(outcome, new_tasks)
+
+
+def last_unused(taken: Sequence[Call[Any]]) -> Call[Any] | None:
+    """Return a call that will not run although its output was taken. The last is the one that the others lead to."""
+    return next((call for call in reversed(taken) if not call.is_used), None)
 
 
 async def _new_tasks(
@@ -80,10 +92,10 @@ async def _new_tasks(
     now, template = drafter.clock.now(), None
     drafting = Drafting(drafter, nodes, now, task.metadata if task.metadata_text else None)
     if is_parent:
-        annotation = task_type.codec.returns if isinstance(task_type.codec, FunctionCodec) else Any
         template = Template(
             drafter.registry,
-            {RESULT: (returned.value, annotation)},
+            task_type,
+            {RESULT: (returned.value, task_type.returns)},
             lambda call: drafting.name_of(call, inherited, task.id, is_input=False),
             is_result=True,
         )
@@ -93,4 +105,5 @@ async def _new_tasks(
         outputs={} if template is None else template.outputs,
         created_at=drafter.created_at(now),
         ids_may_repeat=drafter.id_generator is not None,
+        result_facts=None if template is None else template.facts_text,
     )

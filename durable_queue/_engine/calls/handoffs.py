@@ -62,9 +62,19 @@ class HandOffs:
             raise HandOffError(f"the hand-off of task {task_id!r} has ended")
 
     async def report(
-        self, task_id: str, reference: str, outcome_of: Callable[[StoredTask], Outcome], caller: Caller
+        self,
+        task_id: str,
+        reference: str,
+        outcome_of: Callable[[StoredTask], Outcome],
+        caller: Caller,
+        check: Callable[[StoredTask], None] = lambda _: None,
     ) -> bool:
-        """Store the outcome of a hand-off; see `DurableQueue.complete_hand_off`."""
+        """Store the outcome of a hand-off, unless `check` raises for its task; see `DurableQueue.complete_hand_off`."""
+
+        def checked_outcome(task: StoredTask) -> Outcome:
+            check(task)
+            return outcome_of(task)
+
         while True:
             attempt = self._worker.attempts.get(task_id)
             if attempt is not None and attempt.is_running and attempt.hand_off is None:
@@ -72,9 +82,11 @@ class HandOffs:
             if attempt is not None and attempt.hands_off:
                 _early_reference(attempt, reference)
                 if not attempt.is_being_written:
+                    # Now, because the write that takes an early report also stores other outcomes.
+                    check(attempt.task)
                     return await self._report_early(attempt, outcome_of, caller)
             try:
-                return await caller.change(lambda tx: self._decide(tx, task_id, reference, outcome_of))
+                return await caller.change(lambda tx: self._decide(tx, task_id, reference, checked_outcome))
             except HandOffError:
                 if (
                     attempt is None

@@ -275,10 +275,15 @@ class CompleteHandOff(Operation[bool]):
     task_id: str
     reference: str
     result: JsonText | None
+    result_facts: str | None = None
 
     async def run(self, engine: Engine, caller: Caller) -> bool:
-        outcome = Completed(result_text=self.result)
-        return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller)
+        def check(task: StoredTask) -> None:
+            if task_type := engine.worker.registry.types.get(task.type):
+                task_type.check_reported(self.result)
+
+        outcome = Completed(result_text=self.result, result_facts=self.result_facts)
+        return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller, check)
 
 
 @attrs.define(repr=False, eq=False)

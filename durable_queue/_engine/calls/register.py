@@ -6,14 +6,18 @@ checks it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+import inspect
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import wraps
+from types import ModuleType
 from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, cast, get_origin
 
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.migration import Migrate
-from durable_queue._engine.registry import ErrorGates
-from durable_queue.calls import declaration_of
+from durable_queue._engine.task_type import ErrorGates
+from durable_queue._util.checks import check_kind
+from durable_queue._util.frames import without_our_frames
+from durable_queue.calls import Declaration, declaration_of
 from durable_queue.clock import Duration
 from durable_queue.limits import RateLimit
 from durable_queue.retry import RetryPolicy
@@ -38,13 +42,56 @@ class RegisterOptions(TypedDict, total=False):
     rerun_interrupted: bool | None
     max_concurrent: int | None
     rate_limit: RateLimit | None
-    limit_by: Callable[..., str | int | None] | None
+    limit_by: Callable[..., object] | None
     requires: Collection[str]
     defer_on: ErrorGates | None
     version: int
     migrate: Migrate | None
     replace: bool
     run_in: RunIn
+
+
+def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:
+    """Return the functions that the argument `tasks` stands for; one that several modules import comes once.
+
+    Raises:
+        TypeError: it has something that is neither a function nor a module.
+        ValueError: a module has no task functions.
+    """
+    check_kind(tasks, (Iterable, ModuleType), "tasks", "a list of task functions, or a module")
+    given = [tasks] if isinstance(tasks, ModuleType) else list(tasks)
+    functions = [one for one in given if not isinstance(one, ModuleType)]
+    for function in functions:
+        if isinstance(function, type):
+            raise TypeError(
+                f"tasks takes task functions; call queue.register({function.__qualname__}, handler)"
+            )
+        if not callable(function):
+            raise TypeError(f"tasks takes task functions, not {type(function).__name__}")
+    found: dict[Declaration, object] = {}
+    for module in given:
+        if isinstance(module, ModuleType):
+            found = _functions_of(module) | found
+    listed = set(map(declaration_of, functions))
+    return functions + [function for declaration, function in found.items() if declaration not in listed]
+
+
+def _functions_of(module: ModuleType) -> dict[Declaration, object]:
+    found: dict[Declaration, object] = {}
+    for name, value in list(vars(module).items()):
+        # Statically, because any other lookup would evaluate the lazy proxies of web frameworks.
+        declaration = inspect.getattr_static(value, "bind", None)
+        # A function may be there twice, with and without further decorators. The one under its own name counts.
+        if isinstance(declaration, Declaration) and (
+            declaration not in found or name == getattr(value, "__name__", None)
+        ):
+            found[declaration] = value
+    if not found:
+        raise ValueError(
+            f"the module {module.__name__} has no task functions; write @task above them, and make the queue after "
+            "they are defined"
+        )
+    return found
 
 
 def declared_options(task_class: object, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -61,7 +108,8 @@ def with_declared_options(register: _Register) -> _Register:
 
     @wraps(register)
     def registering(self: object, task_class: object, *args: Any, **options: Any) -> None:
-        register(self, task_class, *args, **declared_options(task_class, options))
+        with without_our_frames:
+            register(self, task_class, *args, **declared_options(task_class, options))
 
     return cast(_Register, registering)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Coroutine, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -159,6 +159,16 @@ class Waits:
                     "it needs; enqueue a task that depends on the other one, or wait from outside"
                 )
         return await self.wait_all(ids, timeout)
+
+    async def cause_of(self, task: StoredTask, timeout: timedelta | None, began: float) -> StoredTask | None:
+        """Return the record that a task's failure names as its cause; None if there is none, or it cannot be read."""
+        cause_id = None if task.last_failure is None else task.last_failure.cause_task_id
+        if cause_id is None:
+            return None
+        # The caller has to learn that the task has failed, whatever happens to this read.
+        with suppress(Exception):
+            return await self._read(self._storage.get(cause_id), timeout, began)
+        return None
 
     async def wait_group(self, group: str, timeout: timedelta | None) -> dict[TaskStatus, int]:
         """Return the counts of a group at a moment when no member is active."""

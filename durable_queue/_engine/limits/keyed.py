@@ -12,7 +12,8 @@ from durable_queue._core.transitions import changed
 from durable_queue._engine.limits.keys import find_key, key_of
 from durable_queue._engine.limits.lanes import Lanes
 from durable_queue._engine.limits.limiter import ClaimLimits
-from durable_queue._engine.registry import NO_LIMIT, Registry
+from durable_queue._engine.registry import Registry
+from durable_queue._engine.task_type import NO_LIMIT
 from durable_queue._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.clock import EPOCH
 from durable_queue.storage import pages

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.registry import BROKEN_KEY, TaskType
+from durable_queue._engine.task_type import BROKEN_KEY, TaskType
+from durable_queue._util.templates import Results
 from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.tasks import StoredTask
 
@@ -18,10 +19,10 @@ async def find_key(tx: Transaction, task: StoredTask, task_type: TaskType) -> st
     return key_of(task, task_type, results)
 
 
-def key_of(task: StoredTask, task_type: TaskType, results: dict[str, str | None] | None = None) -> str:
+def key_of(task: StoredTask, task_type: TaskType, results: Results | None = None) -> str:
     """Return the key of a record, given the results that it takes as arguments."""
     try:
-        return task_type.limit_key(task_type.decode(task, results))
+        return task_type.limit_key(task_type.decode(task, results, with_defaults=True))
     except (KeyboardInterrupt, SystemExit):
         raise
     except BaseException:  # noqa: BLE001 - the attempt will fail with it

@@ -14,7 +14,8 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 from durable_queue._engine.limits.rates import Rate, RateKeys, keys_of, microseconds
-from durable_queue._engine.registry import NO_LIMIT, Registry, TaskType
+from durable_queue._engine.registry import Registry
+from durable_queue._engine.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.explanations import ReasonKind
 from durable_queue.gates import ManualGate
@@ -280,7 +281,10 @@ class Limiter:
             ValueError: it names an unknown gate, or a rate limit of several types has its name.
         """
         for gate in task_type.gates - self._gates.keys():
-            raise ValueError(f"there is no gate {gate!r}; call queue.add_gate({gate!r}, ...) first")
+            raise ValueError(
+                f"there is no gate {gate!r}; call queue.add_gate({gate!r}, ...) first, "
+                f"or make the queue with gates={{{gate!r}: ...}}"
+            )
         name, limit = task_type.name, task_type.rate_limit
         own = self._own_rates.get(name)
         if own is not None and limit is not None:

@@ -8,7 +8,7 @@ from datetime import timedelta
 from operator import eq
 from typing import Any, TypeAlias
 
-from durable_queue._engine.registry import NO_LIMIT, TaskType
+from durable_queue._engine.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock
 from durable_queue.limits import RateLimit
 from durable_queue.tasks import StoredTask
@@ -81,7 +81,7 @@ class Rate:
         if self._key_of is None or task_type is None:
             return None
         try:
-            key = self._key_of(task_type.decode(task))
+            key = self._key_of(task_type.decode(task, with_defaults=True))
             hash(key)
             # A key that is not equal to itself, such as NaN, would get a new count each time.
             return key if eq(key, key) else None

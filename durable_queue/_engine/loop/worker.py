@@ -33,14 +33,14 @@ from durable_queue._engine.loop.named_calls import NamedCalls
 from durable_queue._engine.loop.outages import Outages
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.task_log import log_failed
+from durable_queue._engine.task_log import log_failed, log_traceback
 from durable_queue._ordering import is_eligible, is_expired
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency
 from durable_queue.capabilities import Capability
 from durable_queue.clock import QueueClock, TimerHandle
-from durable_queue.events import TaskFailed
+from durable_queue.events import TaskFailed, TaskRetryScheduled
 from durable_queue.outcomes import Requeued
 from durable_queue.storage import ForwardingStorage, QueueStorage
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
@@ -65,6 +65,7 @@ class Worker:
         is_grace_over: whether a claim that is written now is requeued at once.
         requeued: ids of the attempts that a stop has interrupted so far.
         raised_elsewhere: by task id, the place of an error whose outcome a runner is storing.
+        logs_tracebacks: whether each failed attempt is logged with its text and traceback.
         failed: the writes that the storage has refused.
         threads: where plain functions run.
         refresh_at: when `refresh` is due at the latest, on the monotonic clock.
@@ -84,6 +85,7 @@ class Worker:
         encrypting: Encrypting,
         slots: int | AdaptiveConcurrency,
         keep_failures: int,
+        logs_tracebacks: bool,
         random_fraction: Callable[[], float],
         wake: Callable[[], None],
     ) -> None:
@@ -99,6 +101,7 @@ class Worker:
         self.encrypting = encrypting
         self.registry = registry = drafter.registry
         self.keep_failures = keep_failures
+        self.logs_tracebacks = logs_tracebacks
         self.slots, max_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
         self.cache = ReadyCache(reads, max_slots, self.attempts)
         self.timers = Timers(reads, clock, self._wake_if_started)
@@ -287,6 +290,8 @@ class Worker:
             if task.hand_off_reference is not None and task.status is not TaskStatus.RUNNING:
                 self.outages.discard_unwatched(task_id)
                 self.meter.record_hand_off(task, event)
+            if self.logs_tracebacks and event in (TaskFailed, TaskRetryScheduled):
+                log_traceback(task)
             attempt = self.attempts.get(task_id)
             if attempt is not None and task.status is TaskStatus.RUNNING:
                 attempt.task = task

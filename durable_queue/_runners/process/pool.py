@@ -28,7 +28,7 @@ import attrs
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.attempts.middleware import name_of
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
-from durable_queue._engine.registry import TaskType
+from durable_queue._engine.task_type import TaskType
 from durable_queue._runners.importing import import_problem, importable
 from durable_queue._runners.process.child import CANCEL, MAIN_NAMES
 from durable_queue._runners.process.group import Channel, ProcessGroup
@@ -37,7 +37,7 @@ from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
 from durable_queue.errors import TaskCancelledError
 from durable_queue.health import RunState
-from durable_queue.serialization import PayloadCodec
+from durable_queue.serialization._codec import ClassCodec
 from durable_queue.tasks import StoredTask
 
 logger = logging.getLogger("durable_queue")
@@ -94,7 +94,7 @@ class ProcessRunner(Runner):
         if getattr(sys, "frozen", False):
             raise TypeError('run_in="process" needs a Python interpreter; use "thread" in a frozen program')
         parts: dict[str, object] = {"handler": task_type.handler}
-        if isinstance(task_type.codec, PayloadCodec):
+        if isinstance(task_type.codec, ClassCodec):
             parts["task class"] = task_type.codec.task_class
         parts |= {f"middleware {name_of(one)}": one for one in host.hooks.middleware}
         for what, value in parts.items():

@@ -4,7 +4,6 @@ import asyncio
 import functools
 import inspect
 import sqlite3
-from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, date, datetime
 
@@ -127,15 +126,10 @@ async def test_stored_tasks_fit_a_function_whose_parameters_have_changed(make_qu
     def greet(name: str, dropped: int) -> str: ...
 
     @task(type="greet")
-    def welcome(name: str, word: Callable[[], str] | None = None, mark: str = "!") -> str: ...
-
-    @task(type="greet")
     def hello(name: str, mark: str = "!") -> str:
         return name + mark
 
     task_id = await make_queue(tasks=[greet]).enqueue(greet.bind("Ada", 1))
-    with pytest.raises(TypeError, match=r"the parameter 'word' of .*welcome: .* cannot be stored"):
-        make_queue(tasks=[welcome])
     async with make_queue(tasks=[hello]) as queue:
         assert await queue.result(task_id) == "Ada!"
 

@@ -82,7 +82,7 @@ async def make(make_queue):
 async def test_each_key_has_the_limit_of_the_type(make, either):
     """S14.10, S14.11: a task that waits for its key takes no slot and no time; None is not limited, errors share."""
     queue, held = make(storage=either, max_concurrent_tasks=20), Held()
-    keys = {0: "a", 1: 7, 2: None, 3: 1.5}
+    keys = {0: "a", 1: 7, 2: None, 3: object()}
     queue.register(Work, held, max_concurrent=2, limit_by=lambda work: keys[hundreds(work)])
     await queue.enqueue_all([Work(n) for n in (0, 1, 2, 3, 100, 101, 102, 200, 201, 202, 300, 400, 500)])
     await queue.start()
@@ -166,7 +166,11 @@ async def test_a_limit_by_that_would_get_the_wrong_arguments_is_refused(make, li
 
 
 @pytest.mark.parametrize(
-    ("limit_by", "said"), [(lambda host: [host], "returned list"), (lambda host: {}[host], "raised KeyError")]
+    ("limit_by", "said"),
+    [
+        (lambda host: [host, print], "returned a list that cannot be stored"),
+        (lambda host: {}[host], "raised KeyError"),
+    ],
 )
 @memory_only
 async def test_a_limit_by_that_gives_no_key_is_logged_once(make, caplog, limit_by, said):

@@ -1,0 +1,134 @@
+"""Warnings about the places where a task does not do what the plain call does.
+
+They go to the log and not to `warnings`, which would break the programs that run with ``-W error``. Each is given once
+for a function. Like every line of the log, they name types and parameters, and never a value.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any, NamedTuple
+
+from durable_queue._util import json_text
+from durable_queue.serialization._annotations import type_name
+
+logger = logging.getLogger("durable_queue")
+
+_MOST_TOPICS = 100
+"""How many warnings one function gets at most. The names of dropped keywords are topics, and may be endless."""
+
+
+class Notice(NamedTuple):
+    """A warning about a task type.
+
+    Attributes:
+        topic: a type gets one warning for each topic.
+        text: a sentence, with ``{}`` in place of the type's name.
+    """
+
+    topic: str
+    text: str
+
+
+class Notices:
+    """Logs the warnings about one task type."""
+
+    def __init__(self, task_type: str) -> None:
+        self._task_type = task_type
+        self.given: set[str] = set()
+
+    def warn(self, notice: Notice) -> None:
+        """Log a warning, unless there has been one on its topic."""
+        if notice.topic not in self.given and len(self.given) < _MOST_TOPICS:
+            self.given.add(notice.topic)
+            text = notice.text.replace("{}", repr(self._task_type), 1)
+            logger.warning("%s", text, extra={"task_id": None, "task_type": self._task_type})
+
+
+JSON = "json"
+"""The topic of the values that JSON changes."""
+
+
+def result_becomes_json(found: Any, annotation: Any) -> Notice:
+    """For a result that holds a value of the type `found`, and would keep it with that annotation."""
+    return Notice(
+        JSON,
+        f"the result of {{}} has no declared type for a {type_name(found)}, so that value becomes plain JSON; "
+        f"annotate the function with -> {type_name(annotation)}",
+    )
+
+
+def argument_becomes_json(parameter: str, found: Any, annotation: Any) -> Notice:
+    """The same for an argument."""
+    return Notice(
+        JSON,
+        f"the parameter {parameter!r} of {{}} has no declared type for a {type_name(found)}, so that value arrives as "
+        f"plain JSON; annotate it as {parameter}: {type_name(annotation)}",
+    )
+
+
+def result_is_guessed(read: type) -> Notice:
+    """For a function without a return annotation whose output goes to a `bytes` or a `timedelta`."""
+    return Notice(
+        JSON,
+        f"the result of {{}} has no declared type, and its output is read as {type_name(read)}, which is right only if "
+        f"it returns that; annotate the function with -> {type_name(read)}",
+    )
+
+
+def argument_is_dropped(name: str) -> Notice:
+    """For a stored argument that the function has no parameter for."""
+    shown = json_text.step(name)[1:]
+    return Notice(
+        f"dropped {shown}",
+        f"a task of {{}} runs without its stored argument {shown!r}, because the function has no such parameter here; "
+        "if that argument changes what the task does, give the function that has it a higher version=",
+    )
+
+
+def maker_is_unknown(maker: str) -> Notice:
+    """For an output whose subclass only its function could tell."""
+    return Notice(
+        f"maker {maker}",
+        f"{{}} gets the output of {maker!r} as the declared base class, without what its subclass adds, "
+        f"because {maker!r} is not registered here; add it to tasks=[...]",
+    )
+
+
+def output_is_unused(function: str) -> Notice:
+    """For a handler that has taken the output of a call, and has neither returned it nor passed it on."""
+    return Notice(
+        "unused output",
+        f"the handler of {{}} took the output of {function} and did not return it, so that call never runs; "
+        "return the output, pass it to a call that is returned, or use context.spawn",
+    )
+
+
+def result_does_not_fit(returns: Any) -> Notice:
+    """For a hand-off or an effect marker that omits its result, or has one although the function returns None."""
+    problem, advice = (
+        ("a", "annotate the type of that result") if returns is type(None) else ("no", "pass result=")
+    )
+    return Notice(
+        "reported result",
+        f"a hand-off or an effect marker of {{}} has {problem} result, but the function returns {type_name(returns)}, "
+        f"so queue.result cannot read such a task; {advice}",
+    )
+
+
+def limit_by_is_broken(what: str) -> Notice:
+    """For a `limit_by` that gives no key."""
+    return Notice("limit_by", f"limit_by of type {{}} {what}; all such tasks share one count")
+
+
+MIGRATION_LOSES_FACTS = Notice(
+    "migrate",
+    "migrate of {} has moved or removed a value that was stored with its subclass or its unset fields; at a new place, "
+    "that value has the declared class, and all its fields count as set",
+)
+
+MARKER_LOSES_FACTS = Notice(
+    "marker",
+    "an effect marker of {} does not keep which fields of a pydantic model were unset; "
+    "if the task is skipped, all fields of its result count as set",
+)

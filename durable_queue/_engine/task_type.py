@@ -1,0 +1,337 @@
+"""One registered task type: its handler, its options, and the way to and from its stored values."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import logging
+from collections.abc import Callable, Collection, Mapping
+from datetime import timedelta
+from functools import partial
+from hashlib import blake2b
+from typing import Any, TypeAlias
+
+import attrs
+
+from durable_queue._core.failures import leaves_of
+from durable_queue._engine import notices
+from durable_queue._engine.arguments import Passing, taking_arguments
+from durable_queue._engine.migration import Migrate, migrated
+from durable_queue._engine.notices import Notices
+from durable_queue._util import json_text
+from durable_queue._util.checks import (
+    check_count,
+    check_function,
+    check_kind,
+    check_name,
+    check_optional_delay,
+    check_plain,
+    is_coroutine_function,
+    is_generator_function,
+)
+from durable_queue._util.facts import after_change, facts_from, facts_text
+from durable_queue._util.json_text import JsonText
+from durable_queue._util.templates import Results, filled
+from durable_queue.clock import Duration, as_timedelta
+from durable_queue.errors import (
+    PayloadError,
+    TaskCancelledError,
+)
+from durable_queue.limits import RateLimit
+from durable_queue.outcomes import Completed
+from durable_queue.retry import RetryPolicy
+from durable_queue.serialization._annotations import is_anything
+from durable_queue.serialization._codec import ClassCodec, write_result
+from durable_queue.serialization._functions import FunctionCodec, check_result
+from durable_queue.serialization._untyped import annotation_for, comparable_json, first_non_json
+from durable_queue.serialization._values import ValueCodecs
+from durable_queue.tasks import StoredTask
+
+logger = logging.getLogger("durable_queue")
+
+
+ErrorGates: TypeAlias = Mapping[type[BaseException], str]
+"""Maps exception classes to the gates that they close."""
+
+
+NO_LIMIT, BROKEN_KEY = "none", "error"
+"""The `limit_key` of the tasks for which `limit_by` returns None, and of those for which it fails."""
+
+MAX_VERSION = 10_000
+"""The highest payload version. `migrate` runs once per version, so dates are not usable as versions."""
+
+
+@attrs.define(kw_only=True, eq=False)
+class TaskType:
+    """A task class with its handler, or a task function, and the checked options of `DurableQueue.register`.
+
+    Attributes:
+        name: the stored type name.
+        codec: converts between payloads and instances of the class, or arguments of the function.
+        signature: that of the function; None for a class.
+        codecs: encode results.
+        others: all types of its queue, by name.
+        notices: logs the warnings about it.
+        is_plain: whether the handler is a plain function, which by default runs in a thread.
+        gates: the names of the gates that must be open, from `requires` and `defer_on`.
+    """
+
+    name: str
+    codec: ClassCodec[Any] | FunctionCodec
+    codecs: ValueCodecs
+    others: Mapping[str, TaskType] = attrs.field(repr=False)
+    handler: Callable[..., Any] | None
+    signature: inspect.Signature | None = None
+    retries: int | None = None
+    retry_policy: RetryPolicy | None = None
+    retry_if: Callable[[BaseException], bool] | None = None
+    retry_delay: Callable[[BaseException], Duration | None] | None = None
+    timeout: timedelta | None = None
+    rerun_interrupted: bool | None = None
+    max_concurrent: int | None = None
+    rate_limit: RateLimit | None = None
+    limit_by: Callable[..., object] | None = None
+    requires: Collection[str] = ()
+    defer_on: ErrorGates = attrs.field(factory=dict)
+    version: int = 1
+    migrate: Migrate | None = None
+    is_plain: bool = attrs.field(init=False)
+    gates: frozenset[str] = attrs.field(init=False)
+    notices: Notices = attrs.field(init=False)
+    _passing: Passing | None = attrs.field(init=False, default=None)
+
+    def __attrs_post_init__(self) -> None:
+        check_function(self.handler, "handler")
+        self.notices = Notices(self.name)
+        if self.signature is not None and self.handler is not None:
+            self._passing = Passing(self.handler, self.signature)
+        if self.signature is None and self.handler is not None and not _takes_two_arguments(self.handler):
+            raise TypeError("handler must take two arguments: handler(task, context)")
+        if is_generator_function(self.handler):
+            raise TypeError(
+                "handler must not be a generator function: nothing would run its body; return the result, "
+                "without yield"
+            )
+        self.is_plain = self.handler is not None and not is_coroutine_function(self.handler)
+        check_kind(self.retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
+        if self.retries is not None:
+            if self.retry_policy is not None:
+                raise ValueError("give retries or retry_policy, not both")
+            self.retry_policy = _policy_of(self.retries)
+        check_plain(self.retry_if, "retry_if")
+        check_plain(self.retry_delay, "retry_delay")
+        if self.timeout is not None:
+            self.timeout = as_timedelta(self.timeout, "timeout")
+            if self.timeout <= timedelta(0):
+                raise ValueError("timeout must be above zero")
+        if self.max_concurrent is not None:
+            check_count(self.max_concurrent, "max_concurrent", at_least=1)
+        check_kind(self.rate_limit, RateLimit, "rate_limit", "a RateLimit")
+        check_plain(self.limit_by, "limit_by")
+        if self.limit_by is not None and self.max_concurrent is None and self.rate_limit is None:
+            raise ValueError(
+                "limit_by divides max_concurrent and rate_limit by key; give at least one of them"
+            )
+        if self.limit_by is not None and self.signature is not None:
+            self.limit_by = taking_arguments(self.limit_by, self.signature, "limit_by")
+        if isinstance(self.requires, str) or not isinstance(self.requires, Collection):
+            raise TypeError("requires must be a set of names of gates")
+        defer_on = self.defer_on or {}
+        if not isinstance(defer_on, Mapping) or not all(
+            isinstance(kind, type) and issubclass(kind, BaseException) for kind in defer_on
+        ):
+            raise TypeError("defer_on must map exception classes to names of gates")
+        self.defer_on = dict(defer_on)
+        self.gates = frozenset(
+            check_name(name, "the name of a gate") for name in (*self.requires, *defer_on.values())
+        )
+        check_count(self.version, "version", at_least=1, at_most=MAX_VERSION)
+        check_plain(self.migrate, "migrate")
+        if self.migrate is not None and not _takes_two_arguments(self.migrate):
+            raise TypeError("migrate must take two arguments: migrate(payload, version)")
+
+    def write(self, task: Any) -> tuple[JsonText, str | None]:
+        """Return the payload and its facts, for a task instance or for the arguments of a call by name.
+
+        Raises:
+            PayloadError: it cannot be stored.
+        """
+        text, facts = self.codec.write(task)
+        return text, facts_text(facts) if facts else None
+
+    def decode(self, task: StoredTask, results: Results | None = None, *, with_defaults: bool = False) -> Any:
+        """Return the task instance, or the `Arguments`, for a stored payload.
+
+        Args:
+            task: the record.
+            results: for one that takes outputs, what `argument_results` returns.
+            with_defaults: whether `Arguments` also have the arguments that the call has left out, as limits need them.
+
+        Raises:
+            PayloadError: it does not fit the class or the function, or could not be migrated.
+        """
+        if self.signature is not None and task.takes_outputs:
+            if results is None:
+                raise PayloadError("the outputs among its arguments are not known yet")
+            data, facts = filled(task.payload_text, task.payload_facts, results)
+        else:
+            data, facts = json_text.decode(task.payload_text), facts_from(task.payload_facts)
+        if task.payload_version != self.version:
+            before, data = data, migrated(task, data, self.version, self.migrate)
+            facts, has_lost = after_change(facts, before, data) if facts else (facts, False)
+            if has_lost:
+                self.notices.warn(notices.MIGRATION_LOSES_FACTS)
+        if isinstance(self.codec, ClassCodec):
+            return self.codec.read(data, facts)
+        assert self._passing is not None
+        for name in self.codec.match(data, facts, task.call_form):
+            self.notices.warn(notices.argument_is_dropped(name))
+        given = self.codec.read(data, facts, partial(returns_of_maker, self.others, self.notices))
+        return self._passing.arguments(given, None if with_defaults else task.call_form)
+
+    @property
+    def returns(self) -> Any:
+        """The return annotation of the function; `Any` for a class."""
+        return self.codec.returns if isinstance(self.codec, FunctionCodec) else Any
+
+    def completed(self, value: object, duration: timedelta | None) -> Completed:
+        """Return the outcome of a handler that has returned a value; PayloadError if that cannot be stored."""
+        if not isinstance(self.codec, FunctionCodec):
+            text, facts = write_result(self.codecs.converter, value)
+        else:
+            text, facts = self.codec.write_result(value)
+            is_open = is_anything(self.codec.returns) and notices.JSON not in self.notices.given
+            if is_open and (found := first_non_json(value)):
+                self.notices.warn(notices.result_becomes_json(found, annotation_for(value)))
+        return Completed(
+            result_text=text, result_facts=facts_text(facts) if facts else None, duration=duration
+        )
+
+    def check_reported(self, text: str | None) -> None:
+        """Raise PayloadError if the return annotation cannot read the result of a hand-off or an effect marker."""
+        if not check_result(self.codecs, self.returns, text, self.name):
+            self.notices.warn(notices.result_does_not_fit(self.returns))
+
+    def limit_key(self, instance: object) -> str:
+        """Return the `limit_key` for what `decode` returns with the defaults; only for a type with `limit_by`."""
+        assert self.limit_by is not None
+        try:
+            key = self.limit_by(instance)
+        except Exception as error:  # noqa: BLE001 - the task must be stored and run all the same
+            return self._broken_key(f"raised {type(error).__name__}")
+        if key is None:
+            return NO_LIMIT
+        try:
+            data = key if isinstance(key, str | int) else comparable_json(self.codecs.converter, key)
+        except (ArithmeticError, PayloadError, RecursionError):
+            return self._broken_key(f"returned a {type(key).__name__} that cannot be stored")
+        if isinstance(data, str | int):
+            text = f"s{str.__str__(data)}" if isinstance(data, str) else f"i{data:x}"
+        else:
+            text = "j" + json.dumps(data, sort_keys=True)
+        return blake2b(text.encode("utf-8", "surrogatepass"), digest_size=12).hexdigest()
+
+    def _broken_key(self, what: str) -> str:
+        self.notices.warn(notices.limit_by_is_broken(what))
+        return BROKEN_KEY
+
+    def gates_for(self, error: BaseException) -> Collection[str]:
+        """Return the gates that an error closes; a group closes them only if each of its errors closes one."""
+        if isinstance(error, TaskCancelledError):
+            # Even if `defer_on` maps `Exception`: a cancellation is unrelated to the gate's condition.
+            return ()
+        gate = next((gate for kind, gate in self.defer_on.items() if isinstance(error, kind)), None)
+        if gate is not None:
+            return (gate,)
+        if not isinstance(error, BaseExceptionGroup):
+            return ()
+        gates = [self.gates_for(leaf) for leaf in leaves_of(error)]
+        return {gate for found in gates for gate in found} if all(gates) else ()
+
+    def may_retry(self, error: BaseException) -> bool:
+        """Whether `retry_if` accepts an error, or the only error in a group; False if it raises."""
+        return self.retry_if is None or any(
+            self._call_retry_if(self.retry_if, part) for part in _with_only_leaf(error)
+        )
+
+    def _call_retry_if(self, retry_if: Callable[[BaseException], bool], error: BaseException) -> bool:
+        try:
+            return bool(retry_if(error))
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as raised:  # noqa: BLE001 - the outcome must be stored even if the callback raises
+            logger.warning(
+                "retry_if of type %r raised %s, which counts as False",
+                self.name,
+                type(raised).__name__,
+                extra={"task_id": None, "task_type": self.name},
+            )
+            return False
+
+    def delay_for(self, error: BaseException) -> timedelta | None:
+        """Return the `retry_delay` for an error, or for the only error in a group.
+
+        None selects the delay of the policy, also when the callback raises or returns an invalid value.
+        """
+        if self.retry_delay is None:
+            return None
+        delays = (self._call_retry_delay(self.retry_delay, part) for part in _with_only_leaf(error))
+        return next((delay for delay in delays if delay is not None), None)
+
+    @staticmethod
+    def _call_retry_delay(
+        retry_delay: Callable[[BaseException], Duration | None], error: BaseException
+    ) -> timedelta | None:
+        try:
+            return check_optional_delay(retry_delay(error), "retry_delay")
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException:  # noqa: BLE001 - the outcome must be stored even if the callback raises
+            return None
+
+
+def returns_of_maker(types: Mapping[str, TaskType], reader: Notices, name: str) -> Any:
+    """Return the return annotation of the function that has made an output; warn its reader if that is not known."""
+    if name not in types:
+        reader.warn(notices.maker_is_unknown(name))
+        return Any
+    return types[name].returns
+
+
+def _policy_of(retries: int) -> RetryPolicy:
+    check_count(retries, "retries", at_least=0)
+    if not retries:
+        return RetryPolicy.none()
+    return RetryPolicy.exponential(
+        max_attempts=retries + 1,
+        initial_delay=timedelta(seconds=1),
+        max_delay=timedelta(minutes=5),
+        jitter=True,
+    )
+
+
+def _with_only_leaf(error: BaseException) -> list[BaseException]:
+    """Return an error, followed by its leaf if it is a group with exactly one."""
+    leaves = leaves_of(error) if isinstance(error, BaseExceptionGroup) else []
+    return [error, *leaves] if len(leaves) == 1 else [error]
+
+
+def _takes_two_arguments(function: Callable[..., Any]) -> bool:
+    try:
+        wrapped = inspect.unwrap(function, stop=lambda layer: not _passes_arguments_on(layer))
+        outer, inner = (inspect.signature(one, follow_wrapped=False) for one in (function, wrapped))
+    except (TypeError, ValueError):
+        # Some builtins have no signature, nor has an AsyncMock in early releases of Python 3.11.
+        return True
+    try:
+        outer.bind(None, None)
+        # A wrapper may add arguments, so only a function that has no room for two is certainly wrong.
+        inner.bind_partial(None, None)
+    except TypeError:
+        return False
+    return True
+
+
+def _passes_arguments_on(function: Callable[..., Any]) -> bool:
+    first = next(iter(inspect.signature(function, follow_wrapped=False).parameters.values()), None)
+    return first is not None and first.kind is first.VAR_POSITIONAL

@@ -1,0 +1,9 @@
+"""The attempt that runs here, for modules that lie below the engine."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any
+
+current_attempt: ContextVar[Any] = ContextVar("durable_queue_current", default=None)
+"""The `Backend` of the handler that runs here, or that has started this task or thread; otherwise None."""

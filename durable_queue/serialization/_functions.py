@@ -1,0 +1,195 @@
+"""From the arguments and results of a task function to JSON text and back, by its annotations."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+from durable_queue._util import json_text
+from durable_queue._util.facts import Facts, facts_at, has_makers, put_facts
+from durable_queue._util.json_text import JsonText
+from durable_queue._util.signatures import BY_NAME, CallForm, stored_var_keyword
+from durable_queue.errors import PayloadError
+from durable_queue.serialization._annotations import is_anything
+from durable_queue.serialization._codec import ClassCodec, write_result
+from durable_queue.serialization._collection_hooks import mismatch
+from durable_queue.serialization._values import ReturnsOf, ValueCodecs, codec_of
+
+
+class FunctionCodec:
+    """Turns the arguments and results of one function into JSON text and back.
+
+    Only the arguments that a call gives are stored. So a parameter that has a default may have any annotation, and
+    only a call that gives it is refused if that annotation cannot be stored.
+
+    Attributes:
+        returns: the type of the result.
+
+    Raises:
+        TypeError: the annotation of the result or of a required parameter cannot be resolved or stored.
+    """
+
+    def __init__(
+        self, codecs: ValueCodecs, function: Callable[..., Any], signature: inspect.Signature
+    ) -> None:
+        self._codecs = codecs
+        self._parameters = parameters = signature.parameters
+        self._var_keyword = next(
+            (name for name, one in parameters.items() if one.kind is one.VAR_KEYWORD), None
+        )
+        self._required = frozenset(
+            name
+            for name, one in parameters.items()
+            if one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
+        )
+        self._types: dict[str, Any] = {}
+        self._refusals: dict[str, str] = {}
+        for name in (*parameters, "return"):
+            try:
+                self._types[name] = self._storable_type(function, name)
+            except TypeError as error:
+                if name in self._required or name == "return":
+                    raise
+                self._refusals[name] = str(error)
+        self.returns = self._types.pop("return")
+        self._result = None if is_anything(self.returns) else codecs.of(self.returns)
+        self._for_names = lru_cache(256)(self._make_codec)
+
+    def _storable_type(self, function: Callable[..., Any], name: str) -> Any:
+        hint = annotation_of(function, name)
+        if name in self._parameters and self._parameters[name].kind is inspect.Parameter.VAR_POSITIONAL:
+            hint = tuple[hint, ...]  # type: ignore[valid-type]
+        elif name == self._var_keyword:
+            hint = dict[str, hint]  # type: ignore[valid-type]
+        try:
+            self._codecs.of(hint)
+        except TypeError as error:
+            part = "the result" if name == "return" else f"the parameter {name!r}"
+            raise TypeError(
+                f"{part} of {_name_of(function)}: {error}; change the annotation or register a hook on the converter"
+            ) from error
+        return hint
+
+    def type_of(self, name: str) -> Any:
+        """Return the type of an argument: a tuple for ``*args``, and a dict for ``**kwargs``.
+
+        Raises:
+            PayloadError: the function has no such parameter, or its type cannot be stored.
+        """
+        if name not in self._types:
+            raise PayloadError(
+                self._refusals.get(name, "is not a parameter of the registered function"), f"$.{name}"
+            )
+        return self._types[name]
+
+    def _make_codec(self, names: frozenset[str]) -> ClassCodec[Any]:
+        return codec_of(self._codecs.converter, {name: self.type_of(name) for name in sorted(names)})
+
+    def write(self, arguments: Mapping[str, Any]) -> tuple[JsonText, Facts]:
+        """Return the payload of some arguments and the facts about it; PayloadError if one does not fit its type."""
+        codec = self._for_names(frozenset(arguments))
+        return codec.write(codec.task_class(**arguments))
+
+    def match(self, data: Any, facts: Facts, form: CallForm | None) -> list[str]:
+        """Fit a payload and its facts to today's parameters, and return the names of the arguments that are dropped.
+
+        The function may have changed since the call was stored. A keyword goes where it would go in a plain call: to
+        the parameter of its name, or else to ``**kwargs``.
+        """
+        if type(data) is not dict:
+            raise PayloadError(str(mismatch("an object", data)))
+        if self._var_keyword is None and data.keys() <= self._parameters.keys():
+            return []
+        keywords: dict[str, tuple[object, Facts]] = {}
+        for holder in dict.fromkeys([stored_var_keyword(form), self._var_keyword]):
+            is_free = holder == self._var_keyword or holder not in self._parameters
+            if holder is not None and is_free and type(data.get(holder)) is dict:
+                keywords |= {
+                    name: (value, facts_at(facts, holder, name)) for name, value in data.pop(holder).items()
+                }
+        dropped = []
+        for name in [name for name in data if name not in self._parameters]:
+            value = data.pop(name)
+            if form is not None and name in form:
+                keywords.setdefault(name, (value, facts_at(facts, name)))
+            else:
+                dropped.append(name)
+        for name, (value, node) in keywords.items():
+            if name in self._parameters and self._parameters[name].kind in BY_NAME and name not in data:
+                data[name] = value
+                put_facts(facts, [name], node)
+            elif self._var_keyword is not None and type(data.setdefault(self._var_keyword, {})) is dict:
+                data[self._var_keyword][name] = value
+                put_facts(facts, [self._var_keyword, name], node)
+            else:
+                dropped.append(name)
+        return dropped
+
+    def read(self, data: dict[str, Any], facts: Facts, returns_of: ReturnsOf) -> dict[str, Any]:
+        """Return the arguments in a payload that has been through `match`, by the names of their parameters.
+
+        Raises:
+            PayloadError: one is missing, or does not fit its annotation.
+        """
+        if facts and has_makers(facts) and self._required <= data.keys():
+            read = self._codecs.read_member
+            return {name: read(data, name, self.type_of(name), facts, returns_of) for name in data}
+        arguments: dict[str, Any] = vars(self._for_names(self._required.union(data)).read(data, facts))
+        return arguments
+
+    def write_result(self, value: object) -> tuple[JsonText | None, Facts]:
+        """Return the text of a result and the facts about it; PayloadError if it does not fit the annotation."""
+        if self._result is None or (type(value) is self.returns and type(value) in (int, str, type(None))):
+            return write_result(self._codecs.converter, value)
+        text, facts = self._result.write(value)
+        return None if text == "null" else text, facts
+
+
+def check_result(codecs: ValueCodecs, returns: Any, text: str | None, function: str) -> bool:
+    """Check a result that was not returned by its function, but reported or stored with a marker.
+
+    Returns:
+        Whether the return annotation can read it. Two results that it cannot read are accepted: an omitted one, and
+        any for a function that returns None. Such a function has nothing to return itself, so it says nothing about
+        the result that comes from elsewhere.
+
+    Raises:
+        PayloadError: the return annotation cannot read any other.
+    """
+    try:
+        codecs.of(returns).read(json_text.decode(text or "null"), {})
+    except PayloadError as error:
+        if text is None or returns is type(None):
+            return False
+        raise PayloadError(f"{error.reason}, by the return annotation of {function!r}", error.path) from None
+    return True
+
+
+def annotation_of(function: Callable[..., Any], name: str) -> Any:
+    """Return the annotation of a parameter, or with "return" that of the result; `Any` if there is none.
+
+    Raises:
+        TypeError: it cannot be resolved.
+    """
+    inner = inspect.unwrap(function)
+    while isinstance(inner, partial):
+        inner = inspect.unwrap(inner.func)
+    inner = inner if inspect.isroutine(inner) else inspect.unwrap(type(inner).__call__)
+    try:
+        annotations = getattr(inner, "__annotations__", {})
+        # Alone, so that a name which only another annotation lacks does no harm.
+        alone = SimpleNamespace(__annotations__={name: annotations.get(name, Any)})
+        variables = {each.__name__: each for each in getattr(inner, "__type_params__", ())}
+        return get_type_hints(alone, getattr(inner, "__globals__", {}), variables, include_extras=True)[name]
+    except Exception as error:
+        raise TypeError(
+            f"the annotations of {_name_of(function)} cannot be resolved ({error}); define or import their types at "
+            "the top level of its module, and not under TYPE_CHECKING"
+        ) from error
+
+
+def _name_of(function: Callable[..., Any]) -> str:
+    return getattr(function, "__qualname__", "the function")

@@ -1,0 +1,81 @@
+"""Describes values that have no declared type."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from collections.abc import Set as AbstractSet
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import cattrs
+
+from durable_queue._util import json_text
+from durable_queue._util.json_text import SCALARS, PlainString
+from durable_queue.serialization._annotations import union_of
+from durable_queue.serialization._codec import encode_result
+from durable_queue.serialization._numpy import plain_scalar
+
+_SAMPLE = 20
+"""How many members of a container `annotation_for` looks at."""
+
+
+def first_non_json(value: object) -> type | None:
+    """Return the class of a part of a stored value that JSON has changed; None if the value is JSON already."""
+    left = [value]
+    while left:
+        part: Any = left.pop()
+        if type(part) in (list, dict):
+            members = part.values() if type(part) is dict else part
+            if not SCALARS.issuperset(map(type, members)):
+                left += members
+        elif type(part) not in SCALARS and not isinstance(part, PlainString):
+            return _declarable(type(part))
+    return None
+
+
+def annotation_for(value: Any, type_of: Mapping[type, Callable[[Any], Any]] | None = None) -> Any:
+    """Return an annotation that would keep a value, as a suggestion for a message.
+
+    Args:
+        value: the value.
+        type_of: for some classes, a function that returns the annotation of an instance.
+    """
+    if type_of and type(value) in type_of:
+        return type_of[type(value)](value)
+    if type(value) not in (list, tuple, dict) or not value:
+        return _declarable(type(plain_scalar(value)))
+    members = [
+        annotation_for(each, type_of)
+        for each in list(value.values() if type(value) is dict else value)[:_SAMPLE]
+    ]
+    kinds: Any = union_of(members)
+    if type(value) is tuple:
+        return tuple[*members] if len(value) < _SAMPLE else tuple[kinds, ...]  # type: ignore[valid-type]
+    return dict[str, kinds] if type(value) is dict else list[kinds]
+
+
+def _declarable(kind: type) -> type:
+    return Path if issubclass(kind, Path) else kind
+
+
+def comparable_json(converter: cattrs.Converter, value: Any) -> Any:
+    """Return a JSON value that is the same for equal values, whatever the order of their dicts and sets.
+
+    Raises:
+        PayloadError: the value cannot be stored.
+    """
+
+    def text_of(part: object) -> str:
+        return json_text.encode(comparable_json(converter, part), sort_keys=True)
+
+    if isinstance(value, Mapping):
+        return {str(text_of(key)): comparable_json(converter, member) for key, member in value.items()}
+    if isinstance(value, AbstractSet):
+        return sorted(map(str, map(text_of, value)))
+    if isinstance(value, list | tuple):
+        return [comparable_json(converter, member) for member in value]
+    if isinstance(value, Decimal):
+        value = value.normalize()
+    data = json_text.decode(encode_result(converter, value) or "null")
+    return int(data) if type(data) is float and data.is_integer() else data
