@@ -90,7 +90,7 @@ SIGNATURES = {
     DurableQueue.__init__: (
         "storage, *, tasks, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
         "max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
-        "rerun_interrupted, standby, middleware, capture, encryption"
+        "rerun_interrupted, standby, middleware, capture, encryption, gates, log_tracebacks"
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retries, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "
