@@ -10,12 +10,11 @@ from durable_queue._options import EnqueueOptions, known_options, merged_options
 from durable_queue._util.frames import without_our_frames
 from durable_queue._util.json_text import SCALARS, PlainString
 from durable_queue._util.placeholders import Placeholder
-from durable_queue._util.running import current_attempt
+from durable_queue._util.running import current_backend
 from durable_queue._util.signatures import (
     BY_POSITION,
-    POSITIONAL,
     CallForm,
-    form_of,
+    Forms,
     signature_of,
     wrappers_of,
 )
@@ -61,6 +60,12 @@ class Call(Placeholder, Generic[T_co]):
         self.form = form
         # Whether it has been enqueued, spawned or returned, by itself or as the input of another call.
         self.is_used = False
+        self._note()
+
+    def _note(self) -> None:
+        """Tell the running attempt, if there is one, that its handler has this call."""
+        if (backend := current_backend.get()) is not None:
+            backend.note_call(self)
 
     def __repr__(self) -> str:
         return f"<Call of {self.function}>"
@@ -76,6 +81,8 @@ class Call(Placeholder, Generic[T_co]):
             TypeError: an option is unknown.
         """
         added = known_options(options, EnqueueOptions, is_in_graph=True)
+        # The copy takes its place.
+        self.is_used = True
         return Call(self.function, self.arguments, merged_options(self.enqueue_options, added), self.form)
 
     @property
@@ -91,8 +98,7 @@ class Call(Placeholder, Generic[T_co]):
         return cast(T_co, self._take_output((snapshot(default),)))
 
     def _take_output(self, default: tuple[object, ...]) -> Output:
-        if (attempt := current_attempt.get()) is not None:
-            attempt.note_output(self)
+        self._note()
         return Output(self, default)
 
 
@@ -175,7 +181,8 @@ class Declaration:
         parameters = self.signature.parameters
         is_positional = all(one.kind in BY_POSITION for one in parameters.values())
         self._positions = tuple(parameters) if is_positional else ()
-        self._all_positional = (POSITIONAL,) * len(self._positions)
+        self._forms = Forms(self.signature)
+        self._all_positional = self._forms.of(self._positions, {})
         # A spawned process knows the main module by another name.
         module = "__main__" if function.__module__ == "__mp_main__" else function.__module__
         stored_as = "" if options.get("type") is None else f" as {options['type']!r}"
@@ -204,7 +211,7 @@ class Declaration:
             with without_our_frames:
                 raise TypeError(f"{self}: {error}{self._other_cause()}") from None
         arguments = {name: snapshot(value) for name, value in given.items()}
-        return Call(self, arguments, _NO_OPTIONS, form_of(self.signature, args, kwargs))
+        return Call(self, arguments, _NO_OPTIONS, self._forms.of(args, kwargs))
 
     def _other_cause(self) -> str:
         """Return what else may be wrong if the arguments of `bind` do not fit the parameters."""
@@ -230,6 +237,10 @@ class MethodDeclaration(Declaration):
 
     Each lookup of the method makes a new one. Like bound methods, they are equal if function and instance are the same.
     """
+
+    def __init__(self, like: Declaration, method: Callable[..., Any], decorated: Callable[..., Any]) -> None:
+        # Copied from the declaration of the same method for another instance, because reading a signature is slow.
+        vars(self).update(vars(like), function=method, decorated=decorated)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, MethodDeclaration) and self.function == other.function

@@ -21,6 +21,7 @@ from durable_queue.errors import EffectDoneError, TaskNotFoundError, TaskStateEr
 from durable_queue.memory import Marker, MemoryQueueStorage
 from durable_queue.serialization import make_converter
 from durable_queue.serialization._codec import write_result
+from durable_queue.serialization._untyped import annotation_for
 from durable_queue.storage import StoredStep
 from durable_queue.tasks import TaskStatus, effect_key
 
@@ -111,7 +112,7 @@ def checked_result(context: TaskContext, converter: cattrs.Converter, result: ob
     """
     text, facts = write_result(converter, result)
     if step_of(context) is None:
-        backend_of(context).check_marker(text, converter)
+        backend_of(context).check_marker(text, annotation_for(result), converter)
         if facts:
             backend_of(context).warn(MARKER_LOSES_FACTS)
     return text

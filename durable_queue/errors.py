@@ -106,14 +106,19 @@ class TaskFailedError(DurableQueueError):
         if cause is task:
             return f"{subject} {_how_it_ended(task)}. To run it again: queue.retry({task.id!r})"
         if cause is None:
-            return (
-                f"{subject} has no result because of task {self._cause_id!r}, which is gone or cannot be read"
+            way_out = (
+                "Enqueue it again"
+                if task.children is None
+                else f"To start over: queue.retry({task.id!r}, fresh=True)"
             )
-        # The retry of a parent reopens its children without being told.
-        causes = ", causes=True" if task.children is None else ""
+            return f"{subject} has no result, because task {self._cause_id!r} is gone or cannot be read. {way_out}"
+        why = f"{subject} has no result, because {cause.type!r} (task {cause.id!r}) {_how_it_ended(cause)}"
+        if task.children is None:
+            return f"{why}. To run what has not completed: queue.retry({task.id!r}, causes=True)"
+        # The retry of a parent reopens its children without being told, and does not call the parent's function.
         return (
-            f"{subject} has no result, because {cause.type!r} (task {cause.id!r}) {_how_it_ended(cause)}. "
-            f"To run what has not completed: queue.retry({task.id!r}{causes})"
+            f"{why}. To run what has not completed: queue.retry({task.id!r}). "
+            f"To call {task.type!r} again too, add fresh=True"
         )
 
 

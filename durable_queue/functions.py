@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Mapping
-from functools import partial, update_wrapper, wraps
+from collections.abc import Callable, Coroutine
+from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.calls.register import RegisterOptions
+from durable_queue._methods import TaskMethod
 from durable_queue._util.checks import check_option_names, is_coroutine_function, is_generator_function
-from durable_queue.calls import Call, Declaration, MethodDeclaration
+from durable_queue.calls import Call, Declaration
 
 __all__ = ["TaskFunction", "task"]
 
@@ -109,8 +110,8 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
         )
     if is_generator_function(function):
         raise TypeError("a task function must not be a generator function; return the result, without yield")
-    decorated = _declared(function, options, Declaration)
-    declaration = decorated.bind
+    decorated = _wrapped(function)
+    declaration = vars(decorated)["bind"] = Declaration(function, decorated, options)
     for parameter in declaration.signature.parameters.values():
         if parameter.annotation in (TaskContext, "TaskContext"):
             raise TypeError(
@@ -120,33 +121,7 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
     owner = getattr(function, "__qualname__", "").rpartition(".")[0]
     is_in_class = bool(owner) and not owner.endswith("<locals>") and hasattr(function, "__get__")
     is_method = is_in_class and next(iter(declaration.signature.parameters), None) == "self"
-    return _Unbound(decorated) if is_method else decorated
-
-
-class _Unbound:
-    """A task method as its class holds it. A function could not tell `bind` which instance it was taken from."""
-
-    def __init__(self, decorated: Any) -> None:
-        self._decorated = decorated
-        update_wrapper(self, decorated)
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return self._decorated(*args, **kwargs)
-
-    def __get__(self, instance: object, owner: type | None = None) -> Any:
-        if instance is None:
-            return self._decorated
-        declaration = self._decorated.bind
-        return _declared(
-            declaration.function.__get__(instance, owner), declaration.options, MethodDeclaration
-        )
-
-
-def _declared(function: Callable[..., Any], options: Mapping[str, Any], kind: type[Declaration]) -> Any:
-    """Return a task function that calls a function."""
-    decorated = _wrapped(function)
-    vars(decorated)["bind"] = kind(function, decorated, options)
-    return decorated
+    return TaskMethod(decorated) if is_method else decorated
 
 
 def _wrapped(function: Callable[..., Any]) -> Callable[..., Any]:

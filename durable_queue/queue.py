@@ -73,7 +73,7 @@ from durable_queue._util.checks import (
     instant_before,
 )
 from durable_queue._util.facts import facts_text
-from durable_queue._util.frames import without_our_frames
+from durable_queue._util.frames import public_coroutines_without_our_frames, without_our_frames
 from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
@@ -99,6 +99,7 @@ from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
 from durable_queue.serialization import Task
 from durable_queue.serialization._codec import write_result
+from durable_queue.serialization._untyped import annotation_for
 from durable_queue.storage import QueueStorage, TaskFilter, check_limit
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -120,6 +121,7 @@ MAX_FAILURE_HISTORY = 100
 _NEVER = datetime.max.replace(tzinfo=UTC)
 
 
+@public_coroutines_without_our_frames
 class DurableQueue:
     """A persistent queue of tasks with dependencies, consumed in the event loop of one process.
 
@@ -503,8 +505,7 @@ class DurableQueue:
             QueueClosedError: the queue is closed.
             QueueStateError: the call comes from another event loop.
         """
-        with without_our_frames:
-            ids = await self._enqueue(one_node(task, options))
+        ids = await self._enqueue(one_node(task, options))
         return ids[FIRST]
 
     @overload
@@ -530,8 +531,7 @@ class DurableQueue:
         Raises:
             Exception: as for `enqueue`; nothing is stored then.
         """
-        with without_our_frames:
-            ids = await self._enqueue(listed_nodes(tasks, options))
+        ids = await self._enqueue(listed_nodes(tasks, options))
         return list(ids.values())
 
     async def enqueue_chain(
@@ -550,8 +550,7 @@ class DurableQueue:
         Raises:
             Exception: as for `enqueue`; nothing is stored then.
         """
-        with without_our_frames:
-            ids = await self._enqueue(chained_nodes(tasks, options))
+        ids = await self._enqueue(chained_nodes(tasks, options))
         return list(ids.values())
 
     async def enqueue_graph(
@@ -573,8 +572,7 @@ class DurableQueue:
             DependencyCycleError: nodes depend on each other in a cycle; `cycle` names them.
             Exception: as for `enqueue`; nothing is stored then.
         """
-        with without_our_frames:
-            return await self._enqueue(graph_nodes(graph, key, group))
+        return await self._enqueue(graph_nodes(graph, key, group))
 
     async def schedule(
         self,
@@ -860,16 +858,15 @@ class DurableQueue:
             DecryptionError: the task does not decrypt.
             Exception: as for `wait`.
         """
-        with without_our_frames:
-            self._check_can_wait("result")
-            began = self._clock.monotonic()
-            task = await self.wait(task_id, timeout=timeout)
-            if task.status is not TaskStatus.COMPLETED:
-                cause = await self._waits.cause_of(task, check_optional_delay(timeout, "timeout"), began)
-                raise failed_error(task, cause, is_confidential=self._encrypting.layer is not None)
-            if task.is_encrypted:
-                raise self._encrypting.error_of(task)
-            return self._registry.result_of(task, as_type)
+        self._check_can_wait("result")
+        began = self._clock.monotonic()
+        task = await self.wait(task_id, timeout=timeout)
+        if task.status is not TaskStatus.COMPLETED:
+            cause = await self._waits.cause_of(task, check_optional_delay(timeout, "timeout"), began)
+            raise failed_error(task, cause, is_confidential=self._encrypting.layer is not None)
+        if task.is_encrypted:
+            raise self._encrypting.error_of(task)
+        return self._registry.result_of(task, as_type)
 
     @overload
     def subscribe(self, *, buffer: int = 1024) -> Subscription[QueueEvent]: ...
@@ -1141,7 +1138,9 @@ class DurableQueue:
         check_name(task_id, "task_id")
         check_name(reference, "reference")
         text, facts = write_result(self._registry.converter, result)
-        return await self._call(operations.CompleteHandOff(task_id, reference, text, facts_text(facts)))
+        report = operations.CompleteHandOff(task_id, reference, text, facts_text(facts))
+        report.given = annotation_for(result)
+        return await self._call(report)
 
     async def fail_hand_off(self, task_id: str, error: BaseException | str, *, reference: str) -> bool:
         """Report that outside work has failed; retried by the task's rules.
@@ -1432,6 +1431,10 @@ class DurableQueue:
                 f"{method} was called from inside a handler of the same queue, which it would wait for; "
                 "enqueue a task that depends on the other one, or call it from outside"
             )
+
+    def _log_tracebacks(self) -> None:
+        """Do from now on what `log_tracebacks=True` does; for the command, which does not make the queue."""
+        self._worker.logs_tracebacks = True
 
     def _wake_writer(self) -> None:
         self._writer.wake()

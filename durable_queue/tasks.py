@@ -201,7 +201,7 @@ def _object_text(payload: object) -> JsonText:
         return payload
     if not isinstance(payload, Mapping):
         raise TypeError(f"payload must be a JSON object (a dict), not {type(payload).__name__}")
-    return cast(JsonText, stored_text(dict(payload)))
+    return cast(JsonText, json_text.stored_payload(dict(payload)))
 
 
 def _metadata_text(metadata: object) -> JsonText | None:

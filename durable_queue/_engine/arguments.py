@@ -10,6 +10,7 @@ from typing import Any
 from durable_queue._util.signatures import (
     BY_NAME,
     BY_POSITION,
+    MAY_BE_SUPPLIED,
     POSITIONAL,
     VAR_KEYWORD,
     CallForm,
@@ -43,6 +44,7 @@ def arguments_of(signature: inspect.Signature, given: dict[str, Any]) -> Argumen
         return Arguments(given, tuple(args), {})
     bound = inspect.BoundArguments(signature, given)
     bound.apply_defaults()
+    bound.arguments = {name: value for name, value in bound.arguments.items() if value is not MAY_BE_SUPPLIED}
     return Arguments(bound.arguments, bound.args, bound.kwargs)
 
 

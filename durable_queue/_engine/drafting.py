@@ -23,6 +23,7 @@ from durable_queue._options import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue.calls import Call
 from durable_queue.clock import EPOCH, QueueClock
+from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask
 
@@ -167,7 +168,12 @@ class Drafting:
             record.type, record.updated_at, record.parent_id = task_type.name, now, node.parent_id
             record.payload_version = task_type.version
             record.retry_policy = options.get("retry_policy") or task_type.retry_policy or _BLANK.retry_policy
-            outputs = self._encode(node, task_type, record)
+            try:
+                outputs = self._encode(node, task_type, record)
+            except PayloadError as error:
+                if task_type.signature is None:
+                    raise
+                raise PayloadError(f"{error.reason} (in a call of {task_type.name!r})", error.path) from None
             yield Draft(
                 node.name,
                 freeze(record),

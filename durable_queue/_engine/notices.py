@@ -1,7 +1,7 @@
 """Warnings about the places where a task does not do what the plain call does.
 
-They go to the log and not to `warnings`, which would break the programs that run with ``-W error``. Each is given once
-for a function. Like every line of the log, they name types and parameters, and never a value.
+They go to the log and not to `warnings`, which would break the programs that run with ``-W error``. A function gets one
+warning for each topic. They name types, parameters and keywords that look like identifiers, and never a value.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ class Notices:
 
 
 JSON = "json"
-"""The topic of the values that JSON changes."""
+"""The topic of all warnings about a missing annotation."""
 
 
 def result_becomes_json(found: Any, annotation: Any) -> Notice:
     """For a result that holds a value of the type `found`, and would keep it with that annotation."""
     return Notice(
         JSON,
-        f"the result of {{}} has no declared type for a {type_name(found)}, so that value becomes plain JSON; "
+        f"the result of {{}} has a value of type {type_name(found)} that is not declared, so it becomes plain JSON; "
         f"annotate the function with -> {type_name(annotation)}",
     )
 
@@ -62,8 +62,8 @@ def argument_becomes_json(parameter: str, found: Any, annotation: Any) -> Notice
     """The same for an argument."""
     return Notice(
         JSON,
-        f"the parameter {parameter!r} of {{}} has no declared type for a {type_name(found)}, so that value arrives as "
-        f"plain JSON; annotate it as {parameter}: {type_name(annotation)}",
+        f"the parameter {parameter!r} of {{}} gets a value of type {type_name(found)} that is not declared, "
+        f"so it arrives as plain JSON; annotate it as {parameter}: {type_name(annotation)}",
     )
 
 
@@ -81,8 +81,8 @@ def argument_is_dropped(name: str) -> Notice:
     shown = json_text.step(name)[1:]
     return Notice(
         f"dropped {shown}",
-        f"a task of {{}} runs without its stored argument {shown!r}, because the function has no such parameter here; "
-        "if that argument changes what the task does, give the function that has it a higher version=",
+        f"the stored argument {shown!r} of {{}} is dropped, because the function has no such parameter here; "
+        "when you rename a parameter, or add one that changes what a task does, raise version= and give migrate=",
     )
 
 
@@ -96,23 +96,29 @@ def maker_is_unknown(maker: str) -> Notice:
 
 
 def output_is_unused(function: str) -> Notice:
-    """For a handler that has taken the output of a call, and has neither returned it nor passed it on."""
+    """For a handler that has made a call or taken its output, and has neither returned that output nor passed it on."""
     return Notice(
         "unused output",
-        f"the handler of {{}} took the output of {function} and did not return it, so that call never runs; "
+        f"the handler of {{}} has a call of {function} whose output it does not use, so that call never runs; "
         "return the output, pass it to a call that is returned, or use context.spawn",
     )
 
 
-def result_does_not_fit(returns: Any) -> Notice:
-    """For a hand-off or an effect marker that omits its result, or has one although the function returns None."""
-    problem, advice = (
-        ("a", "annotate the type of that result") if returns is type(None) else ("no", "pass result=")
-    )
+def result_is_omitted(returns: Any) -> Notice:
+    """For a hand-off or an effect marker without a result."""
     return Notice(
         "reported result",
-        f"a hand-off or an effect marker of {{}} has {problem} result, but the function returns {type_name(returns)}, "
-        f"so queue.result cannot read such a task; {advice}",
+        f"a hand-off or an effect marker of {{}} has no result, but the function returns {type_name(returns)}, "
+        "so queue.result cannot read such a task; pass result=",
+    )
+
+
+def result_is_converted(given: Any, returns: Any) -> Notice:
+    """For a hand-off or an effect marker whose result comes back as another value."""
+    return Notice(
+        "reported result",
+        f"a hand-off or an effect marker of {{}} has a result of type {type_name(given)}, which is read as "
+        f"{type_name(returns)} and may change its meaning; pass a value of the type that the function returns",
     )
 
 
@@ -125,6 +131,12 @@ MIGRATION_LOSES_FACTS = Notice(
     "migrate",
     "migrate of {} has moved or removed a value that was stored with its subclass or its unset fields; at a new place, "
     "that value has the declared class, and all its fields count as set",
+)
+
+RESULT_IS_UNDECLARED = Notice(
+    "reported result",
+    "a hand-off or an effect marker of {} has a result, but the function returns None, "
+    "so queue.result cannot read such a task; annotate the function with the type of that result",
 )
 
 MARKER_LOSES_FACTS = Notice(

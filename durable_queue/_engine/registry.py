@@ -18,7 +18,7 @@ from durable_queue._util.checks import (
     check_name,
 )
 from durable_queue._util.facts import facts_from
-from durable_queue.calls import Call, Declaration, declaration_of
+from durable_queue.calls import Call, Declaration, MethodDeclaration, declaration_of
 from durable_queue.errors import (
     DuplicateTaskTypeError,
     PayloadError,
@@ -78,7 +78,7 @@ class Registry:
         declaration = declaration_of(task_class)
         if declaration is None and inspect.isroutine(task_class):
             raise TypeError(f"{task_class.__qualname__} is not a task function; write @task above it")
-        if declaration is not None and inspect.ismethod(task_class):
+        if inspect.ismethod(task_class) and not isinstance(declaration, MethodDeclaration):
             raise TypeError(
                 f"the method {task_class.__qualname__} cannot tell bind its instance; write @task as its first "
                 "decorator, and name its first parameter self"
@@ -102,7 +102,7 @@ class Registry:
             raise TypeError("a task function is its own handler; give the options by name")
         else:
             options |= self._function_fields(task_class, declaration, options)
-        task_type = TaskType(name=name, codecs=self.codecs, others=self.types, **options)
+        task_type = TaskType(name=name, codecs=self.codecs, all_types=self.types, **options)
         if accept is not None:
             accept(task_type)
         # A replaced class or function stays known: a handler that still runs may enqueue it.
@@ -122,7 +122,7 @@ class Registry:
             "codec": FunctionCodec(self.codecs, declaration.function, declaration.signature),
             "signature": declaration.signature,
             # Decorators above `task` are part of the handler.
-            "handler": declaration.function if function is declaration.decorated else function,
+            "handler": declaration.function if function == declaration.decorated else function,
             "rerun_interrupted": options.get("rerun_interrupted") is not False,
         }
 

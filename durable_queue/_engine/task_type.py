@@ -18,6 +18,7 @@ from durable_queue._engine import notices
 from durable_queue._engine.arguments import Passing, taking_arguments
 from durable_queue._engine.migration import Migrate, migrated
 from durable_queue._engine.notices import Notices
+from durable_queue._engine.reported import check_reported
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
     check_count,
@@ -29,8 +30,18 @@ from durable_queue._util.checks import (
     is_coroutine_function,
     is_generator_function,
 )
-from durable_queue._util.facts import after_change, facts_from, facts_text
+from durable_queue._util.facts import (
+    CLASS,
+    EXTRA_KEYS,
+    MAKERS,
+    Facts,
+    after_change,
+    facts_from,
+    facts_text,
+    has_fact,
+)
 from durable_queue._util.json_text import JsonText
+from durable_queue._util.signatures import VAR_KEYWORD
 from durable_queue._util.templates import Results, filled
 from durable_queue.clock import Duration, as_timedelta
 from durable_queue.errors import (
@@ -40,9 +51,10 @@ from durable_queue.errors import (
 from durable_queue.limits import RateLimit
 from durable_queue.outcomes import Completed
 from durable_queue.retry import RetryPolicy
-from durable_queue.serialization._annotations import is_anything
+from durable_queue.serialization._annotations import is_anything, type_name
 from durable_queue.serialization._codec import ClassCodec, write_result
-from durable_queue.serialization._functions import FunctionCodec, check_result
+from durable_queue.serialization._functions import FunctionCodec
+from durable_queue.serialization._passing_on import classes_in
 from durable_queue.serialization._untyped import annotation_for, comparable_json, first_non_json
 from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
@@ -70,8 +82,9 @@ class TaskType:
         codec: converts between payloads and instances of the class, or arguments of the function.
         signature: that of the function; None for a class.
         codecs: encode results.
-        others: all types of its queue, by name.
+        all_types: the types of its queue by name, among which it finds the functions of its outputs.
         notices: logs the warnings about it.
+        received: the classes in those of its arguments that have come with a subclass, which it may pass on.
         is_plain: whether the handler is a plain function, which by default runs in a thread.
         gates: the names of the gates that must be open, from `requires` and `defer_on`.
     """
@@ -79,7 +92,7 @@ class TaskType:
     name: str
     codec: ClassCodec[Any] | FunctionCodec
     codecs: ValueCodecs
-    others: Mapping[str, TaskType] = attrs.field(repr=False)
+    all_types: Mapping[str, TaskType] = attrs.field(repr=False)
     handler: Callable[..., Any] | None
     signature: inspect.Signature | None = None
     retries: int | None = None
@@ -98,6 +111,7 @@ class TaskType:
     is_plain: bool = attrs.field(init=False)
     gates: frozenset[str] = attrs.field(init=False)
     notices: Notices = attrs.field(init=False)
+    received: frozenset[type] = attrs.field(init=False, default=frozenset())
     _passing: Passing | None = attrs.field(init=False, default=None)
 
     def __attrs_post_init__(self) -> None:
@@ -157,7 +171,7 @@ class TaskType:
             PayloadError: it cannot be stored.
         """
         text, facts = self.codec.write(task)
-        return text, facts_text(facts) if facts else None
+        return text, facts_text(facts)
 
     def decode(self, task: StoredTask, results: Results | None = None, *, with_defaults: bool = False) -> Any:
         """Return the task instance, or the `Arguments`, for a stored payload.
@@ -176,7 +190,11 @@ class TaskType:
             data, facts = filled(task.payload_text, task.payload_facts, results)
         else:
             data, facts = json_text.decode(task.payload_text), facts_from(task.payload_facts)
+        form = stored_keywords = task.call_form
         if task.payload_version != self.version:
+            if self.migrate is not None and form is not None:
+                # A keyword that `migrate` has left behind is no argument any more.
+                stored_keywords = tuple(one for one in form if one.startswith(VAR_KEYWORD))
             before, data = data, migrated(task, data, self.version, self.migrate)
             facts, has_lost = after_change(facts, before, data) if facts else (facts, False)
             if has_lost:
@@ -184,10 +202,12 @@ class TaskType:
         if isinstance(self.codec, ClassCodec):
             return self.codec.read(data, facts)
         assert self._passing is not None
-        for name in self.codec.match(data, facts, task.call_form):
+        for name in self.codec.fit_in_place(data, facts, stored_keywords):
             self.notices.warn(notices.argument_is_dropped(name))
-        given = self.codec.read(data, facts, partial(returns_of_maker, self.others, self.notices))
-        return self._passing.arguments(given, None if with_defaults else task.call_form)
+        given = self.codec.read(data, facts, partial(returns_of_maker, self.all_types, self.notices))
+        if facts and has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
+            self.received |= classes_in(given)
+        return self._passing.arguments(given, None if with_defaults else form)
 
     @property
     def returns(self) -> Any:
@@ -199,18 +219,27 @@ class TaskType:
         if not isinstance(self.codec, FunctionCodec):
             text, facts = write_result(self.codecs.converter, value)
         else:
-            text, facts = self.codec.write_result(value)
-            is_open = is_anything(self.codec.returns) and notices.JSON not in self.notices.given
-            if is_open and (found := first_non_json(value)):
+            text, facts = self._write_result(self.codec, value)
+            may_warn = is_anything(self.codec.returns) and notices.JSON not in self.notices.given
+            if may_warn and (found := first_non_json(value)):
                 self.notices.warn(notices.result_becomes_json(found, annotation_for(value)))
-        return Completed(
-            result_text=text, result_facts=facts_text(facts) if facts else None, duration=duration
-        )
+        return Completed(result_text=text, result_facts=facts_text(facts), duration=duration)
 
-    def check_reported(self, text: str | None) -> None:
-        """Raise PayloadError if the return annotation cannot read the result of a hand-off or an effect marker."""
-        if not check_result(self.codecs, self.returns, text, self.name):
-            self.notices.warn(notices.result_does_not_fit(self.returns))
+    def _write_result(self, codec: FunctionCodec, value: object) -> tuple[JsonText | None, Facts]:
+        try:
+            return codec.write_result(value)
+        except PayloadError as error:
+            annotation = (
+                "no return annotation" if is_anything(codec.returns) else f"-> {type_name(codec.returns)}"
+            )
+            raise PayloadError(
+                f"{error.reason} (in the result of {self.name!r}, which has {annotation})", error.path
+            ) from None
+
+    def check_reported(self, text: str | None, given: Any) -> None:
+        """Check the result of a hand-off or an effect marker; see `reported.check_reported`."""
+        if notice := check_reported(self.codecs, self.returns, text, given, self.name):
+            self.notices.warn(notice)
 
     def limit_key(self, instance: object) -> str:
         """Return the `limit_key` for what `decode` returns with the defaults; only for a type with `limit_by`."""

@@ -104,10 +104,10 @@ class Template:
         reading = self._reading(maker.returns, annotation)
         if reading.refusal is not None:
             raise self._error(reading.refusal, path)
-        if reading.changed is not None:
-            self._warn_of_json(reading.changed, path)
-        if reading.guessed is not None:
-            maker.notices.warn(notices.result_is_guessed(reading.guessed))
+        if reading.json_type is not None:
+            self._warn_of_json(reading.json_type, path)
+        if reading.guessed_type is not None:
+            maker.notices.warn(notices.result_is_guessed(reading.guessed_type))
         name = self._name_of(call)
         self._places.append((name, *path))
         self.outputs[name] = bool(default) and self.outputs.get(name, True)

@@ -49,14 +49,20 @@ def _about_call(function: Declaration | str, registered: list[Declaration]) -> s
         if _script_twin(name) in map(str, registered):
             return _about_second_import(name)
         return f"{name} is not registered; add it to tasks=[...], or pass it to queue.register"
+    if isinstance(function, MethodDeclaration) != isinstance(namesake, MethodDeclaration):
+        return (
+            f"the method {name} is not registered in the form that was bound; take it from the same instance in both "
+            "places, as in tasks=[app.method] and app.method.bind(...)"
+        )
     if isinstance(namesake, MethodDeclaration):
         return (
             f"the method {name} is registered for another instance; bind the method of that instance, or pass this "
             "one to queue.register, with replace=True or with a type= of its own"
         )
     return (
-        f"{name} has been defined again since it was registered, as when the cell of a notebook is run again; "
-        "pass the new function to queue.register with replace=True"
+        f"{name} is not registered, but another function of that name is. If it was defined again, as in a notebook, "
+        "pass it to queue.register with replace=True. If a factory makes several, give each its own type=. If this "
+        "is the wrapper of a decorator, use functools.wraps"
     )
 
 

@@ -24,7 +24,8 @@ from durable_queue._engine.attempts.middleware import Middleware, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import last_unused
 from durable_queue._engine.attempts.runner import RaisedElsewhere, RemoteProcess
-from durable_queue._engine.notices import Notice, output_is_unused, result_does_not_fit
+from durable_queue._engine.notices import Notice, output_is_unused
+from durable_queue._engine.reported import check_reported
 from durable_queue._ordering import dependencies_first
 from durable_queue._util import json_text
 from durable_queue._util.error_json import error_from_json, error_to_json, text_of
@@ -35,7 +36,7 @@ from durable_queue.clock import SystemQueueClock
 from durable_queue.effects import usual_converter
 from durable_queue.errors import QueueStateError
 from durable_queue.serialization import encode_result
-from durable_queue.serialization._functions import annotation_of, check_result
+from durable_queue.serialization._functions import annotation_of
 from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
 
@@ -114,14 +115,17 @@ class RemoteBackend(Backend):
             self.check_finished()
         return value
 
-    def check_marker(self, text: str | None, converter: cattrs.Converter) -> None:
+    def check_marker(self, text: str | None, given: Any, converter: cattrs.Converter) -> None:
         if self._function is None:
             return
-        # A TypeError means that this converter lacks a hook of the queue's, and so cannot judge.
-        with suppress(TypeError):
+        try:
             returns = annotation_of(self._function, "return")
-            if not check_result(_codecs_of(converter), returns, text, self.task.type):
-                self.warn(result_does_not_fit(returns))
+            _codecs_of(converter).of(returns)
+        except TypeError:
+            # This converter lacks a hook that the queue's has, so it cannot judge the result.
+            return
+        if notice := check_reported(_codecs_of(converter), returns, text, given, self.task.type):
+            self.warn(notice)
 
     def warn(self, notice: Notice) -> None:
         self._notices.append(notice)

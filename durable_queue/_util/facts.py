@@ -5,6 +5,9 @@ Facts form a tree with the shape of the value. Each node is a JSON object that m
 * ``unset``: the value is a pydantic model, and these fields were not set.
 * ``makers``: the value is the output of a function with this type name, which returns a subclass of what the reader
   declares. If that function is a parent, the names of the functions that made its result follow.
+* ``class``: the value is an instance of a subclass of the declared class. These are the names of that subclass and of
+  its bases.
+* ``extraKeys``: the value is a typed dict, and has these keys beyond the declared ones.
 * a dot and then a key or an index: the node of that member.
 
 For example, ``{".orders": {".0": {"makers": ["load"]}}}`` is about the first element of the argument ``orders``.
@@ -24,6 +27,8 @@ Facts: TypeAlias = dict[str, Any]
 
 UNSET = "unset"
 MAKERS = "makers"
+CLASS = "class"
+EXTRA_KEYS = "extraKeys"
 
 
 def facts_text(facts: Facts) -> str | None:
@@ -73,9 +78,9 @@ def members_of(data: object) -> Iterator[tuple[str | int, Any]]:
     return enumerate(data if type(data) is list else ())
 
 
-def has_makers(facts: Facts) -> bool:
-    """Whether a node, or a node below it, names a function."""
-    return MAKERS in facts or any(has_makers(node) for key, node in facts.items() if key.startswith("."))
+def has_fact(facts: Facts, *keys: str) -> bool:
+    """Whether a node, or a node below it, has one of these keys."""
+    return any(has_fact(node, *keys) if key.startswith(".") else key in keys for key, node in facts.items())
 
 
 def after_change(facts: Facts, before: Any, after: Any) -> tuple[Facts, bool]:
@@ -85,7 +90,7 @@ def after_change(facts: Facts, before: Any, after: Any) -> tuple[Facts, bool]:
     """
     if type(before) is not type(after):
         return {}, bool(facts)
-    kept, has_lost = {key: facts[key] for key in facts.keys() & {MAKERS}}, False
+    kept, has_lost = {key: facts[key] for key in facts.keys() & {MAKERS, CLASS, EXTRA_KEYS}}, False
     old, new = dict(members_of(before)), dict(members_of(after))
     if unset := [name for name in facts.get(UNSET, ()) if name in new and new[name] == old.get(name)]:
         kept[UNSET] = unset

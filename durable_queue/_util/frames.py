@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import inspect
 import os
+from collections.abc import Awaitable, Callable
+from functools import wraps
 from traceback import StackSummary, TracebackException
 from types import TracebackType
+from typing import Any, TypeVar
 
 from durable_queue.errors import DurableQueueError
 
+_Class = TypeVar("_Class", bound=type)
+
 _EXPECTED = (DurableQueueError, TimeoutError, TypeError, ValueError)
-"""The errors that the library raises on purpose. Any other is likely its own fault, and keeps every frame."""
+"""The classes that the library raises on purpose. An error of another class is its own fault, and keeps every frame."""
 
 
 def _is_ours(file_name: str) -> bool:
@@ -54,3 +60,20 @@ class _WithoutOurFrames:
 
 
 without_our_frames = _WithoutOurFrames()
+
+
+def public_coroutines_without_our_frames(kind: _Class) -> _Class:
+    """Decorate a class, so that the errors of its public coroutine methods have none of our frames."""
+
+    def guarded(method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+        @wraps(method)
+        async def guard(*args: Any, **options: Any) -> Any:
+            with without_our_frames:
+                return await method(*args, **options)
+
+        return guard
+
+    for name, method in list(vars(kind).items()):
+        if not name.startswith("_") and inspect.iscoroutinefunction(method):
+            setattr(kind, name, guarded(method))
+    return kind

@@ -1,7 +1,8 @@
 """Canonical JSON: strict encoding and decoding, and typed access to the objects of stored records.
 
 Records hold payloads and results as text, so they are immutable, each attempt decodes its own copy, and rewriting a
-record needs no encoding. The text has no spaces, and the keys of an object stand in the order of its dict.
+record needs no encoding. A text is canonical if it has no spaces and no needless escapes. The keys of an object
+stand in the order of its dict.
 """
 
 from __future__ import annotations
@@ -299,7 +300,7 @@ class Reader:
         if value is None:
             return None
         try:
-            return stored_text(value)
+            return stored_payload(value) if kind is dict else stored_text(value)
         except PayloadError as error:
             raise CorruptRecordError(f"{error.reason} (at {error.path})", field=key) from None
 
@@ -366,11 +367,14 @@ def optional_text(result: object) -> JsonText | None:
 def stored_text(value: object) -> JsonText | None:
     """Do what `optional_text` does, for a value from a storage, which may have changed the order of its keys.
 
-    Encrypted texts and templates are recognized by their first key. An encrypted text may be a third beyond the limit.
+    An encrypted text is recognized by its first key, and may be a third beyond the limit.
     """
     if type(value) is dict and type(value.get(envelope.KEY)) is str:
         check({**value, envelope.KEY: ""})
         return JsonText("".join(_sorted_chunks(value, False)))
-    if type(value) is dict and OUTPUTS in value:
-        value = {OUTPUTS: None, **value}
     return optional_text(value)
+
+
+def stored_payload(payload: dict[str, Any]) -> JsonText | None:
+    """Do what `stored_text` does, for a payload: a template is recognized by its first key too."""
+    return stored_text({OUTPUTS: None, **payload} if OUTPUTS in payload else payload)

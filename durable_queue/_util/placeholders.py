@@ -38,10 +38,11 @@ def placeholders_in(root: object, *, in_objects: bool = False) -> Iterator[Place
         if isinstance(value, Placeholder):
             yield value
         elif type(value) in (list, tuple, dict) or in_objects:
-            left += _members(value)
+            left += parts_of(value)
 
 
-def _members(value: Any) -> Iterable[object]:
+def parts_of(value: Any) -> Iterable[object]:
+    """Return the values of a dict, the elements of a list or tuple, or the fields of an instance."""
     if isinstance(value, dict):
         return dict.values(value)
     if isinstance(value, list | tuple):

@@ -5,5 +5,5 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import Any
 
-current_attempt: ContextVar[Any] = ContextVar("durable_queue_current", default=None)
+current_backend: ContextVar[Any] = ContextVar("durable_queue_current", default=None)
 """The `Backend` of the handler that runs here, or that has started this task or thread; otherwise None."""

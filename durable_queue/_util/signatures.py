@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from inspect import Parameter, Signature
 from typing import Any, TypeAlias
 
@@ -16,20 +16,29 @@ POSITIONAL = ""
 VAR_KEYWORD = "**"
 """In a `CallForm`, what stands before the name of the parameter that has taken a further keyword."""
 
+MAY_BE_SUPPLIED: Any = object()
+"""The default of a required parameter that a decorator may supply. It is never passed."""
+
 BY_POSITION = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 BY_NAME = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
-def form_of(signature: Signature, args: Sequence[object], kwargs: Mapping[str, object]) -> CallForm:
-    """Return the form of a call that fits a signature."""
-    parameters = signature.parameters
-    positions = sum(one.kind in BY_POSITION for one in parameters.values())
-    # A keyword without a parameter may be the application's data, so the form does not repeat it.
-    further = VAR_KEYWORD + next(reversed(parameters), "")
-    keywords = (
-        name if name in parameters and parameters[name].kind in BY_NAME else further for name in kwargs
-    )
-    return (*[POSITIONAL] * min(len(args), positions), *keywords)
+class Forms:
+    """Tells the forms of the calls that fit one signature."""
+
+    def __init__(self, signature: Signature) -> None:
+        parameters = signature.parameters
+        self._positional = (POSITIONAL,) * len(_of_kinds(signature, *BY_POSITION))
+        self._names = {one.name for one in _of_kinds(signature, *BY_NAME)}
+        # A keyword without a parameter may be the application's data, so the form does not repeat it.
+        self._further = VAR_KEYWORD + next(reversed(parameters), "")
+
+    def of(self, args: Sequence[object], kwargs: Mapping[str, object]) -> CallForm:
+        """Return the form of a call."""
+        form = self._positional[: len(args)]
+        return (
+            (*form, *[name if name in self._names else self._further for name in kwargs]) if kwargs else form
+        )
 
 
 def stored_var_keyword(form: CallForm | None) -> str | None:
@@ -40,8 +49,9 @@ def stored_var_keyword(form: CallForm | None) -> str | None:
 def signature_of(function: Callable[..., Any]) -> Signature:
     """Return the parameters that a caller of a function can use.
 
-    `inspect.signature` looks through decorators, which is right for a wrapper that passes its arguments on. But a
-    wrapper that supplies an argument has fewer parameters than the function below it, and another may add a keyword.
+    `inspect.signature` looks through decorators, which is wrong for one that supplies an argument or adds a keyword.
+    Here the parameters that a wrapper names count, and its ``*args`` and ``**kwargs`` stand for those of the function
+    below it.
     """
     if inspect.ismethod(function) and hasattr(function, "__wrapped__"):
         signature = signature_of(function.__func__)
@@ -53,22 +63,45 @@ def signature_of(function: Callable[..., Any]) -> Signature:
     if own is None:
         return inspect.signature(function)
     inner = signature_of(function.__wrapped__)  # type: ignore[attr-defined]
-    args = [None for one in inner.parameters.values() if one.kind in BY_POSITION]
-    kwargs = {name: None for name, one in inner.parameters.items() if one.kind is one.KEYWORD_ONLY}
-    try:
-        passed = own.bind(*args, **kwargs).arguments
-    except TypeError:
-        return own
-    names, own_names = list(inner.parameters), list(own.parameters)
-    if len(args) > 1 and names[0] not in own_names and own_names[0] == names[1]:
-        # It supplies the first argument, and has room for as many only because it adds parameters.
-        return own
-    added = [
-        one.replace(kind=one.KEYWORD_ONLY)
-        for name, one in own.parameters.items()
-        if one.kind in BY_NAME and name not in passed and name not in inner.parameters
-    ]
-    return inner.replace(parameters=sorted([*inner.parameters.values(), *added], key=lambda one: one.kind))
+    expand = _through_var_positional if _of_kinds(own, Parameter.VAR_POSITIONAL) else _through_names
+    return inner.replace(parameters=sorted(expand(own, inner), key=lambda one: one.kind))
+
+
+def _through_var_positional(own: Signature, inner: Signature) -> Iterable[Parameter]:
+    """Return the parameters of a function whose wrapper has ``*args``, with the keywords that the wrapper adds."""
+    parameters = dict(inner.parameters)
+    for one in _of_kinds(own, Parameter.KEYWORD_ONLY):
+        if one.name not in parameters or parameters[one.name].default is one.empty:
+            parameters[one.name] = one
+    return parameters.values()
+
+
+def _through_names(own: Signature, inner: Signature) -> Iterable[Parameter]:
+    """Return the parameters of a wrapper without ``*args``, and the ones that its ``**kwargs`` reach."""
+    positional, below = _of_kinds(own, *BY_POSITION), _of_kinds(inner, *BY_POSITION)
+    is_in_line = len(positional) == len(below) and all(
+        one.name == other.name or (one.name not in inner.parameters and other.name not in own.parameters)
+        for one, other in zip(positional, below, strict=True)
+    )
+    if is_in_line:
+        # The wrapper passes these on, perhaps under other names. Annotations and stored calls have the inner names.
+        positional = [
+            one
+            if one.default is not one.empty and (one.name == other.name or other.default is one.empty)
+            else other
+            for one, other in zip(positional, below, strict=True)
+        ]
+    parameters = {one.name: one for one in (*positional, *_of_kinds(own, Parameter.KEYWORD_ONLY))}
+    if _of_kinds(own, Parameter.VAR_KEYWORD):
+        for one in _of_kinds(inner, *BY_NAME):
+            default = MAY_BE_SUPPLIED if one.default is one.empty else one.default
+            parameters.setdefault(one.name, one.replace(kind=one.KEYWORD_ONLY, default=default))
+        parameters |= {one.name: one for one in _of_kinds(inner, Parameter.VAR_KEYWORD)}
+    return parameters.values()
+
+
+def _of_kinds(signature: Signature, *kinds: object) -> list[Parameter]:
+    return [one for one in signature.parameters.values() if one.kind in kinds]
 
 
 def wrapper_signature(function: Callable[..., Any]) -> Signature | None:

@@ -88,7 +88,7 @@ def filled(template: str, template_facts: str | None, results: Results) -> tuple
 
 
 def _facts_of_output(of_place: Facts, of_result: Facts) -> Facts:
-    """Return the facts about a result in its place. Of the place's own, all but the maker were about the default."""
+    """Return the facts about a result, with the maker of its place. The other facts of the place were the default's."""
     if MAKERS not in of_place:
         return of_result
     return of_result | {MAKERS: [*of_place[MAKERS], *of_result.get(MAKERS, ())]}

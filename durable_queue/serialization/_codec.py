@@ -22,10 +22,10 @@ from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import has_fields, type_name, type_names
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
 from durable_queue.serialization._converter import Converter, configure, scalar_fields
+from durable_queue.serialization._object_facts import read_with_facts, write_with_facts
 from durable_queue.serialization._pydantic import is_old_model
 from durable_queue.serialization._pydantic_hooks import old_model_advice
 from durable_queue.serialization._round_trip import Comparison, are_equal, wrong_type
-from durable_queue.serialization._unset import read_with_facts, write_with_facts
 
 _T = TypeVar("_T")
 

@@ -17,9 +17,12 @@ import cattrs
 from cattrs.fns import identity
 
 from durable_queue._util import json_text
+from durable_queue._util.facts import EXTRA_KEYS
 from durable_queue._util.json_text import SCALARS as SCALARS
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import is_anything, is_named_tuple, is_typed_dict, member_types
+from durable_queue.serialization._object_facts import fact_about
+from durable_queue.serialization._passing_on import note_extra_keys
 
 JSON_NAMES: dict[type, str] = {
     str: "a string",
@@ -190,7 +193,8 @@ def _typed_dict(kind: Any, converter: cattrs.Converter) -> Read:
                     raise Refusal("is missing")
             except Exception as error:  # noqa: BLE001  # application hooks may raise anything
                 raise Inside(name, inner, error) from None
-        return {name: found[name] for name in value if name in found}
+        extra = fact_about(value, EXTRA_KEYS)
+        return {name: found.get(name, item) for name, item in value.items() if name in found or name in extra}
 
     return read
 
@@ -349,7 +353,9 @@ def _typed_dict_writer(kind: Any, converter: cattrs.Converter) -> Write:
         if not isinstance(value, dict):
             return value
         # Undeclared keys are written too, so that the round trip reports their loss.
-        return {key: hooks.get(key, identity)(item) for key, item in value.items()}
+        written = {key: hooks.get(key, identity)(item) for key, item in value.items()}
+        note_extra_keys(written, hooks)
+        return written
 
     def measure(value: Any) -> int:
         names = hooks.keys() & value if isinstance(value, dict) else ()

@@ -62,6 +62,7 @@ from durable_queue.serialization._collection_hooks import (
 )
 from durable_queue.serialization._model_hooks import model_reader, model_writer
 from durable_queue.serialization._numpy import is_numpy_scalar, plain_scalar
+from durable_queue.serialization._passing_on import stored_subclass, write_subclass
 from durable_queue.serialization._pydantic import is_model, is_validated
 from durable_queue.serialization._pydantic_hooks import FALLBACKS, HOOKS
 from durable_queue.serialization._union_hooks import (
@@ -394,6 +395,8 @@ def _fields(kind: Any, converter: Converter) -> Read:
     def read(value: Any, _: Any) -> Any:
         if type(value) is not dict:
             raise mismatch("an object", value)
+        if subclass := stored_subclass(value, origin):
+            return converter.structure(value, subclass)
         return hook(value, kind)
 
     # cattrs reads this attribute to disambiguate unions.
@@ -425,7 +428,7 @@ def _fields_writer(kind: Any, converter: Converter) -> Write:
 
     def write(value: Any) -> Any:
         # A subclass would come back as this class, and `==` need not notice: it may compare only an id.
-        return hook(value) if type(value) is origin else value
+        return hook(value) if type(value) is origin else write_subclass(value, origin, converter)
 
     def measure(value: Any) -> int:
         if type(value) is not origin:

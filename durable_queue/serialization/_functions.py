@@ -8,8 +8,7 @@ from functools import lru_cache, partial
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
-from durable_queue._util import json_text
-from durable_queue._util.facts import Facts, facts_at, has_makers, put_facts
+from durable_queue._util.facts import MAKERS, Facts, facts_at, has_fact, put_facts
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.signatures import BY_NAME, CallForm, stored_var_keyword
 from durable_queue.errors import PayloadError
@@ -93,7 +92,7 @@ class FunctionCodec:
         codec = self._for_names(frozenset(arguments))
         return codec.write(codec.task_class(**arguments))
 
-    def match(self, data: Any, facts: Facts, form: CallForm | None) -> list[str]:
+    def fit_in_place(self, data: Any, facts: Facts, form: CallForm | None) -> list[str]:
         """Fit a payload and its facts to today's parameters, and return the names of the arguments that are dropped.
 
         The function may have changed since the call was stored. A keyword goes where it would go in a plain call: to
@@ -129,12 +128,12 @@ class FunctionCodec:
         return dropped
 
     def read(self, data: dict[str, Any], facts: Facts, returns_of: ReturnsOf) -> dict[str, Any]:
-        """Return the arguments in a payload that has been through `match`, by the names of their parameters.
+        """Return the arguments in a payload that has been through `fit_in_place`, by the names of their parameters.
 
         Raises:
             PayloadError: one is missing, or does not fit its annotation.
         """
-        if facts and has_makers(facts) and self._required <= data.keys():
+        if facts and has_fact(facts, MAKERS) and self._required <= data.keys():
             read = self._codecs.read_member
             return {name: read(data, name, self.type_of(name), facts, returns_of) for name in data}
         arguments: dict[str, Any] = vars(self._for_names(self._required.union(data)).read(data, facts))
@@ -148,26 +147,6 @@ class FunctionCodec:
         return None if text == "null" else text, facts
 
 
-def check_result(codecs: ValueCodecs, returns: Any, text: str | None, function: str) -> bool:
-    """Check a result that was not returned by its function, but reported or stored with a marker.
-
-    Returns:
-        Whether the return annotation can read it. Two results that it cannot read are accepted: an omitted one, and
-        any for a function that returns None. Such a function has nothing to return itself, so it says nothing about
-        the result that comes from elsewhere.
-
-    Raises:
-        PayloadError: the return annotation cannot read any other.
-    """
-    try:
-        codecs.of(returns).read(json_text.decode(text or "null"), {})
-    except PayloadError as error:
-        if text is None or returns is type(None):
-            return False
-        raise PayloadError(f"{error.reason}, by the return annotation of {function!r}", error.path) from None
-    return True
-
-
 def annotation_of(function: Callable[..., Any], name: str) -> Any:
     """Return the annotation of a parameter, or with "return" that of the result; `Any` if there is none.
 
@@ -179,7 +158,9 @@ def annotation_of(function: Callable[..., Any], name: str) -> Any:
         inner = inspect.unwrap(inner.func)
     inner = inner if inspect.isroutine(inner) else inspect.unwrap(type(inner).__call__)
     try:
-        annotations = getattr(inner, "__annotations__", {})
+        annotations = (
+            {} if getattr(inner, "__no_type_check__", False) else getattr(inner, "__annotations__", {})
+        )
         # Alone, so that a name which only another annotation lacks does no harm.
         alone = SimpleNamespace(__annotations__={name: annotations.get(name, Any)})
         variables = {each.__name__: each for each in getattr(inner, "__type_params__", ())}

@@ -18,29 +18,20 @@ from durable_queue._util.json_text import SCALARS
 from durable_queue.serialization._annotations import (
     alternatives,
     class_of,
-    element_types,
-    field_types,
-    fixed_types,
-    has_fields,
     is_anything,
     is_literal,
-    is_named_tuple,
     is_subclass,
-    is_typed_dict,
     key_type,
     type_name,
-    value_type,
 )
-from durable_queue.serialization._collection_hooks import is_array, is_mapping
+from durable_queue.serialization._collection_hooks import is_mapping
+from durable_queue.serialization._pairs import is_record, member_pairs
 from durable_queue.serialization._union_hooks import write_enum
 
 _STORED_AS_TEXT = (bytes, date, time, Decimal, PurePath, UUID)
 
-DEPTH = 8
-"""How far containers and fields are followed, because a type may name itself."""
 
-
-class _Meeting(NamedTuple):
+class _Place(NamedTuple):
     """One place in an output.
 
     Attributes:
@@ -58,7 +49,7 @@ class _Meeting(NamedTuple):
 
 def misreading(made: Any, read: Any) -> str | None:
     """Return why the annotation `read` must not take an output of the annotation `made`; None if it may."""
-    for kind, readers, is_converted, _ in _meetings(made, read):
+    for kind, readers, is_converted, _ in _places(made, read):
         if (wrong := _misread_as(kind, readers, wants_text=is_converted)) is str:
             return f"this output's {type_name(kind)} would come back as a str; annotate it without str"
         if wrong is not None:
@@ -69,7 +60,7 @@ def misreading(made: Any, read: Any) -> str | None:
 
 def changed_by_json(made: Any, read: Any) -> Any:
     """Return a type in the annotation `made` that arrives as JSON because `read` declares none for it; or None."""
-    for kind, readers, _, is_key in _meetings(made, read):
+    for kind, readers, _, is_key in _places(made, read):
         takes_json = any(map(is_anything, readers))
         if is_key:
             is_changed = (
@@ -85,7 +76,7 @@ def changed_by_json(made: Any, read: Any) -> Any:
 
 def guessed_from_json(made: Any, read: Any) -> Any:
     """Return `bytes` or `timedelta` if `read` makes one from a text or a number that `made` has no type for."""
-    found = (each for one in _meetings(made, read) if is_anything(one.kind) for each in one.readers)
+    found = (each for one in _places(made, read) if is_anything(one.kind) for each in one.readers)
     return next((each for each in found if each in (bytes, timedelta)), None)
 
 
@@ -132,44 +123,19 @@ def _is_json(kind: Any) -> bool:
     )
 
 
-def _meetings(
-    made: Any, read: Any, depth: int = DEPTH, *, is_converted: bool = False, is_key: bool = False
-) -> Iterator[_Meeting]:
-    if made == read or not depth:
-        return
-    readers = alternatives(read)
-    for kind in alternatives(made):
-        yield _Meeting(kind, readers, is_converted, is_key)
-        for reader in [] if kind in readers else readers:
-            converts = is_converted or is_record(kind) or not is_subclass(kind, reader)
-            if is_mapping(kind) and (is_mapping(reader) or is_anything(reader)):
-                yield from _meetings(
-                    key_type(kind), key_type(reader), depth - 1, is_converted=converts, is_key=True
-                )
-            for inner, inner_reader in member_pairs(kind, reader):
-                yield from _meetings(inner, inner_reader, depth - 1, is_converted=converts)
-
-
-def is_record(kind: Any) -> bool:
-    """Whether a type is stored as an object with declared keys."""
-    return has_fields(kind) or is_typed_dict(kind)
-
-
-def member_pairs(kind: Any, reader: Any) -> list[tuple[Any, Any]]:
-    """Return, for the elements, values or fields of a stored type, their types and the types that read them."""
-    takes_values = is_mapping(reader) or is_anything(reader)
-    if is_record(kind) and is_record(reader):
-        fields = field_types(reader)
-        return [(hint, fields[name]) for name, hint in field_types(kind).items() if name in fields]
-    if is_typed_dict(kind) and takes_values:
-        return [(hint, value_type(reader)) for hint in field_types(kind).values()]
-    if is_mapping(kind) and takes_values:
-        return [(value_type(kind), value_type(reader))]
-    if _is_stored_as_array(kind) and (_is_stored_as_array(reader) or is_anything(reader)):
-        length = len(fixed_types(kind) or fixed_types(reader)) or 1
-        return list(zip(element_types(kind, length), element_types(reader, length), strict=False))
-    return []
-
-
-def _is_stored_as_array(kind: Any) -> bool:
-    return is_array(kind) or is_named_tuple(kind)
+def _places(made: Any, read: Any) -> Iterator[_Place]:
+    """Yield the places at which the two annotations differ; each only once, because a type may name itself."""
+    left, seen = [(made, read, False, False)], []
+    while left:
+        made, read, is_converted, is_key = step = left.pop()
+        if made == read or step in seen:
+            continue
+        seen.append(step)
+        readers = alternatives(read)
+        for kind in alternatives(made):
+            yield _Place(kind, readers, is_converted, is_key)
+            for reader in [] if kind in readers else readers:
+                converts = is_converted or is_record(kind) or not is_subclass(kind, reader)
+                if is_mapping(kind) and (is_mapping(reader) or is_anything(reader)):
+                    left.append((key_type(kind), key_type(reader), converts, True))
+                left += [(one, other, converts, False) for one, other in reversed(member_pairs(kind, reader))]

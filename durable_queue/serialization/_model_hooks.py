@@ -14,6 +14,7 @@ from typing import Annotated, Any
 import cattrs
 
 from durable_queue._util import json_text
+from durable_queue._util.facts import UNSET
 from durable_queue.serialization._annotations import origin_of, type_name, validated_types
 from durable_queue.serialization._collection_hooks import (
     Inside,
@@ -25,6 +26,8 @@ from durable_queue.serialization._collection_hooks import (
     size_with,
     writer_by_class,
 )
+from durable_queue.serialization._object_facts import fact_about, note_fact
+from durable_queue.serialization._passing_on import stored_subclass, write_subclass
 from durable_queue.serialization._pydantic import (
     all_marks,
     field_infos,
@@ -37,7 +40,6 @@ from durable_queue.serialization._pydantic import (
 )
 from durable_queue.serialization._pydantic_hooks import CODECS, PARSERS, SERIALIZERS, first_problem, is_known
 from durable_queue.serialization._round_trip import are_equal
-from durable_queue.serialization._unset import note_unset, unset_of
 
 
 class _Layout:
@@ -135,7 +137,9 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
     hooks = {name: converter.get_structure_hook(hint) for name, hint in layout.hints.items()}
 
     def read(value: Any, _: Any) -> Any:
-        unset = unset_of(value) if layout.has_fields_set else ()
+        if subclass := stored_subclass(value, without_arguments(layout.origin)):
+            return converter.structure(value, subclass)
+        unset = fact_about(value, UNSET) if layout.has_fields_set else ()
         instance = validate(value, unset)
         if unset:
             instance.__pydantic_fields_set__.difference_update(unset)
@@ -190,7 +194,7 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
 
     def write(value: Any) -> Any:
         if not is_own(value):
-            return value
+            return write_subclass(value, own_class, converter)
         written = to_json(value)
         if read is not None:
             # Nothing else reads a result back before it is stored, and pydantic may have masked or dropped a value.
@@ -203,7 +207,7 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
             and type(written) is dict
             and (unset := layout.places.keys() - value.model_fields_set)
         ):
-            note_unset(written, sorted(unset))
+            note_fact(written, UNSET, sorted(unset))
         return written
 
     def measure(value: Any) -> int:

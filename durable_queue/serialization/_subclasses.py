@@ -6,7 +6,7 @@ reader's annotation is narrowed: each base class in it is replaced by the subcla
 
 from __future__ import annotations
 
-from typing import Any, get_args
+from typing import Any, TypeAlias, TypedDict, get_args
 
 from durable_queue.serialization._annotations import (
     alternatives,
@@ -14,20 +14,27 @@ from durable_queue.serialization._annotations import (
     field_types,
     fixed_types,
     is_anything,
+    is_named_tuple,
     is_subclass,
     is_typed_dict,
     key_type,
     origin_of,
+    type_name,
     union_of,
 )
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
-from durable_queue.serialization._misreading import DEPTH, is_record, member_pairs
+from durable_queue.serialization._pairs import member_pairs
 from durable_queue.serialization._pydantic import without_arguments
 
+_Pairs: TypeAlias = tuple[tuple[Any, Any], ...]
 
-def narrowed(made: Any, read: Any, depth: int = DEPTH) -> Any:
-    """Return the annotation `read` with the subclasses that `made` has in it; `read` itself if there are none."""
-    if made == read or not depth:
+
+def narrowed(made: Any, read: Any, outer: _Pairs = ()) -> Any:
+    """Return the annotation `read` with the subclasses that `made` has in it; `read` itself if there are none.
+
+    `outer` has the pairs of annotations around this one, because a type may name itself.
+    """
+    if made == read or (made, read) in outer:
         return read
     kinds, readers = alternatives(made), alternatives(read)
     members = []
@@ -36,39 +43,55 @@ def narrowed(made: Any, read: Any, depth: int = DEPTH) -> Any:
         if all(kind in readers for kind in fitting):
             members.append(reader)
         else:
-            members += [_narrowed_member(kind, reader, depth - 1) for kind in fitting]
+            members += [_narrowed_member(kind, reader, (*outer, (made, read))) for kind in fitting]
     return read if members == readers else union_of(members)
 
 
 def _fits(kind: Any, reader: Any) -> bool:
-    """Whether the values of a type are instances of the reader's class, and the reader asks for more than JSON."""
+    """Whether the reader takes the values of a type, and might lose something of them."""
     if is_anything(reader) or reader in (dict, list):
         return False
     if is_typed_dict(reader):
         return is_typed_dict(kind) and field_types(kind).keys() >= field_types(reader).keys()
+    if is_mapping(reader):
+        return is_mapping(kind) or is_typed_dict(kind)
+    if is_array(reader):
+        return is_array(kind) or is_named_tuple(kind)
+    if reader in (str, int, float):
+        # An enum arrives as an equal plain value, which every function can store again. A bool would not arrive.
+        return kind is reader or (kind, reader) == (bool, int)
     return is_subclass(kind, without_arguments(reader))
 
 
-def _narrowed_member(kind: Any, reader: Any, depth: int) -> Any:
+def _narrowed_member(kind: Any, reader: Any, outer: _Pairs) -> Any:
     pairs = member_pairs(kind, reader)
-    inner = tuple(narrowed(made, read, depth) for made, read in pairs)
+    inner = tuple(narrowed(made, read, outer) for made, read in pairs)
     has_subclass = any(new is not old for new, (_, old) in zip(inner, pairs, strict=True))
-    if is_typed_dict(reader):
-        return kind if has_subclass or len(field_types(kind)) > len(pairs) else reader
-    if is_record(reader) and without_arguments(class_of(kind)) is without_arguments(class_of(reader)):
-        # One generic class, with other arguments.
-        return kind if has_subclass or reader is without_arguments(class_of(reader)) else reader
     if is_typed_dict(kind):
-        return reader
-    if is_mapping(kind):
-        if not (is_mapping(reader) and len(get_args(reader)) == 2):
-            return reader
-        keys = narrowed(key_type(kind), key_type(reader), depth)
-        return origin_of(reader)[keys, *inner] if has_subclass or keys is not key_type(reader) else reader
-    if not is_array(kind):
-        return kind
-    if not has_subclass:
-        return reader
-    if fixed_types(kind) or fixed_types(reader):
+        return (
+            _typed_dict(kind, reader, inner)
+            if has_subclass or len(field_types(kind)) > len(pairs)
+            else reader
+        )
+    if is_mapping(reader):
+        return origin_of(reader)[key_type(reader), *inner] if has_subclass else reader
+    if is_array(reader):
+        return _array(kind, reader, inner) if has_subclass else reader
+    generic = without_arguments(class_of(reader))
+    is_only_other_arguments = without_arguments(class_of(kind)) is generic and reader is not generic
+    return reader if is_only_other_arguments and not has_subclass else kind
+
+
+def _typed_dict(kind: Any, reader: Any, inner: tuple[Any, ...]) -> Any:
+    """Return a typed dict with all keys of `kind`. Those that the reader knows have their narrowed types."""
+    fields = field_types(kind)
+    shared = [name for name in fields if not is_typed_dict(reader) or name in field_types(reader)]
+    make: Any = TypedDict
+    return make(type_name(kind), fields | dict(zip(shared, inner, strict=True)), total=False)
+
+
+def _array(kind: Any, reader: Any, inner: tuple[Any, ...]) -> Any:
+    """Return the reader's kind of array with the narrowed types of its elements."""
+    if fixed_types(reader) or (fixed_types(kind) and is_subclass(tuple, reader)):
         return tuple[inner]  # type: ignore[valid-type]  # built at run time
-    return origin_of(reader)[*inner, *get_args(reader)[1:]]
+    return origin_of(reader)[union_of(inner), *get_args(reader)[1:]]

@@ -38,6 +38,7 @@ from durable_queue.serialization._collection_hooks import (
     mismatch,
     size_with,
 )
+from durable_queue.serialization._passing_on import is_passed_on
 from durable_queue.serialization._pydantic import is_model, is_root_model, is_validated
 from durable_queue.serialization._round_trip import are_equal
 
@@ -250,6 +251,9 @@ def union_writer(kind: Any, converter: cattrs.Converter) -> Write:
     def choose(value: Any) -> Write:
         if type(value) in known:
             return known[type(value)]
+        if is_passed_on(value) and type(value) not in members:
+            for base in filter(partial(extends, value), members):
+                return converter.get_unstructure_hook(base)
         own = converter.get_unstructure_hook(type(value))
         if (
             type(value) in members

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeAlias
 import cattrs
 
 from durable_queue._util import json_text
-from durable_queue._util.facts import MAKERS, Facts, facts_at, has_makers, members_of
+from durable_queue._util.facts import MAKERS, Facts, facts_at, has_fact, members_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import (
@@ -85,14 +85,14 @@ class Reading(NamedTuple):
     Attributes:
         has_subclass: whether the function returns a subclass of a class that the reader declares.
         refusal: why the output would be misread, or None.
-        changed: a type in the output that arrives as JSON, or None.
-        guessed: a type that the reader makes of JSON, although the function declares none; or None.
+        json_type: a type in the output that arrives as JSON, or None.
+        guessed_type: a type that the reader makes of JSON, although the function declares none; or None.
     """
 
     has_subclass: bool
     refusal: str | None
-    changed: Any
-    guessed: Any
+    json_type: Any
+    guessed_type: Any
 
 
 def _reading(made: Any, read: Any) -> Reading:
@@ -132,7 +132,7 @@ class ValueCodecs:
         for maker in facts.get(MAKERS, ()):
             annotation = self._narrowed(returns_of(maker), annotation)
         errors = []
-        if any(has_makers(facts_at(facts, step)) for step, _ in members_of(data) if facts):
+        if any(has_fact(facts_at(facts, step), MAKERS) for step, _ in members_of(data) if facts):
             for kind in alternatives(annotation):
                 if _holds(kind, data):
                     try:

@@ -283,6 +283,17 @@ def test_each_attempt_is_logged_without_data_and_processes_find_the_module(start
 
 
 @pytest.mark.slow
+def test_tracebacks_are_logged_on_request():
+    """S22.19."""
+    enqueue(("fail", "hush"), ("echo", "x"), ("step", TERMINATE))
+
+    with command("shop:blocking", "--tracebacks") as process:
+        _, log = process.communicate()
+
+    assert log.count("in fail\n    raise ValueError(text)\nValueError: hush") == 2
+
+
+@pytest.mark.slow
 def test_the_logging_of_the_application_is_kept():
     """S13.14: the option sets the level of the queue's lines."""
     enqueue(("step", TERMINATE))

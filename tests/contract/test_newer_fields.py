@@ -1,6 +1,7 @@
 """`started_at`, `name` and `hold_reason` ask nothing new of an adapter."""
 
 import copy
+import json
 from datetime import UTC, timedelta, timezone
 
 import attrs
@@ -74,6 +75,45 @@ async def test_an_adapter_may_drop_start_and_name_but_not_in_part(kind, outcome)
         await QueueStorageContract().test_the_start_of_an_attempt_comes_back(kind)
     with pytest.raises(outcome):
         await QueueStorageContract().test_a_name_comes_back(kind)
+
+
+def rewriting(change, *, in_saves):
+    """Return an adapter that changes each record which it updates, and perhaps each new one."""
+
+    class Rewriting(MemoryQueueStorage):
+        async def save(self, task):
+            await super().save(change(task) if in_saves else task)
+
+        async def update(self, task):
+            await super().update(change(task))
+
+        async def apply(self, changes):
+            await super().apply([Save(change(one.task)) if isinstance(one, Save) else one for one in changes])
+
+    return Rewriting
+
+
+@pytest.mark.parametrize(("in_saves", "outcome"), [(True, pytest.skip.Exception), (False, AssertionError)])
+async def test_an_adapter_may_drop_the_facts_of_a_call_but_not_in_part(in_saves, outcome):
+    def drop(task):
+        return attrs.evolve(task, call_form=None, payload_facts=None, result_facts=None)
+
+    with pytest.raises(outcome):
+        await QueueStorageContract().test_the_facts_of_a_call_come_back(rewriting(drop, in_saves=in_saves))
+
+
+async def test_an_adapter_may_reorder_keys():
+    def reorder(task):
+        def backwards(pairs):
+            return dict(reversed(pairs))
+
+        return StoredTask.from_json(json.loads(json.dumps(task.to_json()), object_pairs_hook=backwards))
+
+    contract, adapter = QueueStorageContract(), rewriting(reorder, in_saves=True)
+    await contract.test_json_text_comes_back(adapter)
+    await contract.test_every_field_comes_back(adapter)
+    with pytest.raises(pytest.skip.Exception):
+        await contract.test_the_order_of_keys_comes_back(adapter)
 
 
 class TestFiltersWithoutNames(MatchingArea):

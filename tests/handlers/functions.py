@@ -1,8 +1,8 @@
 """Task functions that run in every place. `as_coroutine` gives each of them that form."""
 
 import functools
-import inspect
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
@@ -22,7 +22,7 @@ def as_coroutine(function):
 
     @functools.wraps(function)
     async def handler(*args, **kwargs):
-        return inspect.unwrap(function)(*args, **kwargs)
+        return function(*args, **kwargs)
 
     return handler
 
@@ -81,4 +81,68 @@ def marking(file: str) -> Leaf:
     return leaf.bind(1).output
 
 
+@dataclass
+class NamedLeaf(Leaf):
+    name: str
+
+
+@task
+def named(name: str) -> NamedLeaf:
+    return NamedLeaf(set(), name)
+
+
+@task
+def unchanged(one: Leaf) -> Leaf:
+    return one
+
+
+def telling(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return repr((args, kwargs))
+
+    return wrapper
+
+
+@task
+@telling
+def told(leaves: dict[int, Leaf], log: Callable[[], None] = lambda: None, dry_run: bool = False) -> str: ...
+
+
+@task
+def keyword_parent() -> str:
+    return told.bind({10: named.bind("a").output, 9: Leaf(set())}, dry_run=True).output
+
+
+@task
+def dropping() -> int:
+    return len([leaf.bind(1).output])
+
+
+@task
+def raising() -> None:
+    raise ValueError("bad line")
+
+
+@task
+def marking_with(file: str, result: str | None) -> int:
+    with closing(sqlite3.connect(file, timeout=60)) as connection, connection:
+        SqliteEffects(connection).done(TaskContext.current(), result)
+    return 1
+
+
+@dataclass
+class Greeter:
+    word: str
+
+    @task
+    def greet(self, name: str) -> str:
+        return f"{self.word} {name}"
+
+    @task
+    def greet_all(self, names: list[str]) -> list[str]:
+        return [self.greet.bind(name).output for name in names]
+
+
 ALL = [leaf, join, tree, describe, spawning, chain, misplaced, marking]
+ALL += [named, told, keyword_parent, dropping, raising, marking_with, unchanged]

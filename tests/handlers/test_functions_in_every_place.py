@@ -4,8 +4,9 @@ from datetime import date
 
 import pytest
 
+from durable_queue import TaskFailedError
 from tests.handlers import functions
-from tests.handlers.conftest import LONG
+from tests.handlers.conftest import LONG, only_in
 from tests.queue.common import assert_task, tries
 from tests.waiting import until
 
@@ -68,3 +69,52 @@ def test_an_attempt_that_has_marked_its_task_returns_no_outputs(place, run):
     task = run(functions.marking.bind(place.file), retry_policy=tries(2))
 
     assert_task(task, "failed", attempts=1, error_type="TaskStateError", depends_on=())
+
+
+def test_a_child_is_called_as_it_was_bound(run):
+    """S22.13, S22.14, S22.16: the default that it leaves out could not be pickled."""
+    leaves = "{10: NamedLeaf(days=set(), name='a'), 9: Leaf(days=set())}"
+
+    assert run(functions.keyword_parent.bind()).result == f"(({leaves},), {{'dry_run': True}})"
+
+
+@only_in("thread", "process", "dask")
+def test_a_method_returns_outputs_of_another(place, run):
+    """S22.15."""
+    greeter = functions.Greeter("hello")
+    for method in greeter.greet, greeter.greet_all:
+        place.queue.register(method, run_in=place.run_in, replace=True)
+
+    assert run(greeter.greet_all.bind(["ada"])).result == ["hello ada"]
+
+
+def test_a_subclass_is_passed_on(place, run):
+    """S22.16."""
+    root = run(functions.unchanged.bind(functions.named.bind("a").output))
+
+    assert place.queue.result(root.id) == functions.NamedLeaf(set(), "a")
+
+
+def test_the_queue_logs_a_dropped_output(run, caplog):
+    """S22.17."""
+    assert [run(functions.dropping.bind()).result for _ in range(2)] == [1, 1]
+    assert caplog.text.count("'dropping' has a call of tests.handlers.functions.leaf") == 1
+
+
+def test_a_traceback_has_only_the_frames_of_the_application(place, run):
+    """S22.18."""
+    with pytest.raises(TaskFailedError) as caught:
+        place.queue.result(run(functions.raising.bind()).id)
+
+    lines = str(caught.value.__cause__).splitlines()
+    assert {line.split('"')[1] for line in lines if line.startswith("  File")} == {functions.__file__}
+    assert lines[-2:] == ['    raise ValueError("bad line")', "ValueError: bad line"]
+
+
+def test_the_result_of_a_marker_is_checked(place, run, caplog):
+    """S22.4."""
+    wrong, omitted = (run(functions.marking_with.bind(place.file, result)) for result in ("17", None))
+
+    assert_task(wrong, "failed", error_type="PayloadError")
+    assert_task(omitted, "completed", result=1)
+    assert "marker of 'marking_with' has no result, but the function returns int" in caplog.text

@@ -1,6 +1,7 @@
 """From a plan to what a program would write: instances, calls with outputs, a graph, spawns."""
 
 from collections.abc import Awaitable, Callable
+from functools import wraps
 from typing import Any
 
 from durable_queue import DependencyFailurePolicy, RetryPolicy, TaskContext, TaskGraph, task
@@ -8,6 +9,17 @@ from tests.model.plans import DEFAULT, FUNCTIONS, SECRET, Node, Plan, Use, neste
 from tests.support import Anything, Other, Work
 
 CLASSES = {"free": Work, "single": Other, "rated": Anything}
+
+
+def as_bound(function):
+    """Fail an attempt that is not called as it was bound, which the model does not expect."""
+
+    @wraps(function)
+    async def wrapper(*args, **kwargs):
+        assert (len(args), list(kwargs)) == (1, ["secret", "lane"])
+        return await function(*args, **kwargs)
+
+    return wrapper
 
 
 class Tasks:
@@ -20,22 +32,24 @@ class Tasks:
     def __init__(
         self, handler: Callable[[object, TaskContext], Awaitable[object]], *, with_metadata: bool
     ) -> None:
-        async def function(argument, lane, secret):
+        @as_bound
+        async def function(argument, lane, secret, unused=print):
             return await handler(argument, TaskContext.current())
 
-        async def limited(argument, lane, secret):
+        @as_bound
+        async def limited(argument, lane, secret, unused=print):
             return await handler(argument, TaskContext.current())
 
         self._with_metadata = with_metadata
         self.functions = {
             "function": task(function),
-            "limited": task(max_concurrent=1, limit_by=lambda argument, lane, secret: lane)(limited),
+            "limited": task(max_concurrent=1, limit_by=lambda lane: lane)(limited),
         }
 
     def alone(self, node: Node, *values: object) -> Any:
         """Return the task of a node, without its options."""
         return (
-            self.functions[node.type].bind(nested(values), node.lane, SECRET)
+            self.functions[node.type].bind(nested(values), secret=SECRET, lane=node.lane)
             if node.type in FUNCTIONS
             else CLASSES[node.type](int(SECRET))
         )

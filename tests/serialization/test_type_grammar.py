@@ -1,6 +1,7 @@
 """Generated task classes come back equal; `python -m tests.serialization.test_type_grammar 10000` tries more."""
 
 import itertools
+import json
 import sys
 import types
 from contextlib import contextmanager
@@ -10,7 +11,7 @@ from hypothesis import HealthCheck, given, note, settings
 
 from durable_queue.serialization import PayloadCodec, encode_result, make_converter
 from durable_queue.serialization._collection_hooks import size_with
-from tests.serialization.type_grammar import modules
+from tests.serialization.type_grammar import modules, text_of
 
 SETTINGS = settings(database=None, deadline=None, suppress_health_check=list(HealthCheck))
 NUMBERS = itertools.count()
@@ -27,16 +28,20 @@ def imported(source):
         del sys.modules[module.__name__]
 
 
+def with_sorted_keys(text):
+    return text_of(json.loads(text))
+
+
 def check(source):
     note(source)
     with imported(source) as module:
         converter, kind = make_converter(), type(module.given)
         codec = PayloadCodec(converter, kind)
 
-        assert codec.encode(module.given) == module.text
+        assert with_sorted_keys(codec.encode(module.given)) == module.text
         assert codec.decode(module.text) == module.back
         assert repr(codec.decode(module.text)) == repr(module.back)
-        assert encode_result(make_converter(), module.given) == module.text
+        assert encode_result(make_converter(), module.given) == codec.encode(module.given)
         assert size_with(converter.get_unstructure_hook(kind), module.given) <= len(module.text)
 
 

@@ -273,3 +273,29 @@ async def on_postgres(
     assert_type(await PostgresEffects(session).purge(older_than=5), int)
     PostgresEnqueuer(session).enqueue(Mail("ada"))  # error
     PostgresEnqueuer("postgresql://")  # error
+
+
+class Uploader:
+    @task(retries=1)
+    def upload(self, file: str) -> int:
+        return len(file)
+
+    @task
+    async def upload_all(self, files: list[str]) -> list[int]:
+        return [self.upload.bind(file).output for file in files]
+
+    @staticmethod
+    @task
+    def size(file: str) -> int:
+        return len(file)
+
+
+async def methods(blocking: BlockingQueue, uploader: Uploader) -> None:
+    BlockingQueue(MemoryQueueStorage(), tasks=[uploader.upload, testing], gates={}, log_tracebacks=True)
+    BlockingQueue(MemoryQueueStorage(), tasks=testing)
+    blocking.register(uploader.upload, max_concurrent=1, limit_by=lambda file: (file, 1))
+    assert_type(uploader.upload("a"), int)
+    assert_type(await uploader.upload_all(["a"]), list[int])
+    assert_type(blocking.enqueue(uploader.upload_all.bind(["a"])), TaskId[list[int]])
+    assert_type(uploader.size.bind("a").output, int)
+    uploader.upload.bind(1)  # error

@@ -62,7 +62,8 @@ class _Service:
             # Only now: a handler of ours would disable the `basicConfig` of the module or the factory.
             log.configure(self._log_level)
             inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
-            inner._worker.logs_tracebacks |= self._tracebacks  # noqa: SLF001
+            if self._tracebacks:
+                inner._log_tracebacks()  # noqa: SLF001
             if self._grace is None:
                 self._grace = inner._stop_grace  # noqa: SLF001
             try:

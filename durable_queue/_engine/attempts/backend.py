@@ -16,9 +16,9 @@ import cattrs
 from durable_queue._engine.attempts.running_step import RunningStep, running_step
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
+from durable_queue._util import running
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
-from durable_queue._util.running import current_attempt
 from durable_queue.calls import Call
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError, TaskTimeoutError
 from durable_queue.storage import StoredStep
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-current_backend: ContextVar[Backend | None] = current_attempt
+current_backend: ContextVar[Backend | None] = running.current_backend
 """The backend of the handler that runs here, or that has started this task or thread (S7.7)."""
 
 
@@ -48,7 +48,7 @@ class HandlerReturn(NamedTuple):
         value: the return value.
         spawned: the tasks that it has spawned.
         has_marked: whether it has marked its effect.
-        taken: the calls whose outputs it has taken; none from another process, which checks them itself.
+        taken: see `Backend`; none from another process, which checks them itself.
         notices: the warnings that it has earned in another process.
     """
 
@@ -72,7 +72,7 @@ class Backend(ABC):
         has_ended: whether the attempt is over.
         has_returned: whether the handler has returned; its steps may still run.
         spawned: the tasks to store if it returns.
-        taken: the calls whose outputs the handler has taken.
+        taken: the calls that the handler has made, or whose outputs it has taken.
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
     """
@@ -102,14 +102,14 @@ class Backend(ABC):
         if not self.is_cancel_requested:
             return False
         self.has_seen_request = True
-        step, running = running_step.get(), self.running_steps
-        if step is not None and step in running:
-            running = (step, *step.outer)
+        step, steps = running_step.get(), self.running_steps
+        if step is not None and step in steps:
+            steps = (step, *step.outer)
         elif only_caller or (step is None and current_backend.get() is self):
             # The handler itself. Taking its steps for given up would repeat their effects.
-            running = ()
+            steps = ()
         # Otherwise it is a thread of a pool, which may work for any of them.
-        for witness in running:
+        for witness in steps:
             witness.has_seen_request = True
         return True
 
@@ -135,8 +135,8 @@ class Backend(ABC):
         # One expression, because several threads of the handler may be the first.
         vars(self).setdefault("spawned", []).append(spawned)
 
-    def note_output(self, call: Call[Any]) -> None:
-        """Note that the handler has taken the output of a call; it is warned if it then drops that output."""
+    def note_call(self, call: Call[Any]) -> None:
+        """Note that the handler has made a call or taken its output; it is warned if that call then never runs."""
         # A thread or a task that the handler has started may outlive it.
         if not (self.has_ended or self.has_returned):
             vars(self).setdefault("taken", []).append(call)
@@ -168,11 +168,12 @@ class Backend(ABC):
         """Return what encrypts the result of the task's marker; None if the queue has no keys."""
         return None
 
-    def check_marker(self, text: str | None, converter: cattrs.Converter) -> None:  # noqa: B027 - a test has no function
+    def check_marker(self, text: str | None, given: Any, converter: cattrs.Converter) -> None:  # noqa: B027 - a test has no function
         """Raise PayloadError if the task's function could not read this result of its marker.
 
         Args:
             text: the result.
+            given: the type of the value that the text was made from.
             converter: for a place that does not have the queue's.
         """
 

@@ -138,9 +138,9 @@ class LocalBackend(Backend):
     def marker_cipher(self) -> MarkerCipher | None:
         return self.services.encrypting.marker_cipher(self.task)
 
-    def check_marker(self, text: str | None, converter: cattrs.Converter) -> None:  # noqa: ARG002 - the queue's is at hand
+    def check_marker(self, text: str | None, given: Any, converter: cattrs.Converter) -> None:  # noqa: ARG002 - the queue's is at hand
         if task_type := self.services.drafter.registry.types.get(self.task.type):
-            task_type.check_reported(text)
+            task_type.check_reported(text, given)
 
     def warn(self, notice: Notice) -> None:
         if task_type := self.services.drafter.registry.types.get(self.task.type):

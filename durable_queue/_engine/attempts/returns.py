@@ -22,6 +22,7 @@ from durable_queue._util.templates import RESULT
 from durable_queue.calls import Call
 from durable_queue.errors import TaskStateError
 from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed
+from durable_queue.serialization._passing_on import received_classes
 from durable_queue.tasks import StoredTask, effect_key
 
 MARKED = (
@@ -40,6 +41,7 @@ async def ending_of(
     duration: timedelta | None = None,
 ) -> Ending:
     """Return how an attempt ends whose handler has returned; with what cannot be stored, it fails for good."""
+    token = received_classes.set(task_type.received)
     try:
         is_parent = has_outputs(returned.value)
         if is_parent and requested is not None:
@@ -68,15 +70,18 @@ async def ending_of(
                 duration=duration,
             )
         )
+    finally:
+        received_classes.reset(token)
     for notice in returned.notices:
         task_type.notices.warn(notice)
-    if unused := last_unused(returned.taken):
+    # A postponed handler comes back to its outputs.
+    if not isinstance(outcome, Postponed) and (unused := last_unused(returned.taken)):
         task_type.notices.warn(output_is_unused(str(unused.function)))
     return Ending(outcome, new_tasks)
 
 
 def last_unused(taken: Sequence[Call[Any]]) -> Call[Any] | None:
-    """Return a call that will not run although its output was taken. The last is the one that the others lead to."""
+    """Return the last of a handler's calls that will not run; the earlier ones are usually its inputs."""
     return next((call for call in reversed(taken) if not call.is_used), None)
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, ClassVar, Generic, Literal, TypeVar
 
 import attrs
@@ -276,12 +277,19 @@ class CompleteHandOff(Operation[bool]):
     reference: str
     result: JsonText | None
     result_facts: str | None = None
+    # The type of the reported value. It is not sent to another process.
+    given: Any = attrs.field(init=False, default=Any)
+
+    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+        if engine.worker.registry.types and (task := await storage.get(self.task_id)):
+            self._check(engine, task)
+
+    def _check(self, engine: Engine, task: StoredTask) -> None:
+        if task_type := engine.worker.registry.types.get(task.type):
+            task_type.check_reported(self.result, self.given)
 
     async def run(self, engine: Engine, caller: Caller) -> bool:
-        def check(task: StoredTask) -> None:
-            if task_type := engine.worker.registry.types.get(task.type):
-                task_type.check_reported(self.result)
-
+        check = partial(self._check, engine)
         outcome = Completed(result_text=self.result, result_facts=self.result_facts)
         return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller, check)
 

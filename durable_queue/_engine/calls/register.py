@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import wraps
-from types import ModuleType
+from types import MethodType, ModuleType
 from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, cast, get_origin
 
 from durable_queue._engine.attempts.runner import Runner
@@ -55,7 +55,7 @@ def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:
     """Return the functions that the argument `tasks` stands for; one that several modules import comes once.
 
     Raises:
-        TypeError: it has something that is neither a function nor a module.
+        TypeError: an element is neither a function nor a module, or the modules have a function in two forms.
         ValueError: a module has no task functions.
     """
     check_kind(tasks, (Iterable, ModuleType), "tasks", "a list of task functions, or a module")
@@ -68,24 +68,25 @@ def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:
             )
         if not callable(function):
             raise TypeError(f"tasks takes task functions, not {type(function).__name__}")
+    listed = set(map(declaration_of, functions))
     found: dict[Declaration, object] = {}
     for module in given:
-        if isinstance(module, ModuleType):
-            found = _functions_of(module) | found
-    listed = set(map(declaration_of, functions))
-    return functions + [function for declaration, function in found.items() if declaration not in listed]
+        for declaration, function in _functions_of(module) if isinstance(module, ModuleType) else ():
+            if declaration not in listed and found.setdefault(declaration, function) != function:
+                raise TypeError(
+                    f"the modules in tasks have {declaration} with different decorators, and its calls cannot tell "
+                    "them apart; add the one that is to run to the list"
+                )
+    return [*functions, *found.values()]
 
 
-def _functions_of(module: ModuleType) -> dict[Declaration, object]:
-    found: dict[Declaration, object] = {}
-    for name, value in list(vars(module).items()):
+def _functions_of(module: ModuleType) -> list[tuple[Declaration, object]]:
+    found = []
+    for value in list(vars(module).values()):
         # Statically, because any other lookup would evaluate the lazy proxies of web frameworks.
-        declaration = inspect.getattr_static(value, "bind", None)
-        # A function may be there twice, with and without further decorators. The one under its own name counts.
-        if isinstance(declaration, Declaration) and (
-            declaration not in found or name == getattr(value, "__name__", None)
-        ):
-            found[declaration] = value
+        declaration = (getattr if type(value) is MethodType else inspect.getattr_static)(value, "bind", None)
+        if isinstance(declaration, Declaration):
+            found.append((declaration, value))
     if not found:
         raise ValueError(
             f"the module {module.__name__} has no task functions; write @task above them, and make the queue after "

@@ -10,6 +10,17 @@ def _forget():
 
 
 @pytest.fixture
+def result_of(make_queue):
+    """Return the result of a call from a new queue, which knows the function of the call and the other ones."""
+
+    async def run(call, *others, **options):
+        async with make_queue(tasks=[call.function.decorated, *others], **options) as queue:
+            return await queue.result(await queue.enqueue(call))
+
+    return run
+
+
+@pytest.fixture
 async def queue(make_queue):
     """A started queue with one slot and the sample functions."""
     queue = make_queue(tasks=samples.ALL)

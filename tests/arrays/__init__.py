@@ -1,0 +1,1 @@
+"""Values of numpy and pandas."""
