@@ -10,7 +10,7 @@ LISTED = Path(__file__).with_name("released_names.txt").read_text("utf-8")
 RELEASED = {
     module: names.split() for module, names in re.findall(r"^([\w.]+):\n((?: .*\n)+)", LISTED, re.MULTILINE)
 }
-NEED_EXTRAS = {"durable_queue.dask", "durable_queue.web"}
+NEED_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "postgres", "telemetry", "web")}
 
 
 @pytest.mark.parametrize(
