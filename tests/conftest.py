@@ -34,6 +34,11 @@ def pytest_addoption(parser):
     parser.addoption(
         "--without-integration", action="store_true", help="leave out what needs more than the extra `test`"
     )
+    parser.addoption(
+        "--without-quick-storages",
+        action="store_true",
+        help="leave memory and SQLite to `make test` where the same test also runs here on another storage",
+    )
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -51,10 +56,26 @@ def pytest_collection_modifyitems(config, items):
         elif item.path.parent in SLOW_FOLDERS:
             item.add_marker(pytest.mark.slow)
     if config.option.without_integration:
-        config.hook.pytest_deselected(
-            items=[item for item in items if item.get_closest_marker("integration")]
+        _deselect(config, items, lambda item: item.get_closest_marker("integration"))
+    if config.option.without_quick_storages:
+        staying = {item.function for item in items if _has_storage(item) and not _is_quick(item)}
+        _deselect(
+            config, items, lambda item: _has_storage(item) and _is_quick(item) and item.function in staying
         )
-        items[:] = [item for item in items if not item.get_closest_marker("integration")]
+
+
+def _deselect(config, items, is_left_out):
+    config.hook.pytest_deselected(items=[item for item in items if is_left_out(item)])
+    items[:] = [item for item in items if not is_left_out(item)]
+
+
+def _has_storage(item):
+    return hasattr(item, "callspec") and "storage" in item.callspec.params
+
+
+def _is_quick(item):
+    """Return whether `make test` runs it."""
+    return not (item.get_closest_marker("slow") or item.get_closest_marker("integration"))
 
 
 @pytest.hookimpl(tryfirst=True)
