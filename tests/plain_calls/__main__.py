@@ -13,21 +13,22 @@ from tests.plain_calls.runs import memory
 
 
 def main() -> int:
-    """Give each combination of storage, style, keys and restarts programs of its own."""
+    """Give each combination of storage, style and restarts programs of its own."""
     # Not at the top, because each process of a pool imports this module again.
     from tests.postgres.server import Server  # noqa: PLC0415
 
     parser = argparse.ArgumentParser(prog="python -m tests.plain_calls", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="that of the first program")
-    parser.add_argument("--programs", type=int, default=50, help="for each of the 36 places")
+    parser.add_argument("--programs", type=int, default=20, help="for each of the 18 places")
     options = parser.parse_args()
     libraries = tuple(filter(find_spec, IMPORTS))
     differences, first = [], options.seed
     with Server() as server:
         databases = {"memory": memory, "SQLite": sqlite_file, "PostgreSQL": partial(postgres_schema, server)}
-        for name, style, encrypted, restarts in itertools.product(
-            databases, ("coroutine", "thread", "process"), (False, True), (False, True)
-        ):
+        places = itertools.product(databases, ("coroutine", "thread", "process"), (False, True))
+        # Keys come and go by turns, because a restart with processes is too slow to have every combination.
+        keys = itertools.islice(itertools.cycle([False, True, True, False]), options.seed % 4, None)
+        for (name, style, restarts), encrypted in zip(places, keys, strict=False):
             seeds = range(first, first := first + options.programs)
             found = find_differences(
                 seeds, databases[name], style, encrypted=encrypted, restarts=restarts, libraries=libraries

@@ -110,7 +110,7 @@ def _functions_in(text, program):
 
 def _needing_annotations(program, plain, plain_calls):
     """Return the functions that have a parameter or result without a type, and a value there that is not JSON."""
-    found = set()
+    found = set(program.misread)
     for name, slot in program.untyped_slots:
         value = plain.module.RESULTS.get(name) if slot == "return" else plain_calls.get(name, {}).get(slot)
         # A list that was given for a Sequence goes on as a tuple.

@@ -63,9 +63,6 @@ class App:
     def __init__(self, state):
         self.state = state
 
-    def __reduce__(self):
-        return str, (self.state,)
-
 
 class BadLineError(Exception):
     """What a leaf raises. Its arguments are a message and the name of the leaf."""
@@ -79,6 +76,7 @@ class Journal:
         self._path.touch()
 
     def saw(self, who, arguments):
+        arguments = {key: one.state if isinstance(one, App) else one for key, one in arguments.items()}
         with self._path.open("ab", buffering=0) as file:
             file.write(pickle.dumps((who, arguments)))
 

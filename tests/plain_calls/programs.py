@@ -30,7 +30,7 @@ class Value(NamedTuple):
         is_json: whether all of it is JSON, apart from its outputs.
         untyped: the functions through whose untyped parameter or result it has come.
         equals: pairs of the name of a class that was given and that of the declared one.
-        marks: "subclass" if it may hold one in place of the base, and "raises" if it has no value.
+        marks: which outputs of another type it holds ("subclass", "datetime", "misread"); "raises" if it has no value.
     """
 
     text: str
@@ -62,6 +62,7 @@ class Program:
     Attributes:
         slots: for a function and a parameter or "return", or for a decorator and a position or keyword, the value.
         untyped_slots: those of functions that have no annotation, or one that says nothing.
+        misread: the functions whose result has no type, and goes where another type is declared.
         raising_leaf: the name of the function that raises, if one does.
         blocked: the functions whose arguments need that one.
         is_refusable: whether something was drawn that the queue may refuse.
@@ -70,7 +71,7 @@ class Program:
     def __init__(self, seed, style, libraries=()):
         self.seed, self.style, self.libraries = seed, style, libraries
         self.slots, self.untyped_slots, self.blocked, self.is_refusable = {}, set(), set(), False
-        self.names, self._tasks, self._lines = [], [], []
+        self.names, self.misread, self._tasks, self._lines = [], set(), [], []
         self._chance = chance = random.Random(seed)
         # Flaws are kept apart, so that a refusal or a failure does not hide what the other programs would show.
         self._flaw = chance.choice(
@@ -155,11 +156,12 @@ class Program:
         """Draw the type of an output that may stand for `kind`, and add to the lists what that implies."""
         shape = kind.shape
         if shape in kinds.MISREAD and self._dares(0.6):
+            marks.append("misread")
             return Kind(self._chance.choice(kinds.MISREAD[shape]))
         if shape == kinds.BOX or self._maybe(0.1 if kind.parts else 0.4):
             return kind
         if shape in kinds.SUBCLASSES:
-            marks.append("subclass")
+            marks += ["subclass", *["datetime"] * (shape == "date")]
             return Kind(self._chance.choice(kinds.SUBCLASSES[shape]))
         if shape in kinds.MEMBERS:
             return Kind(self._chance.choice(kinds.MEMBERS[shape]))
@@ -173,9 +175,14 @@ class Program:
         return parts[0] if shape == kinds.OPTIONAL and self._maybe(0.5) else Kind(shape, parts)
 
     def _output(self, kind, scope):
-        equals, marks = [], []
+        equals, marks, first = [], [], len(self.names)
         call = self._call(self._narrower(kind, equals, marks), scope)
-        call = joined(call.text, [call], equals=equals, marks=marks)
+        # Without an annotation even a JSON value can be misread, and the text of a datetime is not that of a date.
+        untyped = {name for name in self.names[first:] if (name, "return") in self.untyped_slots}
+        misread = untyped if "misread" in marks else set()
+        self.misread |= misread
+        call = joined(call.text, [call], untyped=misread, equals=equals, marks=marks)
+        self.is_refusable |= bool(call.untyped) and "datetime" in call.marks
         is_plain = self.style == "plain"
         if self._flaw in (None, "raises") and self._maybe(0.4 if "raises" in call.marks else 0.1):
             default = self._value(kind, scope, outputs=False)
@@ -189,14 +196,14 @@ class Program:
     def _slot(self, name, slot, kind, values):
         """Draw and return the annotation of a parameter or result; None for none."""
         value = self.slots[name, slot] = joined(slot, values)
-        is_harmless = kind.is_json and value.is_json and "subclass" not in value.marks
+        is_harmless = kind.is_json and value.is_json and value.marks <= {"raises"}
         is_changed = self._flaw == "untyped" and (value.is_json or slot == "return")
         if not (self._maybe(0.35) and (is_harmless or is_changed or self._dares(0.5))):
             return str(kind)
         self.untyped_slots.add((name, slot))
         if not is_harmless:
             self.slots[name, slot] = joined(slot, values, untyped=[name])
-            self.is_refusable |= not value.is_json
+            self.is_refusable |= not value.is_json or "datetime" in value.marks
         bare = {kinds.LIST: ["list", "list[Any]"], kinds.BY_TEXT: ["dict", "dict[str, Any]"]}
         bare |= {"dict[int, {}]": ["dict"], "Row": ["dict"]}
         return self._chance.choice([None, None, "Any", "object", *bare.get(kind.shape, []) * 2])
@@ -281,7 +288,8 @@ class Program:
         define, wait = ("async def", "await ") if self.style == "coroutine" else ("def", "")
         own = ["self"] * is_method
         decorators, supplied = ["@task", *["@journal.watch"] * self._maybe(0.3)], []
-        if self._maybe(0.15):
+        # A wrapper that begins with *args cannot be told from one that passes everything on.
+        if self._maybe(0.15) and next(iter(signature), None) != "*rest":
             supplied = ["session"]
             passed = [
                 f"{one}={one}" if one in ("x", "y") else one for one in signature if one not in ("/", "*")
