@@ -62,7 +62,7 @@ class Program:
     Attributes:
         slots: for a function and a parameter or "return", or for a decorator and a position or keyword, the value.
         untyped_slots: those of functions that have no annotation, or one that says nothing.
-        misread: the functions whose result has no type, and goes where another type is declared.
+        misread: the functions that lack an annotation on the way of an output to another declared type.
         raising_leaf: the name of the function that raises, if one does.
         blocked: the functions whose arguments need that one.
         is_refusable: whether something was drawn that the queue may refuse.
@@ -201,6 +201,8 @@ class Program:
         if not (self._maybe(0.35) and (is_harmless or is_changed or self._dares(0.5))):
             return str(kind)
         self.untyped_slots.add((name, slot))
+        if "misread" in value.marks:
+            self.misread.add(name)
         if not is_harmless:
             self.slots[name, slot] = joined(slot, values, untyped=[name])
             self.is_refusable |= not value.is_json or "datetime" in value.marks
