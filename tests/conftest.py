@@ -11,6 +11,7 @@ import pytest
 INTEGRATION_FOLDERS = {
     Path(__file__).with_name(name)
     for name in (
+        "arrays",
         "cluster",
         "dashboard",
         "desktop",

@@ -40,7 +40,7 @@ def check(source):
 
         assert with_sorted_keys(codec.encode(module.given)) == module.text
         assert codec.decode(module.text) == module.back
-        assert repr(codec.decode(module.text)) == repr(module.back)
+        assert repr(codec.decode(codec.encode(module.given))) == repr(module.back)
         assert encode_result(make_converter(), module.given) == codec.encode(module.given)
         assert size_with(converter.get_unstructure_hook(kind), module.given) <= len(module.text)
 

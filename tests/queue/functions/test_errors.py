@@ -180,7 +180,7 @@ async def test_a_function_that_was_defined_again_needs_replace(make_queue):
 
     async with make_queue(tasks=[define(1)]) as queue:
         scale = define(10)
-        with pytest.raises(UnknownTaskTypeError, match=r"defined again .* replace=True"):
+        with pytest.raises(UnknownTaskTypeError, match=r"defined again.* replace=True"):
             await queue.enqueue(scale.bind(2))
         queue.register(scale, replace=True)
 
