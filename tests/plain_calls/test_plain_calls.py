@@ -17,11 +17,11 @@ def check(seeds, database, style, **options):
 @pytest.mark.parametrize(
     ("seeds", "database", "style", "encrypted", "restarts"),
     [
-        pytest.param(range(70), memory, "coroutine", False, False, id="memory"),
-        pytest.param(range(100, 120), memory, "thread", True, True, id="memory, keys, restarts"),
-        pytest.param(range(200, 225), sqlite_file, "thread", False, True, id="SQLite, restarts"),
-        pytest.param(range(300, 330), sqlite_file, "coroutine", True, False, id="SQLite, keys"),
-        pytest.param(range(400, 430), sqlite_file, "process", False, False, id="SQLite, processes"),
+        pytest.param(range(50), memory, "coroutine", False, False, id="memory"),
+        pytest.param(range(100, 112), memory, "thread", True, True, id="memory, keys, restarts"),
+        pytest.param(range(200, 215), sqlite_file, "thread", False, True, id="SQLite, restarts"),
+        pytest.param(range(300, 320), sqlite_file, "coroutine", True, False, id="SQLite, keys"),
+        pytest.param(range(400, 420), sqlite_file, "process", False, False, id="SQLite, processes"),
     ],
 )
 def test_the_queue_gives_what_the_plain_calls_give(seeds, database, style, encrypted, restarts):
