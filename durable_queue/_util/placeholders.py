@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
+from collections import OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, ClassVar
 
 import attrs
 
 from durable_queue._util.json_text import SCALARS
+
+_CONTAINERS = frozenset({list, tuple, dict, OrderedDict, defaultdict})
 
 
 class Placeholder:
@@ -37,7 +40,7 @@ def placeholders_in(root: object, *, in_objects: bool = False) -> Iterator[Place
         seen.add(id(value))
         if isinstance(value, Placeholder):
             yield value
-        elif type(value) in (list, tuple, dict) or in_objects:
+        elif type(value) in _CONTAINERS or in_objects:
             left += parts_of(value)
 
 

@@ -70,6 +70,11 @@ def signature_of(function: Callable[..., Any]) -> Signature:
 def _through_var_positional(own: Signature, inner: Signature) -> Iterable[Parameter]:
     """Return the parameters of a function whose wrapper has ``*args``, with the keywords that the wrapper adds."""
     parameters = dict(inner.parameters)
+    named, below = ([one.name for one in _of_kinds(each, *BY_POSITION)] for each in (own, inner))
+    if named and set(named) <= set(below):
+        # The wrapper supplies the parameters that it skips.
+        for name in set(below[: below.index(named[-1])]).difference(named):
+            del parameters[name]
     for one in _of_kinds(own, Parameter.KEYWORD_ONLY):
         if one.name not in parameters or parameters[one.name].default is one.empty:
             parameters[one.name] = one

@@ -23,6 +23,7 @@ from durable_queue.serialization._annotations import has_fields, type_name, type
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
 from durable_queue.serialization._converter import Converter, configure, scalar_fields
 from durable_queue.serialization._object_facts import read_with_facts, write_with_facts
+from durable_queue.serialization._passing_on import received_classes, with_plain_scalars
 from durable_queue.serialization._pydantic import is_old_model
 from durable_queue.serialization._pydantic_hooks import old_model_advice
 from durable_queue.serialization._round_trip import Comparison, are_equal, wrong_type
@@ -190,6 +191,8 @@ class ClassCodec(Generic[_T]):
             else:
                 size_with(self._unstructure, task)
                 value, facts = write_with_facts(self._unstructure, task)
+                if received_classes.get():
+                    value = with_plain_scalars(value)
                 json_text.check(value, type_error=_NotJsonError)
                 text = json_text.encode(value, checked=True)
                 if type(value) is not dict:

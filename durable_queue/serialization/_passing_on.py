@@ -6,6 +6,8 @@ received it from an output cannot avoid having it, and its storage has just show
 
 from __future__ import annotations
 
+import json
+from collections import deque
 from collections.abc import Collection, Iterator
 from contextvars import ContextVar
 from typing import Any
@@ -28,7 +30,9 @@ def classes_in(root: object) -> set[type]:
     while left:
         if type(value := left.pop()) not in SCALARS:
             classes.add(type(value))
-            left += value if isinstance(value, set | frozenset) else parts_of(value)
+            left += parts_of(value)
+            if isinstance(value, dict | set | frozenset | deque):
+                left += value
     return classes
 
 
@@ -68,6 +72,20 @@ def _subclasses_of(base: type) -> Iterator[type]:
     for subclass in type.__subclasses__(base):
         yield subclass
         yield from _subclasses_of(subclass)
+
+
+def with_plain_scalars(data: Any) -> Any:
+    """Return what the hooks have written, with each received subclass of str, int or float as its plain value.
+
+    Under `Any` no hook converts an enum, which the function has only because its own parameter took it for a `str`.
+    """
+    if type(data) is dict:
+        return {with_plain_scalars(key): with_plain_scalars(member) for key, member in data.items()}
+    if type(data) is list:
+        return list(map(with_plain_scalars, data))
+    if isinstance(data, str | int | float) and is_passed_on(data):
+        return json.loads(json.dumps(data))
+    return data
 
 
 def note_extra_keys(written: dict[str, Any], declared: Collection[str]) -> None:

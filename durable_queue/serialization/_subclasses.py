@@ -54,12 +54,9 @@ def _fits(kind: Any, reader: Any) -> bool:
     if is_typed_dict(reader):
         return is_typed_dict(kind) and field_types(kind).keys() >= field_types(reader).keys()
     if is_mapping(reader):
-        return is_mapping(kind) or is_typed_dict(kind)
+        return len(get_args(reader)) == 2 and (is_mapping(kind) or is_typed_dict(kind))
     if is_array(reader):
         return is_array(kind) or is_named_tuple(kind)
-    if reader in (str, int, float):
-        # An enum arrives as an equal plain value, which every function can store again. A bool would not arrive.
-        return kind is reader or (kind, reader) == (bool, int)
     return is_subclass(kind, without_arguments(reader))
 
 
@@ -74,7 +71,8 @@ def _narrowed_member(kind: Any, reader: Any, outer: _Pairs) -> Any:
             else reader
         )
     if is_mapping(reader):
-        return origin_of(reader)[key_type(reader), *inner] if has_subclass else reader
+        keys = narrowed(key_type(kind), key_type(reader), outer)
+        return origin_of(reader)[keys, *inner] if has_subclass or keys is not key_type(reader) else reader
     if is_array(reader):
         return _array(kind, reader, inner) if has_subclass else reader
     generic = without_arguments(class_of(reader))

@@ -166,6 +166,18 @@ async def test_the_other_arguments_keep_their_types_if_a_decorator_supplies_one(
     assert await result_of(task(decorator(store)).bind(7, day=DAY)) == "7 of 2030 in new"
 
 
+@memory_only
+async def test_a_wrapper_supplies_the_parameters_that_it_skips_before_its_args(result_of):
+    """S22.14."""
+
+    @task
+    @functools.wraps(save)
+    async def wrapper(day, *args):
+        return await save("session", day, *args)
+
+    assert await result_of(wrapper.bind(DAY)) == "2030 in session"
+
+
 def test_bind_names_a_decorator_that_may_supply_an_argument():
     """S22.14."""
     with pytest.raises(TypeError, match=r"missing .* 'day'\. If the decorator with_hidden_session supplies"):

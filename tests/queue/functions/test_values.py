@@ -2,12 +2,12 @@
 
 import re
 from abc import ABC, abstractmethod
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from http import HTTPStatus
+from http import HTTPMethod, HTTPStatus
 from pathlib import Path
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
@@ -124,7 +124,9 @@ async def test_a_dict_keeps_its_order(result_of, options):
         return {"pages": repr(pages), "given": repr(list(given.items()))}
 
     given = OrderedDict(b={"name": "b", "id": 2}, a={"id": 1, "name": "a"})
-    book = await result_of(join.bind({n: page.bind(n).output for n in PAGES}, given), page, **options)
+    book = await result_of(
+        join.bind(defaultdict(dict, {n: page.bind(n).output for n in PAGES}), given), page, **options
+    )
 
     assert list(book.items()) == [
         ("pages", repr({n: {"z": n, "a": 0} for n in PAGES})),
@@ -189,6 +191,7 @@ async def test_a_schedule_takes_over_another_order(make_queue, clock):
         (Basket, {"first": SALE}, Mapping[str, Order]),
         (datetime, NOON, date),
         (bool, True, int),
+        (dict[HTTPStatus, HTTPMethod], {HTTPStatus.OK: HTTPMethod.GET}, dict[int, str]),
     ],
 )
 async def test_a_subclass_reaches_a_parameter_of_its_base_class(result_of, caplog, returns, value, reads):
@@ -244,6 +247,19 @@ async def test_a_function_may_pass_on_a_subclass_that_it_has_received(result_of)
         await result_of(replace.bind(sale.bind().output), sale)
 
 
+@memory_only
+async def test_a_received_enum_can_be_stored_like_the_text_that_was_declared(result_of):
+    """S22.16."""
+
+    @task
+    async def describe(method: str) -> dict[str, Any]:
+        return {method: [method]}
+
+    make = making(HTTPMethod, HTTPMethod.GET)
+
+    assert repr(await result_of(describe.bind(make.bind().output), make)) == "{'GET': ['GET']}"
+
+
 async def test_a_reader_that_lacks_the_function_of_a_subclass_is_warned(make_queue, clock, caplog):
     """S22.16."""
     make, read = making(NamedRow, {"id": 1, "name": "a"}), reading(Row)
@@ -289,7 +305,6 @@ async def test_an_output_that_would_be_misread_is_refused(result_of, returns, re
         (Seconds, Seconds(5), dict[str, Any], {"wait": 5}),
         (str, "a", Path, Path("a")),
         (TextRow, {"id": "a", "name": "b"}, PathRow, {"id": Path("a"), "name": "b"}),
-        (HTTPStatus, HTTPStatus.OK, int, 200),
         (int, 5, int | timedelta, 5),
         (str, "abcd", str | bytes, "abcd"),
         (int, 5, float, 5.0),
