@@ -80,8 +80,8 @@ build: $(DEV_READY) ## Build the wheel and the source archive
 
 # Some of it: `make torture ONLY="writes model"`, of writes, recoveries, random, tree, command, model, calls, multi-process, postgres, pool and rotation.
 # The same draws again: `make torture SEED=1234`.
-# Only the stage postgres needs psycopg and a server.
-torture: $(if $(filter postgres,$(or $(ONLY),postgres)),$(DEV_READY) system-packages,$(TEST_READY)) ## Kill processes at every write and look for what was lost (minutes)
+# Only the stages calls and postgres need psycopg and a server.
+torture: $(if $(filter calls postgres,$(or $(ONLY),postgres)),$(DEV_READY) system-packages,$(TEST_READY)) ## Kill processes at every write and look for what was lost (minutes)
 	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))
 
 # For ten minutes, and into build/soak.md: `make soak SECONDS=600 WRITE=1`.

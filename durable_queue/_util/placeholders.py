@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, ClassVar
 
@@ -11,7 +11,7 @@ import attrs
 
 from durable_queue._util.json_text import SCALARS
 
-_CONTAINERS = frozenset({list, tuple, dict, OrderedDict, defaultdict})
+_CONTAINERS = frozenset({list, tuple, dict, Counter, OrderedDict, defaultdict})
 
 
 class Placeholder:

@@ -1,7 +1,7 @@
 """Compare a run through the queue with the plain one.
 
 They may differ only as the table "Where a task differs from a plain call" of docs/reference/field-types.md says.
-Each of its rows is one function in the first part of this module.
+Each row that these programs can meet is one function in the first part of this module.
 """
 
 import asyncio
@@ -24,31 +24,31 @@ from tests.plain_calls.programs import MESSAGE, RAISE, Program, Value
 
 
 def became_json_with_a_warning(program, where, got, warned):
-    """Row 1: on its way the value lacked an annotation, and the log names the function that needs one."""
+    """On its way the value lacked an annotation, and the log names the function that needs one."""
     if where in program.untyped_slots and not is_json_in(where[1], got):
         return False
     return where in program.slots and bool(program.slots[where].untyped & warned)
 
 
 def is_same_instant_in_utc(plain, got):
-    """Row 2."""
+    """A datetime loses its time zone."""
     return type(plain) is type(got) is datetime and got == plain and got.tzinfo == UTC
 
 
 def is_of_declared_class(plain, got, value):
-    """Row 3: a value of another class was drawn for this one. Their contents are still compared."""
+    """A value of another class was drawn for this one. Their contents are still compared."""
     given, declared = type(plain).__name__, type(got).__name__
     # What was given for an int may be passed on for a float.
     return (given, declared) in value.equals or {(given, "int"), ("int", declared)} <= value.equals
 
 
 def in_any_order(items):
-    """Row 4: a set has no order. Nor does anything here ask whether two values are one object."""
+    """A set has no order. Nor does anything here ask whether two values are one object."""
     return sorted(items, key=repr)
 
 
 def may_run_despite_failure(name, program, plain_calls):
-    """Row 5: an exception has ended the plain calls early, and this one does not need the leaf that raised."""
+    """An exception has ended the plain calls early, and this one does not need the leaf that raised."""
     return program.raising_leaf in plain_calls and name.lstrip("@") not in program.blocked
 
 
@@ -120,6 +120,16 @@ def _needing_annotations(program, plain, plain_calls):
     return found
 
 
+def _is_about_declared_type(warning, program):
+    """Whether a warning names a type that is not JSON in a return annotation, though the value may be an empty list."""
+    found = re.search(r"value of type (?:[\w.]+\.)?(\w+)", warning)
+    if found is None or found[1] in ("str", "float", "bool", "None", "list", "dict"):
+        return False
+    kind = r"\[int, " if found[1] == "int" else rf"\b{found[1]}\b"
+    has_no_type = _functions_in(warning, program) & {name for name, _ in program.untyped_slots}
+    return bool(has_no_type and re.search(rf"\) -> .*{kind}", program.body))
+
+
 def _refusal(run):
     """Return the text of the PayloadError that has ended a program, if one has."""
     if isinstance(run.error, PayloadError):
@@ -161,7 +171,12 @@ def _differences(program, plain, queued, encrypted):
         named = _functions_in(warning, program)
         if "annotat" in warning.lower():
             warned |= named & needy
-            if named and not named & needy and refusal is None:
+            if (
+                named
+                and not named & needy
+                and refusal is None
+                and not _is_about_declared_type(warning, program)
+            ):
                 yield "a warning about annotations without a reason", warning
         elif named and not any(record.last_failure for record in queued.records):
             yield "another warning", warning
