@@ -135,8 +135,32 @@ def _relations_of(task: StoredTask) -> str | int:
     if task.payload_facts is not None:
         relations["payloadFacts"] = task.payload_facts
     if task.call_form is not None:
+        if not relations:
+            return _call_form_text(task.call_form)
         relations["callForm"] = task.call_form
     return _encode_json(relations) if relations else NO_TEXT
+
+
+# Most tasks of a function have no relation but the form of their call, and a program has few forms.
+@lru_cache(maxsize=256)
+def _call_form_text(form: tuple[str, ...]) -> str:
+    return _encode_json({"callForm": form})
+
+
+@lru_cache(maxsize=256)
+def _call_form_fields(text: str) -> dict[str, Any]:
+    return {
+        name: value
+        for name, value in _Object(text, "relations").relations().items()
+        if value or name == "call_form"
+    }
+
+
+def _relation_fields(text: str) -> dict[str, Any]:
+    """Return the fields in the column `relations`; the caller must not change the dict."""
+    return (
+        _call_form_fields(text) if text.startswith('{"callForm"') else _Object(text, "relations").relations()
+    )
 
 
 def state_columns(task: StoredTask, boundary: int) -> Row:
@@ -235,7 +259,7 @@ def read(row: Row) -> StoredTask:
         # Most fields of most rows have their default, and each keyword argument costs time.
         fields = {} if details is None else _Object(details, "details").details()
         if relations is not None:
-            fields |= _Object(relations, "relations").relations()
+            fields |= _relation_fields(relations)
         if limit_key is not None:
             fields["limit_key"] = safe_text(limit_key)
         if retry_policy is not None:
