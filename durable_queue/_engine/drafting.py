@@ -21,6 +21,7 @@ from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
+from durable_queue._util.facts import facts_text
 from durable_queue.calls import Call
 from durable_queue.clock import EPOCH, QueueClock
 from durable_queue.errors import PayloadError
@@ -187,7 +188,9 @@ class Drafting:
         """Give a thawed record its payload and what follows from that; return the names of the outputs in it."""
         task, codec = node.task, task_type.codec
         if not isinstance(codec, FunctionCodec):
-            record.payload_text, record.payload_facts = task_type.write(task)
+            record.payload_text, facts = codec.write(task)
+            if facts:
+                record.payload_facts = facts_text(facts)
             if task_type.limit_by is not None:
                 record.limit_key = task_type.limit_key(task)
             return ()
@@ -195,7 +198,8 @@ class Drafting:
         assert task_type.signature is not None
         record.call_form, task.is_used = task.form, True
         if not has_outputs(task.arguments):
-            record.payload_text, record.payload_facts = task_type.write(task.arguments)
+            record.payload_text, facts = codec.write(task.arguments)
+            record.payload_facts = facts_text(facts)
             if task_type.limit_by is not None:
                 record.limit_key = task_type.limit_key(
                     arguments_of(task_type.signature, dict(task.arguments))

@@ -164,15 +164,6 @@ class TaskType:
         if self.migrate is not None and not _takes_two_arguments(self.migrate):
             raise TypeError("migrate must take two arguments: migrate(payload, version)")
 
-    def write(self, task: Any) -> tuple[JsonText, str | None]:
-        """Return the payload and its facts, for a task instance or for the arguments of a call by name.
-
-        Raises:
-            PayloadError: it cannot be stored.
-        """
-        text, facts = self.codec.write(task)
-        return text, facts_text(facts)
-
     def decode(self, task: StoredTask, results: Results | None = None, *, with_defaults: bool = False) -> Any:
         """Return the task instance, or the `Arguments`, for a stored payload.
 
@@ -189,7 +180,9 @@ class TaskType:
                 raise PayloadError("the outputs among its arguments are not known yet")
             data, facts = filled(task.payload_text, task.payload_facts, results)
         else:
-            data, facts = json_text.decode(task.payload_text), facts_from(task.payload_facts)
+            data, facts = json_text.decode(task.payload_text), {}
+            if task.payload_facts is not None:
+                facts = facts_from(task.payload_facts)
         form = stored_keywords = task.call_form
         if task.payload_version != self.version:
             if self.migrate is not None and form is not None:
@@ -199,8 +192,9 @@ class TaskType:
             facts, has_lost = after_change(facts, before, data) if facts else (facts, False)
             if has_lost:
                 self.notices.warn(notices.MIGRATION_LOSES_FACTS)
-        if isinstance(self.codec, ClassCodec):
+        if type(self.codec) is ClassCodec:
             return self.codec.read(data, facts)
+        assert isinstance(self.codec, FunctionCodec)
         assert self._passing is not None
         for name in self.codec.fit_in_place(data, facts, stored_keywords):
             self.notices.warn(notices.argument_is_dropped(name))
@@ -217,6 +211,8 @@ class TaskType:
     def completed(self, value: object, duration: timedelta | None) -> Completed:
         """Return the outcome of a handler that has returned a value; PayloadError if that cannot be stored."""
         if not isinstance(self.codec, FunctionCodec):
+            if value is None:
+                return Completed(duration=duration)
             text, facts = write_result(self.codecs.converter, value)
         else:
             text, facts = self._write_result(self.codec, value)

@@ -36,27 +36,32 @@ def drop_our_frames(summary: TracebackException) -> None:
         left += filter(None, [one.__cause__, one.__context__, *(one.exceptions or ())])
 
 
-class _WithoutOurFrames:
-    """A context manager for the body of a public function: an error leaves it without the frames of the library.
+def _strip(error: BaseException | None) -> None:
+    """Remove our frames from the traceback of an error that we raise on purpose.
 
-    A ``with`` statement raises the error again without adding a frame, so even that function's own frame is left out.
+    A bare ``raise`` and the end of a ``with`` statement add no frame, so even the frame that calls this stays out.
     """
+    if not isinstance(error, _EXPECTED):
+        return
+    kept, trace = [], error.__traceback__
+    while trace is not None:
+        if not _is_ours(trace.tb_frame.f_code.co_filename):
+            kept.append(trace)
+        trace = trace.tb_next
+    for one in reversed(kept):
+        trace = TracebackType(trace, one.tb_frame, one.tb_lasti, one.tb_lineno)
+    # Not an assignment, which a frozen class of the application would refuse.
+    error.with_traceback(trace)
+
+
+class _WithoutOurFrames:
+    """A context manager for the body of a public function: an error leaves it without the frames of the library."""
 
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, _: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        if not isinstance(error, _EXPECTED):
-            return
-        kept = []
-        while trace is not None:
-            if not _is_ours(trace.tb_frame.f_code.co_filename):
-                kept.append(trace)
-            trace = trace.tb_next
-        for one in reversed(kept):
-            trace = TracebackType(trace, one.tb_frame, one.tb_lasti, one.tb_lineno)
-        # Not an assignment, which a frozen class of the application would refuse.
-        error.with_traceback(trace)
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        _strip(error)
 
 
 without_our_frames = _WithoutOurFrames()
@@ -68,8 +73,11 @@ def public_coroutines_without_our_frames(kind: _Class) -> _Class:
     def guarded(method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         @wraps(method)
         async def guard(*args: Any, **options: Any) -> Any:
-            with without_our_frames:
+            try:
                 return await method(*args, **options)
+            except _EXPECTED as error:
+                _strip(error)
+                raise
 
         return guard
 

@@ -188,6 +188,9 @@ class ClassCodec(Generic[_T]):
             if value is not None:
                 text = json_text.encode(value, checked=True)
                 again = self.task_class(**value)
+                # Scalars have a single truth value, and this is the usual task.
+                if again == task:
+                    return text, facts
             else:
                 size_with(self._unstructure, task)
                 value, facts = write_with_facts(self._unstructure, task)

@@ -42,11 +42,13 @@ _field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.fie
 def are_equal(one: Any, other: Any) -> bool | None:
     """Return whether two values are equal; None if ``==`` gives no single truth value, as for a numpy array."""
     try:
-        answer = plain_scalar(one == other)
+        answer = one == other
     except (TypeError, ValueError):
         # A list or a dataclass has asked for the truth of such an answer.
         return None
-    return answer if isinstance(answer, bool) else None
+    if type(answer) is not bool:
+        answer = plain_scalar(answer)
+    return answer if type(answer) is bool else None
 
 
 def wrong_class(value: object, declared: Any) -> str:
