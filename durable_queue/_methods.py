@@ -1,7 +1,8 @@
 """`@task` on a method: `bind` has to know the instance that the method was taken from.
 
-A bound method forwards each attribute to its function, and a function does not learn the instance. So the class holds a
-descriptor instead, which makes a bound method around an object that knows the instance.
+A bound method forwards each attribute to its function, and a function does not learn the instance. So two proxies take
+the places of the function and of the bound method. Each reports the `__class__` of what it stands for, so that
+`inspect`, other decorators and the metaclass of pydantic treat it as usual.
 """
 
 from __future__ import annotations
@@ -11,63 +12,62 @@ from typing import Any
 
 from durable_queue.calls import Declaration, MethodDeclaration
 
-_OWN = frozenset({"_decorated", "_without_self", "_instance", "bind", "__get__", "__reduce_ex__"})
-
 
 class TaskMethod:
-    """Stands for the task function of a method, in its class or for one instance.
+    """Stands for a task function in the body of its class."""
 
-    It shows every attribute of that function, even its `__class__`. So `inspect`, other decorators and the metaclass
-    of pydantic treat it as they treat the function.
-    """
+    __slots__ = ("__weakref__", "_function")
 
-    __slots__ = ("_decorated", "_instance", "_without_self")
-
-    def __init__(
-        self, decorated: Any, without_self: Declaration | None = None, instance: object = None
-    ) -> None:
-        if without_self is None:
-            declaration = decorated.bind
-            without_self = Declaration(MethodType(declaration.function, self), decorated, declaration.options)
-        for name, value in (
-            ("_decorated", decorated),
-            ("_without_self", without_self),
-            ("_instance", instance),
-        ):
-            object.__setattr__(self, name, value)
+    def __init__(self, function: Any) -> None:
+        object.__setattr__(self, "_function", function)
 
     def __getattribute__(self, name: str) -> Any:
-        if name in _OWN:
+        if name in ("_function", "__get__", "__reduce_ex__"):
             return object.__getattribute__(self, name)
-        return getattr(object.__getattribute__(self, "_decorated"), name)
+        return getattr(self._function, name)
 
     def __setattr__(self, name: str, value: object) -> None:
-        setattr(self._decorated, name, value)
+        setattr(self._function, name, value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(self._function, name)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return self._decorated(*args, **kwargs)
+        return self._function(*args, **kwargs)
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
-        if instance is None:
-            return self._decorated
-        return MethodType(TaskMethod(self._decorated, self._without_self, instance), instance)
-
-    @property
-    def bind(self) -> Any:
-        """The declaration for the instance; without one, that of the function."""
-        declaration, instance = self._decorated.bind, self._instance
-        if instance is None:
-            return declaration
-        return MethodDeclaration(
-            self._without_self, MethodType(declaration.function, instance), MethodType(self, instance)
-        )
-
-    def __eq__(self, other: object) -> bool:
-        return type(other) is TaskMethod and self._decorated is other._decorated
-
-    def __hash__(self) -> int:
-        return hash(self._decorated)
+        return self._function if instance is None else BoundTaskMethod(self._function, instance)
 
     def __reduce_ex__(self, _: object) -> tuple[Any, ...]:
         # Dask copies the classes of a script.
-        return TaskMethod, (self._decorated,)
+        return TaskMethod, (self._function,)
+
+
+class BoundTaskMethod:
+    """Stands for the bound method of a task function. Only its `bind` differs."""
+
+    __slots__ = ("__weakref__", "_method")
+
+    def __init__(self, function: Any, instance: object) -> None:
+        self._method = MethodType(function, instance)
+
+    def __getattribute__(self, name: str) -> Any:
+        method = object.__getattribute__(self, "_method")
+        if name == "_method":
+            return method
+        found = getattr(method, name)
+        if name == "bind" and isinstance(found, Declaration):
+            return MethodDeclaration(found, method.__self__, self)
+        return found
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        return self._method(*args, **kwargs)
+
+    def __eq__(self, other: object) -> bool:
+        return self._method == (other._method if type(other) is BoundTaskMethod else other)
+
+    def __hash__(self) -> int:
+        return hash(self._method)
+
+    def __repr__(self) -> str:
+        return repr(self._method)

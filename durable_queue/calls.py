@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from copy import deepcopy
+from functools import cached_property
+from types import MethodType
 from typing import Any, Generic, NoReturn, TypeVar, Unpack, cast
 
 from durable_queue._options import EnqueueOptions, known_options, merged_options
@@ -213,6 +215,11 @@ class Declaration:
         arguments = {name: snapshot(value) for name, value in given.items()}
         return Call(self, arguments, _NO_OPTIONS, self._forms.of(args, kwargs))
 
+    @cached_property
+    def without_self(self) -> Declaration:
+        """The declaration of this function as a bound method. All instances share it: reading a signature is slow."""
+        return Declaration(MethodType(self.function, self), self.decorated, self.options)
+
     def _other_cause(self) -> str:
         """Return what else may be wrong if the arguments of `bind` do not fit the parameters."""
         hiding = [
@@ -238,9 +245,9 @@ class MethodDeclaration(Declaration):
     Each lookup of the method makes a new one. Like bound methods, they are equal if function and instance are the same.
     """
 
-    def __init__(self, like: Declaration, method: Callable[..., Any], decorated: Callable[..., Any]) -> None:
-        # Copied from the declaration of the same method for another instance, because reading a signature is slow.
-        vars(self).update(vars(like), function=method, decorated=decorated)
+    def __init__(self, unbound: Declaration, instance: object, decorated: Callable[..., Any]) -> None:
+        method = MethodType(unbound.function, instance)
+        vars(self).update(vars(unbound.without_self), function=method, decorated=decorated)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, MethodDeclaration) and self.function == other.function

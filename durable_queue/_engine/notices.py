@@ -99,8 +99,8 @@ def output_is_unused(function: str) -> Notice:
     """For a handler that has made a call or taken its output, and has neither returned that output nor passed it on."""
     return Notice(
         "unused output",
-        f"the handler of {{}} has a call of {function} whose output it does not use, so that call never runs; "
-        "return the output, pass it to a call that is returned, or use context.spawn",
+        f"the handler of {{}} has a call of {function} whose output it does not use; unless something else enqueues "
+        "that call, it never runs. Return the output, pass it to a call that is returned, or use context.spawn",
     )
 
 

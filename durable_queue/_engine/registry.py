@@ -97,7 +97,10 @@ class Registry:
                 f"{declaration or task_class.__qualname__} is registered already, as {known.name!r}"
             )
         if declaration is None:
-            options |= {"codec": ClassCodec(self.converter, task_class), "handler": handler}
+            options |= {
+                "codec": ClassCodec(self.converter, task_class, self.codecs.delivered),
+                "handler": handler,
+            }
         elif handler is not None:
             raise TypeError("a task function is its own handler; give the options by name")
         else:
@@ -152,12 +155,14 @@ class Registry:
         returns_of = partial(returns_of_maker, self.types, found.notices if found else Notices(task.type))
         data, facts = json_text.decode(task.result_text or "null"), facts_from(task.result_facts)
         try:
-            return self.codecs.read(data, annotation, facts, returns_of)
+            result = self.codecs.read(data, annotation, facts, returns_of)
         except PayloadError as error:
             if as_type is not None:
                 raise
             advice = f"by the return annotation of {task.type!r}; as_type=object gives what is stored"
             raise PayloadError(f"{error.reason}, {advice}", error.path) from None
+        self.codecs.note_delivered(result, facts)
+        return result
 
     def can_run(self, task: StoredTask) -> bool:
         """Whether there is a handler for a task that knows the version of its payload."""

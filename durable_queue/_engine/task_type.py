@@ -31,14 +31,10 @@ from durable_queue._util.checks import (
     is_generator_function,
 )
 from durable_queue._util.facts import (
-    CLASS,
-    EXTRA_KEYS,
-    MAKERS,
     Facts,
     after_change,
     facts_from,
     facts_text,
-    has_fact,
 )
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.signatures import VAR_KEYWORD
@@ -54,7 +50,6 @@ from durable_queue.retry import RetryPolicy
 from durable_queue.serialization._annotations import is_anything, type_name
 from durable_queue.serialization._codec import ClassCodec, write_result
 from durable_queue.serialization._functions import FunctionCodec
-from durable_queue.serialization._passing_on import classes_in
 from durable_queue.serialization._untyped import annotation_for, comparable_json, first_non_json
 from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
@@ -84,7 +79,6 @@ class TaskType:
         codecs: encode results.
         all_types: the types of its queue by name, among which it finds the functions of its outputs.
         notices: logs the warnings about it.
-        received: the classes in those of its arguments that have come with a subclass, which it may pass on.
         is_plain: whether the handler is a plain function, which by default runs in a thread.
         gates: the names of the gates that must be open, from `requires` and `defer_on`.
     """
@@ -111,7 +105,6 @@ class TaskType:
     is_plain: bool = attrs.field(init=False)
     gates: frozenset[str] = attrs.field(init=False)
     notices: Notices = attrs.field(init=False)
-    received: frozenset[type] = attrs.field(init=False, default=frozenset())
     _passing: Passing | None = attrs.field(init=False, default=None)
 
     def __attrs_post_init__(self) -> None:
@@ -193,14 +186,17 @@ class TaskType:
             if has_lost:
                 self.notices.warn(notices.MIGRATION_LOSES_FACTS)
         if type(self.codec) is ClassCodec:
-            return self.codec.read(data, facts)
+            instance = self.codec.read(data, facts)
+            if facts:
+                self.codecs.note_delivered(instance, facts)
+            return instance
         assert isinstance(self.codec, FunctionCodec)
         assert self._passing is not None
         for name in self.codec.fit_in_place(data, facts, stored_keywords):
             self.notices.warn(notices.argument_is_dropped(name))
         given = self.codec.read(data, facts, partial(returns_of_maker, self.all_types, self.notices))
-        if facts and has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
-            self.received |= classes_in(given)
+        if facts:
+            self.codecs.note_delivered(given, facts)
         return self._passing.arguments(given, None if with_defaults else form)
 
     @property

@@ -89,7 +89,11 @@ def _through_names(own: Signature, inner: Signature) -> Iterable[Parameter]:
         for one, other in zip(positional, below, strict=True)
     )
     if is_in_line:
-        positional = list(map(_passed_on, positional, below))
+        # The wrapper passes these on, perhaps under other names. Annotations and stored calls use the inner names.
+        positional = [
+            other if one.default is one.empty else other.replace(default=one.default)
+            for one, other in zip(positional, below, strict=True)
+        ]
     parameters = {one.name: one for one in (*positional, *_of_kinds(own, Parameter.KEYWORD_ONLY))}
     if _of_kinds(own, Parameter.VAR_KEYWORD):
         for one in _of_kinds(inner, *BY_NAME):
@@ -97,18 +101,6 @@ def _through_names(own: Signature, inner: Signature) -> Iterable[Parameter]:
             parameters.setdefault(one.name, one.replace(kind=one.KEYWORD_ONLY, default=default))
         parameters |= {one.name: one for one in _of_kinds(inner, Parameter.VAR_KEYWORD)}
     return parameters.values()
-
-
-def _passed_on(own: Parameter, inner: Parameter) -> Parameter:
-    """Return the parameter for a position that a wrapper shares with the function below it.
-
-    It keeps the inner name, which annotations and stored calls use. But if the wrapper has an optional parameter of
-    another name there, and the inner one is required, then the wrapper supplies the inner one.
-    """
-    if own.default is own.empty:
-        return inner
-    is_supplied = own.name != inner.name and inner.default is inner.empty
-    return inner.replace(name=own.name if is_supplied else inner.name, default=own.default)
 
 
 def _of_kinds(signature: Signature, *kinds: object) -> list[Parameter]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
@@ -23,7 +24,7 @@ from durable_queue.serialization._annotations import has_fields, type_name, type
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
 from durable_queue.serialization._converter import Converter, configure, scalar_fields
 from durable_queue.serialization._object_facts import read_with_facts, write_with_facts
-from durable_queue.serialization._passing_on import received_classes, with_plain_scalars
+from durable_queue.serialization._passing_on import write_passed_on
 from durable_queue.serialization._pydantic import is_old_model
 from durable_queue.serialization._pydantic_hooks import old_model_advice
 from durable_queue.serialization._round_trip import Comparison, are_equal, wrong_type
@@ -150,9 +151,15 @@ class PayloadCodec(Generic[_T]):
 
 
 class ClassCodec(Generic[_T]):
-    """Does what `PayloadCodec` does, together with the facts that a record keeps beside the text."""
+    """Does what `PayloadCodec` does, together with the facts that a record keeps beside the text.
 
-    def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
+    It also accepts an instance of one of the classes `delivered` where a base class is declared.
+    """
+
+    def __init__(
+        self, converter: cattrs.Converter, task_class: type[_T], delivered: Collection[type] = ()
+    ) -> None:
+        self._delivered = delivered
         if not isinstance(task_class, type):
             raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")
         if is_old_model(task_class):
@@ -193,9 +200,10 @@ class ClassCodec(Generic[_T]):
                     return text, facts
             else:
                 size_with(self._unstructure, task)
-                value, facts = write_with_facts(self._unstructure, task)
-                if received_classes.get():
-                    value = with_plain_scalars(value)
+                if self._delivered:
+                    value, facts = write_passed_on(self._unstructure, task, self._delivered)
+                else:
+                    value, facts = write_with_facts(self._unstructure, task)
                 json_text.check(value, type_error=_NotJsonError)
                 text = json_text.encode(value, checked=True)
                 if type(value) is not dict:

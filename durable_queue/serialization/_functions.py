@@ -85,7 +85,7 @@ class FunctionCodec:
         return self._types[name]
 
     def _make_codec(self, names: frozenset[str]) -> ClassCodec[Any]:
-        return codec_of(self._codecs.converter, {name: self.type_of(name) for name in sorted(names)})
+        return codec_of(self._codecs, {name: self.type_of(name) for name in sorted(names)})
 
     def write(self, arguments: Mapping[str, Any]) -> tuple[JsonText, Facts]:
         """Return the payload of some arguments and the facts about it; PayloadError if one does not fit its type."""

@@ -1,27 +1,44 @@
-"""Lets a function pass on an instance of a subclass that it has received for a base class.
+"""Lets the application pass on an instance of a subclass that the queue has given it for a base class.
 
-Such an instance is normally refused, because a storage may drop the fact that names its class. But a function that has
-received it from an output cannot avoid having it, and its storage has just shown that it keeps facts.
+Such an instance is normally refused, because a storage may drop the fact that names its class. But once a queue has
+delivered a subclass, the application cannot avoid having it, and the storage has shown that it keeps facts.
 """
 
 from __future__ import annotations
 
 import json
+import logging
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextvars import ContextVar
+from functools import lru_cache
 from typing import Any
 
 import cattrs
 
-from durable_queue._util.facts import CLASS, EXTRA_KEYS
+from durable_queue._util.facts import CLASS, EXTRA_KEYS, Facts
 from durable_queue._util.json_text import SCALARS
 from durable_queue._util.placeholders import parts_of
-from durable_queue.errors import PayloadError
-from durable_queue.serialization._object_facts import fact_about, note_fact
+from durable_queue.serialization._object_facts import fact_about, note_fact, write_with_facts
 
-received_classes: ContextVar[Collection[type]] = ContextVar("durable_queue_received_classes", default=())
-"""The classes that the function has received whose result and calls are being written."""
+logger = logging.getLogger("durable_queue")
+
+_delivered: ContextVar[Collection[type]] = ContextVar("durable_queue_delivered_classes", default=())
+"""The classes that the hooks accept for a base class during the current write."""
+
+
+def write_passed_on(
+    write: Callable[[Any], Any], value: object, delivered: Collection[type]
+) -> tuple[Any, Facts]:
+    """Do what `write_with_facts` does, and accept instances of some subclasses."""
+    token = _delivered.set(delivered)
+    try:
+        data, facts = write_with_facts(write, value)
+        # A copy, because the queue's event loop may add a class while another thread enqueues.
+        has_scalars = any(issubclass(each, str | int | float) for each in list(delivered))
+        return _with_plain_scalars(data) if has_scalars else data, facts
+    finally:
+        _delivered.reset(token)
 
 
 def classes_in(root: object) -> set[type]:
@@ -38,7 +55,7 @@ def classes_in(root: object) -> set[type]:
 
 def is_passed_on(value: object) -> bool:
     """Whether a value may stand for a base class of its own."""
-    return type(value) in received_classes.get()
+    return type(value) in _delivered.get()
 
 
 def write_subclass(value: object, base: type, converter: cattrs.Converter) -> Any:
@@ -46,7 +63,7 @@ def write_subclass(value: object, base: type, converter: cattrs.Converter) -> An
     if not (isinstance(value, base) and is_passed_on(value)):
         return value
     written = converter.unstructure(value)
-    note_fact(written, CLASS, [each.__qualname__ for each in type(value).__mro__[:-1]])
+    note_fact(written, CLASS, list(map(_name_of, type(value).__mro__[:-1])))
     return written
 
 
@@ -56,15 +73,32 @@ def stored_subclass(data: object, base: type) -> type | None:
     Nothing is imported: the class is looked for among the subclasses that the program has defined.
     """
     names = fact_about(data, CLASS)
-    if not names or names[0] == base.__qualname__ or base.__qualname__ not in names:
+    if not names or names[0] == _name_of(base):
         return None
-    # The last one, because a class with slots or from a notebook leaves its earlier definitions behind.
-    found = [each for each in _subclasses_of(base) if each.__qualname__ == names[0]]
-    if not found:
-        raise PayloadError(
-            f"was stored as the subclass {names[0]}, which is not defined here; import its module"
-        )
-    return found[-1]
+    # Also without the modules, because a class may have moved since.
+    own, *bases = (name.rpartition(":")[2] for name in names)
+    if base.__qualname__ not in bases:
+        return None
+    # The last one first, because a class with slots or from a notebook leaves its earlier definitions behind.
+    namesakes = [each for each in _subclasses_of(base) if each.__qualname__ == own][::-1]
+    if not namesakes:
+        if own != base.__qualname__:
+            _warn_once(names[0], base)
+        return None
+    return next((each for each in namesakes if _name_of(each) == names[0]), namesakes[0])
+
+
+def _name_of(kind: type) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+@lru_cache(256)
+def _warn_once(name: str, base: type) -> None:
+    logger.warning(
+        "a value was stored as %s, which is not defined here, so it is read as its base class %s; import its module",
+        name,
+        base.__qualname__,
+    )
 
 
 def _subclasses_of(base: type) -> Iterator[type]:
@@ -74,15 +108,15 @@ def _subclasses_of(base: type) -> Iterator[type]:
         yield from _subclasses_of(subclass)
 
 
-def with_plain_scalars(data: Any) -> Any:
-    """Return what the hooks have written, with each received subclass of str, int or float as its plain value.
+def _with_plain_scalars(data: Any) -> Any:
+    """Return what the hooks have written, with each delivered subclass of str, int or float as its plain value.
 
     Under `Any` no hook converts an enum, which the function has only because its own parameter took it for a `str`.
     """
     if type(data) is dict:
-        return {with_plain_scalars(key): with_plain_scalars(member) for key, member in data.items()}
+        return {_with_plain_scalars(key): _with_plain_scalars(member) for key, member in data.items()}
     if type(data) is list:
-        return list(map(with_plain_scalars, data))
+        return list(map(_with_plain_scalars, data))
     if isinstance(data, str | int | float) and is_passed_on(data):
         return json.loads(json.dumps(data))
     return data

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeAlias
 import cattrs
 
 from durable_queue._util import json_text
-from durable_queue._util.facts import MAKERS, Facts, facts_at, has_fact, members_of
+from durable_queue._util.facts import CLASS, EXTRA_KEYS, MAKERS, Facts, facts_at, has_fact, members_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import (
@@ -27,6 +27,7 @@ from durable_queue.serialization._annotations import (
 from durable_queue.serialization._codec import ClassCodec
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
 from durable_queue.serialization._misreading import changed_by_json, guessed_from_json, misreading
+from durable_queue.serialization._passing_on import classes_in
 from durable_queue.serialization._subclasses import narrowed
 
 ReturnsOf: TypeAlias = Callable[[str], Any]
@@ -35,9 +36,13 @@ ReturnsOf: TypeAlias = Callable[[str], Any]
 _BEFORE, _AFTER = '{"value":', "}"
 
 
-def codec_of(converter: cattrs.Converter, fields: Mapping[str, Any]) -> ClassCodec[Any]:
+def codec_of(codecs: ValueCodecs, fields: Mapping[str, Any]) -> ClassCodec[Any]:
     """Return the codec of a class with these fields, so that values have the rules and the errors of a task's."""
-    return ClassCodec(converter, dataclasses.make_dataclass("Arguments", fields.items(), repr=False))
+    return ClassCodec(
+        codecs.converter,
+        dataclasses.make_dataclass("Arguments", fields.items(), repr=False),
+        codecs.delivered,
+    )
 
 
 class ValueCodec:
@@ -47,9 +52,9 @@ class ValueCodec:
         TypeError: the converter does not know the type.
     """
 
-    def __init__(self, converter: cattrs.Converter, annotation: Any) -> None:
+    def __init__(self, codecs: ValueCodecs, annotation: Any) -> None:
         try:
-            self._codec = codec_of(converter, {"value": annotation})
+            self._codec = codec_of(codecs, {"value": annotation})
         except TypeError as error:
             raise TypeError(
                 f"{type_name(annotation)} cannot be stored ({error.__cause__ or error})"
@@ -109,12 +114,14 @@ class ValueCodecs:
     """The codecs of one converter, each made once.
 
     Attributes:
+        delivered: the classes that have been read for a base class, and that may therefore be passed on as one.
         reading: takes a return annotation and the annotation of a reader, and returns their `Reading`.
     """
 
     def __init__(self, converter: cattrs.Converter) -> None:
         self.converter = converter
-        self._codec_of = _cached(partial(ValueCodec, converter))
+        self.delivered: set[type] = set()
+        self._codec_of = _cached(partial(ValueCodec, self))
         self._narrowed = _cached(narrowed)
         self.reading: Callable[[Any, Any], Reading] = _cached(_reading)
 
@@ -122,6 +129,11 @@ class ValueCodecs:
         """Return the codec of a type; TypeError if it cannot be stored."""
         codec: ValueCodec = self._codec_of(annotation)
         return codec
+
+    def note_delivered(self, value: object, facts: Facts) -> None:
+        """Let the application pass on the subclasses in a value that has been read with these facts."""
+        if has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
+            self.delivered |= classes_in(value)
 
     def read(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
         """Return the value that some JSON stands for. Each output in it has the subclass that its function returns.

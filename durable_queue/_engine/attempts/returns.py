@@ -22,7 +22,6 @@ from durable_queue._util.templates import RESULT
 from durable_queue.calls import Call
 from durable_queue.errors import TaskStateError
 from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed
-from durable_queue.serialization._passing_on import received_classes
 from durable_queue.tasks import StoredTask, effect_key
 
 MARKED = (
@@ -41,7 +40,6 @@ async def ending_of(
     duration: timedelta | None = None,
 ) -> Ending:
     """Return how an attempt ends whose handler has returned; with what cannot be stored, it fails for good."""
-    token = received_classes.set(task_type.received)
     try:
         is_parent = has_outputs(returned.value)
         if is_parent and requested is not None:
@@ -70,8 +68,6 @@ async def ending_of(
                 duration=duration,
             )
         )
-    finally:
-        received_classes.reset(token)
     for notice in returned.notices:
         task_type.notices.warn(notice)
     # A postponed handler comes back to its outputs.

@@ -9,12 +9,13 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import wraps
-from types import MethodType, ModuleType
+from types import ModuleType
 from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, cast, get_origin
 
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.migration import Migrate
 from durable_queue._engine.task_type import ErrorGates
+from durable_queue._methods import BoundTaskMethod
 from durable_queue._util.checks import check_kind
 from durable_queue._util.frames import without_our_frames
 from durable_queue.calls import Declaration, declaration_of
@@ -84,7 +85,9 @@ def _functions_of(module: ModuleType) -> list[tuple[Declaration, object]]:
     found = []
     for value in list(vars(module).values()):
         # Statically, because any other lookup would evaluate the lazy proxies of web frameworks.
-        declaration = (getattr if type(value) is MethodType else inspect.getattr_static)(value, "bind", None)
+        declaration = (getattr if type(value) is BoundTaskMethod else inspect.getattr_static)(
+            value, "bind", None
+        )
         if isinstance(declaration, Declaration):
             found.append((declaration, value))
     if not found:

@@ -1,9 +1,11 @@
 """A function is called as it was bound."""
 
+import copy
 import functools
 import inspect
 import pickle
 import sqlite3
+import weakref
 from collections.abc import Callable
 from contextlib import closing
 from datetime import date
@@ -178,6 +180,18 @@ async def test_a_wrapper_supplies_the_parameters_that_it_skips_before_its_args(r
     assert await result_of(wrapper.bind(DAY)) == "2030 in session"
 
 
+@memory_only
+async def test_a_parameter_keeps_its_type_if_a_wrapper_renames_it(result_of):
+    """S22.14."""
+
+    def year_of(day: date) -> int:
+        return day.year
+
+    assert (
+        await result_of(task(functools.wraps(year_of)(lambda value=None: year_of(value))).bind(DAY)) == 2030
+    )
+
+
 def test_bind_names_a_decorator_that_may_supply_an_argument():
     """S22.14."""
     with pytest.raises(TypeError, match=r"missing .* 'day'\. If the decorator with_hidden_session supplies"):
@@ -252,6 +266,9 @@ def test_a_task_method_is_a_bound_method_like_any_other():
 
     assert len({sales.send, sales.send, Mailer("sales").send, sales.send_all}) == 3
     assert pickle.loads(pickle.dumps(sales.send)).__self__.sender == "sales"
+    assert weakref.WeakMethod(sales.send)() == sales.send
+    assert (sales.send.__func__, sales.send.__self__) == (Mailer.send, sales)
+    assert copy.deepcopy(sales.send).bind("ada").function != sales.send.bind("ada").function
     assert inspect.iscoroutinefunction(sales.send)
     assert inspect.iscoroutinefunction(vars(Mailer)["send"])
     assert (list(inspect.signature(sales.send).parameters), sales.send.__doc__) == (["to"], "Send a mail.")

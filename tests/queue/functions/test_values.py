@@ -1,5 +1,6 @@
 """A value arrives as it was, or the queue says why not."""
 
+import json
 import re
 from abc import ABC, abstractmethod
 from collections import OrderedDict, defaultdict
@@ -223,7 +224,7 @@ async def test_subclasses_pass_through_parents_side_by_side(result_of, options):
 
 @atomic_only
 async def test_a_function_may_pass_on_a_subclass_that_it_has_received(result_of):
-    """S22.16: as its result and as an argument, also inside an object. It may not make one."""
+    """S22.16: as its result and as an argument, also inside an object. Another subclass is refused."""
 
     @task
     async def check(order: Order, row: Row) -> tuple[Box[Order | Seconds], Row]:
@@ -258,6 +259,40 @@ async def test_a_received_enum_can_be_stored_like_the_text_that_was_declared(res
     make = making(HTTPMethod, HTTPMethod.GET)
 
     assert repr(await result_of(describe.bind(make.bind().output), make)) == "{'GET': ['GET']}"
+
+
+@memory_only
+async def test_a_subclass_in_a_result_can_be_enqueued_again(make_queue):
+    """S22.16."""
+    sale, read = making(Discounted, SALE, "sale"), reading(Order)
+    parent = making(Order, lambda: sale.bind().output)
+    async with make_queue(tasks=[sale, parent, read]) as queue:
+        with pytest.raises(PayloadError, match="not its subclass Discounted"):
+            await queue.enqueue(read.bind(SALE))
+        order = await queue.result(await queue.enqueue(parent.bind()))
+
+        assert await queue.result(await queue.enqueue(read.bind(order))) == repr(SALE)
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("stored_as", "arrives", "warnings"),
+    [("shop:Seconds", "shop", 0), ("moved:Seconds", "other", 0), ("shop:Minutes", __name__, 1)],
+)
+async def test_a_stored_subclass_is_found_by_its_name(
+    make_queue, storage, caplog, stored_as, arrives, warnings
+):
+    """S22.16: here it has the name of its base class, and of another subclass."""
+    subclasses = [type("Seconds", (Seconds,), {"__module__": module}) for module in ("shop", "other")]
+    make = making(Seconds, Seconds(5))
+    async with make_queue(tasks=[make]) as queue:
+        record = await queue.wait(await queue.enqueue(make.bind()))
+        facts = json.dumps({"class": [stored_as, f"{__name__}:Seconds"]})
+        await storage.update(attrs.evolve(record, result_facts=facts))
+
+        assert type(await queue.result(record.id)).__module__ == arrives
+    assert caplog.text.count("is not defined here") == warnings
+    del subclasses
 
 
 async def test_a_reader_that_lacks_the_function_of_a_subclass_is_warned(make_queue, clock, caplog):
