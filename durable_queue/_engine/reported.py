@@ -35,4 +35,6 @@ def check_reported(
             return notices.RESULT_IS_UNDECLARED
         raise PayloadError(f"{error.reason}, by the return annotation of {function!r}", error.path) from None
     reading = codecs.reading(given, returns)
-    return notices.result_is_converted(given, returns) if reading.refusal or reading.has_subclass else None
+    if reading.refusal or reading.has_subclass:
+        return notices.result_is_converted(given, returns)
+    return None if reading.json_type is None else notices.result_becomes_json(reading.json_type, given)

@@ -230,7 +230,10 @@ class TaskType:
 
     def check_reported(self, text: str | None, given: Any) -> None:
         """Check the result of a hand-off or an effect marker; see `reported.check_reported`."""
-        if notice := check_reported(self.codecs, self.returns, text, given, self.name):
+        # The handler of a class has no annotation to check it by.
+        if self.signature is not None and (
+            notice := check_reported(self.codecs, self.returns, text, given, self.name)
+        ):
             self.notices.warn(notice)
 
     def limit_key(self, instance: object) -> str:

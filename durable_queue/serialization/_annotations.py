@@ -302,6 +302,15 @@ def _bases(kind: Any) -> dict[Any, Any]:
     return found
 
 
+def with_arguments_of(base: Any, subclass: type) -> Any:
+    """Return a generic subclass with the arguments that make it a `base`: ``Tagged[Path]`` for ``Box[Path]``."""
+    parameters = getattr(subclass, "__parameters__", ())
+    if not (parameters and get_args(base)):
+        return subclass
+    known = dict(zip(get_args(_bases(subclass).get(origin_of(base))), get_args(base), strict=False))
+    return subclass[tuple(known.get(each, Any) for each in parameters)]  # type: ignore[index]  # it is generic
+
+
 def _variables(kind: Any) -> dict[Any, Any]:
     """Return what each type variable of a generic stands for: its argument, its default, or itself."""
     parameters = getattr(origin_of(kind), "__parameters__", ())

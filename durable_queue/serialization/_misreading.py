@@ -116,6 +116,9 @@ def _is_json(kind: Any) -> bool:
     """Whether JSON keeps the class of a value of this type, whatever it does to the members."""
     if is_literal(kind):
         return SCALARS.issuperset(map(type, get_args(kind)))
+    if is_subclass(tuple, kind) and not is_anything(kind):
+        # An abstract type, such as `Sequence`, admits a tuple.
+        return False
     return (
         any(is_subclass(each, kind) for each in (list, dict))
         or is_anything(kind)

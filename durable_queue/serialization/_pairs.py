@@ -30,6 +30,8 @@ def member_pairs(kind: Any, reader: Any) -> list[tuple[Any, Any]]:
         return [(hint, fields[name]) for name, hint in field_types(kind).items() if name in fields]
     if is_typed_dict(kind) and takes_values:
         return [(hint, value_type(reader)) for hint in field_types(kind).values()]
+    if is_mapping(kind) and is_record(reader):
+        return [(value_type(kind), hint) for hint in field_types(reader).values()]
     if is_mapping(kind) and takes_values:
         return [(value_type(kind), value_type(reader))]
     if _is_stored_as_array(kind) and (_is_stored_as_array(reader) or is_anything(reader)):

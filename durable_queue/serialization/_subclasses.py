@@ -52,7 +52,9 @@ def _fits(kind: Any, reader: Any) -> bool:
     if is_anything(reader) or reader in (dict, list):
         return False
     if is_typed_dict(reader):
-        return is_typed_dict(kind) and field_types(kind).keys() >= field_types(reader).keys()
+        return is_mapping(kind) or (
+            is_typed_dict(kind) and field_types(kind).keys() >= field_types(reader).keys()
+        )
     if is_mapping(reader):
         return len(get_args(reader)) == 2 and (is_mapping(kind) or is_typed_dict(kind))
     if is_array(reader):
@@ -70,6 +72,8 @@ def _narrowed_member(kind: Any, reader: Any, outer: _Pairs) -> Any:
             if has_subclass or len(field_types(kind)) > len(pairs)
             else reader
         )
+    if is_typed_dict(reader):
+        return _typed_dict(reader, reader, inner) if has_subclass else reader
     if is_mapping(reader):
         keys = narrowed(key_type(kind), key_type(reader), outer)
         return origin_of(reader)[keys, *inner] if has_subclass or keys is not key_type(reader) else reader

@@ -7,7 +7,16 @@ from typing import ClassVar
 from uuid import UUID, uuid4
 
 import pytest
-from pydantic import BaseModel, Field, FutureDate, FutureDatetime, model_validator
+from pydantic import (
+    BaseModel,
+    Field,
+    FutureDate,
+    FutureDatetime,
+    field_serializer,
+    field_validator,
+    model_serializer,
+    model_validator,
+)
 
 from durable_queue import DurableQueue, FakeQueueClock, MemoryQueueStorage, TaskContext, task
 from durable_queue.testing import MemoryEffects, advance, run_until_idle
@@ -205,6 +214,67 @@ async def test_a_marker_does_not_remember_and_says_so(caplog):
     async with DurableQueue(storage, tasks=[mark]) as queue:
         await queue.result(await queue.enqueue(mark.bind()))
     assert "an effect marker of 'mark' does not keep which fields" in caplog.text
+
+
+class Key(BaseModel, frozen=True):
+    size: int = 0
+
+    def __eq__(self, other):
+        return self.size == other.size
+
+    def __hash__(self):
+        return self.size
+
+
+class Packed(BaseModel):
+    key: Key
+
+    @field_serializer("key")
+    def pack(self, key):
+        return key.size
+
+    @field_validator("key", mode="before")
+    @classmethod
+    def unpack(cls, key):
+        return Key(size=key) if isinstance(key, int) else key
+
+
+class Number(Key, frozen=True):
+    @model_serializer
+    def pack(self):
+        return self.size
+
+    @model_validator(mode="before")
+    @classmethod
+    def unpack(cls, data):
+        return {"size": data} if isinstance(data, int) else data
+
+
+@pytest.mark.parametrize(
+    ("declared", "make_value", "said"),
+    [
+        (dict[Key, int], lambda **fields: {Key(**fields): 1}, "Key is stored without its unset fields"),
+        (
+            Packed,
+            lambda **fields: Packed(key=Key(**fields)),
+            "without the unset fields of the models in 'key'",
+        ),
+        (Number, Number, "Number is stored without its unset fields"),
+    ],
+)
+async def test_the_log_warns_where_unset_fields_cannot_be_kept(queue, caplog, declared, make_value, said):
+    """S22.12."""
+
+    @task
+    async def take(value: declared) -> None: ...
+
+    queue.register(take)
+    await queue.enqueue(take.bind(make_value(size=0)))
+    assert caplog.messages == []
+
+    await queue.enqueue(take.bind(make_value()))
+    [warning] = caplog.messages
+    assert said in warning
 
 
 async def test_a_future_time_outside_a_model_may_be_past_when_its_task_runs(queue):

@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import timedelta
+from decimal import Decimal
 
 import pytest
 
@@ -25,6 +26,11 @@ async def nothing() -> None:
 
 @task
 async def wait() -> timedelta:
+    TaskContext.current().hand_off("ref")
+
+
+@task
+async def undeclared():
     TaskContext.current().hand_off("ref")
 
 
@@ -98,6 +104,18 @@ async def test_some_reports_that_do_not_fit_are_accepted_with_a_warning(
         assert await queue.result(task_id, as_type=object) == result
     [warning] = caplog.messages
     assert said in warning
+
+
+@memory_only
+async def test_a_report_that_json_changes_names_the_missing_annotation(make_queue, caplog):
+    """S22.17."""
+    async with make_queue(tasks=[undeclared]) as queue:
+        task_id = await handed_off(queue, undeclared)
+        await queue.complete_hand_off(task_id, reference="ref", result=Decimal("1.5"))
+
+        assert await queue.result(task_id) == "1.5"
+    [warning] = caplog.messages
+    assert warning.endswith("annotate the function with -> Decimal")
 
 
 @memory_only

@@ -53,12 +53,25 @@ class Box(Generic[T]):
     content: T
 
 
+@dataclass
+class Tagged(Box[T]):
+    tag: str
+
+
 class Row(TypedDict):
     id: int
 
 
 class NamedRow(Row):
     name: str
+
+
+class FileRow(NamedRow):
+    path: Path
+
+
+class AnyBasket(TypedDict):
+    first: Order
 
 
 class Basket(TypedDict):
@@ -190,6 +203,7 @@ async def test_a_schedule_takes_over_another_order(make_queue, clock):
         (Sequence[Discounted], [SALE], list[Order]),
         (Mapping[str, Discounted], {"a": SALE}, dict[str, Order]),
         (Basket, {"first": SALE}, Mapping[str, Order]),
+        (dict[str, Discounted], {"first": SALE}, AnyBasket),
         (datetime, NOON, date),
         (bool, True, int),
         (dict[HTTPStatus, HTTPMethod], {HTTPStatus.OK: HTTPMethod.GET}, dict[int, str]),
@@ -246,6 +260,31 @@ async def test_a_function_may_pass_on_a_subclass_that_it_has_received(result_of)
         TaskFailedError, match=r"not its subclass Gift \(in the result of 'replace', which has -> Order"
     ):
         await result_of(replace.bind(sale.bind().output), sale)
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("returns", "value", "declared", "arrives", "warnings"),
+    [
+        (Tagged[Path], Tagged(Path("a"), "new"), Box[Path], Tagged(Path("a"), "new"), 0),
+        (FileRow, {"id": 1, "name": "a", "path": Path("a")}, Row, {"id": 1, "name": "a"}, 1),
+    ],
+)
+async def test_passing_on_does_not_fail_for_what_a_subclass_adds(
+    result_of, caplog, returns, value, declared, arrives, warnings
+):
+    """S22.16: 0.3.0 ran these programs, with the base class."""
+
+    @task
+    async def forward(received: declared) -> declared:
+        return received
+
+    make = making(returns, value)
+
+    assert await result_of(forward.bind(make.bind().output), make) == arrives
+    assert ["undeclared keys whose values are not JSON" in each for each in caplog.messages] == [
+        True
+    ] * warnings
 
 
 @memory_only
@@ -323,6 +362,7 @@ async def test_a_reader_that_lacks_the_function_of_a_subclass_is_warned(make_que
         (list[bytes], tuple[str, ...], "bytes would come back as a str"),
         (dict[str, tuple[str, int]], dict[str, tuple[str, timedelta]], "int would be misread as timedelta"),
         (Seconds, Span, "int would be misread as timedelta"),
+        (dict[str, int], Span, "int would be misread as timedelta"),
     ],
 )
 async def test_an_output_that_would_be_misread_is_refused(result_of, returns, reads, said):
@@ -366,6 +406,7 @@ async def test_a_reader_with_another_annotation_gets_its_value(
     [
         (Decimal, Decimal("1.5"), Any, "'value' of 'read' .* annotate it as value: Decimal"),
         (list[bytes], [b"a"], list, r"'value' of 'read' .* annotate it as value: list\[bytes\]"),
+        (Sequence[int], (1,), Any, r"'value' of 'read' .* annotate it as value: .*Sequence\[int\]"),
         (Seconds, Seconds(5), dict, "'value' of 'read' .* annotate it as value: Seconds"),
         (dict[int, str], {1: "a"}, dict[str, Any], r"'value' of 'read' .* as value: dict\[int, str\]"),
         (Any, b"hello", Any, "result of 'make' .* with -> bytes"),
