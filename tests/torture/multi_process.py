@@ -277,7 +277,7 @@ def check_calls(script, lines, changes):
                 return f"{call.verb} was answered with the changes {line['changes']} instead of {expected}"
         elif line["error"] == "QueueInUseError":
             allowed = allowed[:-1]
-        elif line["error"] != "QueueClosedError" and (call.verb, line["error"]) != (
+        elif line["error"] not in ("QueueClosedError", "abandoned") and (call.verb, line["error"]) != (
             "wait",
             "QueueStateError",
         ):

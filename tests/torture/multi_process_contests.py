@@ -73,7 +73,7 @@ async def _contest(member, job, number):
         except (TaskStateError, TaskNotFoundError):
             outcome = "refused"
         except DurableQueueError as error:
-            member.journal.note("contest", key=key, verb=verb, outcome=type(error).__name__)
+            member.journal.note("contest", key=key, verb=verb, outcome=member.outcome_of(error))
             return
         member.journal.note(
             "contest",
@@ -90,7 +90,7 @@ def check_contests(lines, changes):
     yield from sorted({text for line in lines for text in line.get("seen", ())})
     calls = Counter((line["key"], line["verb"], line["outcome"]) for line in lines)
     for (key, verb, outcome), count in calls.items():
-        if outcome not in ("begun", "done", "refused", "QueueClosedError", "QueueInUseError"):
+        if outcome not in ("begun", "done", "refused", "abandoned", "QueueClosedError", "QueueInUseError"):
             yield f"{key}: {verb} raised {outcome}"
         if outcome == "begun" and verb in COUNTED:
             # There is no lower bound: a trigger sees nothing of a cancel and a retry that share a write.

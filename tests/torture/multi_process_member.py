@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import attrs
 
-from durable_queue import DurableQueue, DurableQueueError, TaskStateError
+from durable_queue import DurableQueue, DurableQueueError, QueueStateError, TaskStateError
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 from tests.torture.journal import Journal
 from tests.torture.multi_process_contests import keep_contesting
@@ -99,13 +99,18 @@ class Member:
         self.folder, self.name, self.chance = folder, name, chance
         self.journal = Journal(folder / f"{name}.journal", lambda: datetime.now(UTC))
         self.numbers = count()
-        self.is_closing = False
+        self.is_closing = self.is_stopped = False
         self.queue = DurableQueue(
             storage, standby=True, max_concurrent_tasks=64, rerun_interrupted=True, max_interruptions=None
         )
         self.queue.register(Job, self.handle)
         for function in FUNCTIONS:
             self.queue.register(function)
+
+    def outcome_of(self, error):
+        """Return the name of an error; "abandoned" if a stop has given up a write that outlasted its grace."""
+        is_abandoned = type(error) is QueueStateError and (self.is_stopped or self.is_closing)
+        return "abandoned" if is_abandoned else type(error).__name__
 
     def connect(self):
         return closing(sqlite3.connect(self.folder / "queue.db", timeout=60))
@@ -150,7 +155,7 @@ class Member:
             except TaskStateError:
                 answer = "TaskStateError"
             except DurableQueueError as error:
-                self.journal.note("error", label=label, error=type(error).__name__, text=str(error))
+                self.journal.note("error", label=label, error=self.outcome_of(error), text=str(error))
                 return
             changes = await asyncio.to_thread(self.changes, label)
             self.journal.note(
@@ -189,9 +194,11 @@ class Member:
             for _ in range(CALLERS - 2):
                 group.create_task(self.keep_calling())
             while await signals.get() == signal.SIGUSR1:
+                self.is_stopped = True
                 await self.queue.stop(grace=GRACE)
                 await asyncio.sleep(self.chance.uniform(0, 1))
                 await self.queue.start()
+                self.is_stopped = False
                 self.journal.note("state", state=self.queue.run_state, time=time.monotonic())
                 self.journal.note("restarted")
             self.is_closing = True
