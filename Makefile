@@ -12,7 +12,9 @@ BIN := $(VENV)/bin
 # With the flags, because a free-threaded build (3.14t) needs an environment of its own.
 TELL_VERSION := -c "import sys; print('%d.%d' % sys.version_info[:2] + getattr(sys, 'abiflags', ''))"
 VERSION := $(shell $(PYTHON) $(TELL_VERSION) 2>/dev/null || echo missing)
-PYTEST = $(BIN)/python -m pytest --numprocesses $(WORKERS) --dist loadfile
+# tests/conftest.py orders the files.
+PARALLEL = --numprocesses $(WORKERS) --dist loadfile --no-loadscope-reorder
+PYTEST = $(BIN)/python -m pytest $(PARALLEL)
 INSTALL := -m pip install --quiet --disable-pip-version-check
 # As a plain path: PyInstaller and type checkers do not follow the import hook that is the default.
 EDITABLE := --config-settings editable_mode=compat --editable
@@ -50,7 +52,7 @@ test-all: $(DEV_READY) $(if $(TESTS),,system-packages) ## Run all tests; install
 # The report is made also if a test fails, as one that depends on speed may under measurement.
 coverage: $(DEV_READY) $(if $(TESTS),,system-packages) ## Measure branch coverage of all tests; pages in build/coverage/html
 	rm -rf build/coverage
-	$(BIN)/coverage run -m pytest --numprocesses $(WORKERS) --dist loadfile $(TESTS); status=$$?; \
+	$(BIN)/coverage run -m pytest $(PARALLEL) $(TESTS); status=$$?; \
 		$(BIN)/coverage combine --quiet && $(BIN)/coverage html --quiet && $(BIN)/coverage report && exit $$status
 
 test-windows: ## Run the demo and the core of the suite with a Windows Python under Wine

@@ -3,6 +3,7 @@
 import gc
 import secrets
 import signal
+from collections import Counter
 from functools import partial
 from pathlib import Path
 
@@ -47,7 +48,7 @@ def pytest_ignore_collect(collection_path, config):
     return (collection_path in INTEGRATION_FOLDERS and config.option.without_integration) or None
 
 
-@pytest.hookimpl(tryfirst=True)
+@pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config, items):
     for item in items:
         if "postgres" in getattr(item, "fixturenames", ()):
@@ -63,6 +64,18 @@ def pytest_collection_modifyitems(config, items):
         _deselect(
             config, items, lambda item: _has_storage(item) and _is_quick(item) and item.function in staying
         )
+    yield
+    # After `-m` has made its choice.
+    if hasattr(config, "workerinput"):
+        _put_long_files_first(items)
+
+
+def _put_long_files_first(items):
+    """Order the files for parallel workers, so that none of them is left alone with a long file at the end."""
+    sizes = Counter(item.path for item in items)
+    slow = {item.path for item in items if not _is_quick(item)}
+    # Among the files with slow tests, the longest are those with a single search or sweep.
+    items.sort(key=lambda item: (0, sizes[item.path]) if item.path in slow else (1, -sizes[item.path]))
 
 
 def _deselect(config, items, is_left_out):

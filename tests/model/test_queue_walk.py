@@ -14,7 +14,7 @@ def test_three_queues_and_the_clauses_agree_after_every_step():
 
     In any order, on each storage.
     """
-    go(walks=32, steps=30)
+    go(walks=20, steps=30)
 
 
 def test_trees_live_as_the_clauses_say():

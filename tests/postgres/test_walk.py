@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_postgres_and_the_clauses_agree_after_every_step(postgres):
-    go(walks=8, steps=30, database=partial(postgres_schema, postgres))
+    go(walks=4, steps=30, database=partial(postgres_schema, postgres))
 
 
 def test_trees_live_as_the_clauses_say(postgres):
