@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, ClassVar
 
@@ -42,17 +42,6 @@ def placeholders_in(root: object, *, in_objects: bool = False) -> Iterator[Place
             yield value
         elif type(value) in _CONTAINERS or in_objects:
             left += parts_of(value)
-
-
-def objects_in(root: object) -> Iterator[Any]:
-    """Yield a value that can be stored and all its parts, also keys and the members of sets, but no JSON scalars."""
-    left = [root]
-    while left:
-        if type(value := left.pop()) not in SCALARS:
-            yield value
-            left += parts_of(value)
-            if isinstance(value, dict | set | frozenset | deque):
-                left += value
 
 
 def parts_of(value: Any) -> Iterable[object]:

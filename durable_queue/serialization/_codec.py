@@ -211,7 +211,7 @@ class ClassCodec(Generic[_T]):
                 again = read_with_facts(self._structure, json_text.decode(text), self.task_class, facts)
             if are_equal(again, task):
                 return text, facts
-            comparison = Comparison(may_drop_keys=dict in self._delivered)
+            comparison = Comparison()
             found = comparison.difference(task, again, self.task_class)
             if found is None and (
                 comparison.is_complete

@@ -21,9 +21,8 @@ from durable_queue._util.facts import EXTRA_KEYS
 from durable_queue._util.json_text import SCALARS as SCALARS
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import is_anything, is_named_tuple, is_typed_dict, member_types
-from durable_queue.serialization._losses import Loss, check_factory, check_maxlen
-from durable_queue.serialization._object_facts import fact_about, has_noted_facts
-from durable_queue.serialization._passing_on import keep_extra_keys
+from durable_queue.serialization._object_facts import fact_about
+from durable_queue.serialization._passing_on import note_extra_keys
 
 JSON_NAMES: dict[type, str] = {
     str: "a string",
@@ -262,15 +261,13 @@ def _array_writer(kind: Any, converter: cattrs.Converter) -> Write:
     if origin is tuple and get_args(kind) and arguments[-1] is not Ellipsis:
         hooks = [converter.get_unstructure_hook(argument) for argument in arguments]
         return _tuple_writer(tuple, hooks)
-    hook, loss = converter.get_unstructure_hook(arguments[0]), Loss(kind, converter)
+    hook = converter.get_unstructure_hook(arguments[0])
 
     def write(value: Any) -> Any:
         if type(value) is origin is list:
             return list(map(hook, value))
         if not _is_array_of(origin, value):
             return value
-        if origin in (deque, collections.abc.MutableSequence):
-            check_maxlen(loss, value)
         return (_in_order if isinstance(value, collections.abc.Set) else list)(map(hook, value))
 
     return Writer.of(write, lambda value: _size_of_all(hook, value) if _is_array_of(origin, value) else 0)
@@ -327,26 +324,14 @@ def _object_writer(kind: Any, converter: cattrs.Converter) -> Write:
             return json_text.ITEM_SIZE * len(value)
         return _size_of_all(key_hook, value) + _size_of_all(hook, value.values())
 
-    is_text = key_kind is str or is_anything(key_kind)
-    write_key, loss = (
-        key_hook if is_text else partial(_write_key, key_hook, Loss(key_kind, converter)),
-        Loss(kind, converter),
-    )
-
-    def write(value: Any) -> Any:
-        if get_origin(kind) is defaultdict:
-            check_factory(loss, value, inner)
-        return _write_object(origin, write_key, hook, value)
-
-    return Writer.of(write, measure)
+    write_key = key_hook if key_kind is str or is_anything(key_kind) else partial(_write_key, key_hook)
+    return Writer.of(partial(_write_object, origin, write_key, hook), measure)
 
 
-def _write_key(hook: Write, loss: Loss, key: Any) -> Any:
+def _write_key(hook: Write, key: Any) -> Any:
     written = hook(key)
     if type(written) is str:
         return written
-    if has_noted_facts(written):
-        loss.warn("its unset fields or its subclass, because it is the key of a dict", "pass a list of pairs")
     try:
         return str(json_text.encode(written, sort_keys=True))
     except PayloadError:
@@ -363,14 +348,13 @@ def _write_object(origin: Any, key_hook: Write, hook: Write, value: Any) -> Any:
 
 def _typed_dict_writer(kind: Any, converter: cattrs.Converter) -> Write:
     hooks = {name: converter.get_unstructure_hook(hint) for name, (hint, _) in member_types(kind).items()}
-    loss = Loss(kind, converter)
 
     def write(value: Any) -> Any:
         if not isinstance(value, dict):
             return value
         # Undeclared keys are written too, so that the round trip reports their loss.
         written = {key: hooks.get(key, identity)(item) for key, item in value.items()}
-        keep_extra_keys(written, hooks, loss)
+        note_extra_keys(written, hooks)
         return written
 
     def measure(value: Any) -> int:

@@ -13,7 +13,6 @@ import os
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from copy import deepcopy
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -48,7 +47,6 @@ from durable_queue.serialization._annotations import (
     is_literal,
     is_union,
     origin_of,
-    with_arguments_of,
 )
 from durable_queue.serialization._collection_hooks import (
     JSON_NAMES,
@@ -62,13 +60,11 @@ from durable_queue.serialization._collection_hooks import (
     mismatch,
     writer_by_class,
 )
-from durable_queue.serialization._losses import Loss, check_attributes
 from durable_queue.serialization._model_hooks import model_reader, model_writer
 from durable_queue.serialization._numpy import is_numpy_scalar, plain_scalar
 from durable_queue.serialization._passing_on import stored_subclass, write_subclass
 from durable_queue.serialization._pydantic import is_model, is_validated
 from durable_queue.serialization._pydantic_hooks import FALLBACKS, HOOKS
-from durable_queue.serialization._round_trip import compared_fields
 from durable_queue.serialization._union_hooks import (
     ByTrial,
     literal_reader,
@@ -400,7 +396,7 @@ def _fields(kind: Any, converter: Converter) -> Read:
         if type(value) is not dict:
             raise mismatch("an object", value)
         if subclass := stored_subclass(value, origin):
-            return converter.structure(value, with_arguments_of(kind, subclass))
+            return converter.structure(value, subclass)
         return hook(value, kind)
 
     # cattrs reads this attribute to disambiguate unions.
@@ -429,18 +425,10 @@ def _fields_writer(kind: Any, converter: Converter) -> Write:
     }
     measures = [(name, each.measure) for name, each in always_written.items() if isinstance(each, Writer)]
     size_of_keys = len('"x":,') * len(always_written)
-    loss, names = Loss(kind, converter), {field.name for field in fields}
-    unchecked = {field.name for field in fields if not field.init}.difference(compared_fields(origin))
 
     def write(value: Any) -> Any:
-        if type(value) is not origin:
-            # A subclass would come back as this class, and `==` need not notice: it may compare only an id.
-            return write_subclass(value, origin, converter)
-        written, state = hook(value), getattr(value, "__dict__", names)
-        if (unchecked or not names.issuperset(state)) and not loss.is_logged:
-            others = sorted(unchecked.union(set(state) - names))
-            check_attributes(loss, value, others, lambda: converter.structure(deepcopy(written), kind))
-        return written
+        # A subclass would come back as this class, and `==` need not notice: it may compare only an id.
+        return hook(value) if type(value) is origin else write_subclass(value, origin, converter)
 
     def measure(value: Any) -> int:
         if type(value) is not origin:

@@ -15,7 +15,6 @@ import cattrs
 
 from durable_queue._util import json_text
 from durable_queue._util.facts import UNSET
-from durable_queue._util.placeholders import objects_in
 from durable_queue.serialization._annotations import origin_of, type_name, validated_types
 from durable_queue.serialization._collection_hooks import (
     Inside,
@@ -27,7 +26,6 @@ from durable_queue.serialization._collection_hooks import (
     size_with,
     writer_by_class,
 )
-from durable_queue.serialization._losses import Loss
 from durable_queue.serialization._object_facts import fact_about, note_fact
 from durable_queue.serialization._passing_on import stored_subclass, write_subclass
 from durable_queue.serialization._pydantic import (
@@ -42,8 +40,6 @@ from durable_queue.serialization._pydantic import (
 )
 from durable_queue.serialization._pydantic_hooks import CODECS, PARSERS, SERIALIZERS, first_problem, is_known
 from durable_queue.serialization._round_trip import are_equal
-
-_OWN_SERIALIZER = "they count as set after your serializer has written them, unless it leaves them out"
 
 
 class _Layout:
@@ -174,17 +170,13 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
     return read
 
 
-def _fields_set_in(value: object) -> list[set[str]]:
-    return [part.model_fields_set for part in objects_in(value) if is_model(type(part))]
-
-
 def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
     """Return the hook that writes a model or a pydantic dataclass."""
     layout = _Layout(kind, converter)
     hooks = {name: converter.get_unstructure_hook(hint) for name, hint in layout.hints.items()}
     write_extra = writer_by_class(converter)
     read = model_reader(kind, converter) if layout.left_to_pydantic else None
-    own_class, loss = without_arguments(layout.origin), Loss(kind, converter)
+    own_class = without_arguments(layout.origin)
 
     def is_own(value: Any) -> bool:
         # A subclass would come back as this class.
@@ -208,13 +200,8 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
             # Nothing else reads a result back before it is stored, and pydantic may have masked or dropped a value.
             again = read(json_text.decode(json_text.encode(written)), kind)
             for name in sorted(layout.left_to_pydantic):
-                ours, theirs = field_value(value, name), field_value(again, name)
-                if are_equal(ours, theirs) is False:
+                if are_equal(field_value(again, name), field_value(value, name)) is False:
                     raise Refusal(f"{type_name(kind)}.{name} does not come back equal from pydantic's JSON")
-                if _fields_set_in(ours) != _fields_set_in(theirs):
-                    loss.warn(f"the unset fields of the models in {name!r}", _OWN_SERIALIZER)
-            if type(written) is not dict and _fields_set_in(value) != _fields_set_in(again):
-                loss.warn("its unset fields", _OWN_SERIALIZER)
         if (
             layout.has_fields_set
             and type(written) is dict

@@ -25,12 +25,6 @@ def note_fact(written: object, key: str, names: list[str]) -> None:
         table.setdefault(id(written), (written, {}))[1][key] = names
 
 
-def has_noted_facts(written: object) -> bool:
-    """Whether a hook has recorded a fact about a JSON value that it has written, or about a part of that value."""
-    table = _written.get()
-    return bool(table and _collect(written, table))
-
-
 def fact_about(data: object, key: str) -> list[str]:
     """Return a fact about a JSON object that a hook is reading; an empty list if there is none."""
     table = _to_read.get()

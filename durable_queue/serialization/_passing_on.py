@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from contextvars import ContextVar
 from functools import lru_cache
@@ -15,10 +16,9 @@ from typing import Any
 
 import cattrs
 
-from durable_queue._util import json_text
 from durable_queue._util.facts import CLASS, EXTRA_KEYS, Facts
-from durable_queue.errors import PayloadError
-from durable_queue.serialization._losses import Loss
+from durable_queue._util.json_text import SCALARS
+from durable_queue._util.placeholders import parts_of
 from durable_queue.serialization._object_facts import fact_about, note_fact, write_with_facts
 
 logger = logging.getLogger("durable_queue")
@@ -39,6 +39,18 @@ def write_passed_on(
         return _with_plain_scalars(data) if has_scalars else data, facts
     finally:
         _delivered.reset(token)
+
+
+def classes_in(root: object) -> set[type]:
+    """Return the classes of a decoded value and of its parts."""
+    classes, left = set(), [root]
+    while left:
+        if type(value := left.pop()) not in SCALARS:
+            classes.add(type(value))
+            left += parts_of(value)
+            if isinstance(value, dict | set | frozenset | deque):
+                left += value
+    return classes
 
 
 def is_passed_on(value: object) -> bool:
@@ -110,20 +122,7 @@ def _with_plain_scalars(data: Any) -> Any:
     return data
 
 
-def keep_extra_keys(written: dict[str, Any], declared: Collection[str], loss: Loss) -> None:
-    """Record the keys that a passed-on typed dict has beyond the declared ones, and remove those that are not JSON.
-
-    A dict does not know the class that declares such a key, so nothing says how to read another value back.
-    """
-    if not is_passed_on(written):
-        return
-    extra = []
-    for key in [key for key in written if key not in declared]:
-        try:
-            json_text.check(_with_plain_scalars(written[key]))
-            extra.append(key)
-        except PayloadError:
-            del written[key]
-            loss.warn("its undeclared keys whose values are not JSON", "declare the typed dict that has them")
-    if extra:
+def note_extra_keys(written: dict[str, Any], declared: Collection[str]) -> None:
+    """Record the keys that a typed dict has beyond the declared ones, if it is passed on."""
+    if is_passed_on(written) and (extra := [key for key in written if key not in declared]):
         note_fact(written, EXTRA_KEYS, extra)

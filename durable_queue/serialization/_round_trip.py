@@ -61,15 +61,11 @@ def wrong_class(value: object, declared: Any) -> str:
 class Comparison:
     """Compares a task with what comes back; a collection may come back as another that its annotation admits.
 
-    Args:
-        may_drop_keys: whether the hooks may have dropped undeclared keys of a typed dict, with a warning.
-
     Attributes:
         is_complete: False once it has met a value whose class has no equality, or none with a single truth value.
     """
 
-    def __init__(self, *, may_drop_keys: bool) -> None:
-        self._may_drop_keys = may_drop_keys
+    def __init__(self) -> None:
         self.is_complete = True
 
     def difference(self, ours: Any, theirs: Any, declared: Any, path: str = "$") -> Problem | None:
@@ -107,13 +103,9 @@ class Comparison:
             parts: Iterable[Any] = [(name, item, hints.get(name, Any)) for name, item in ours.items()]
         elif has_fields(kind):
             hints = _field_types(declared if class_of(declared) is kind else kind)
-            theirs = {name: getattr(theirs, name) for name in compared_fields(kind)}
+            theirs = {name: getattr(theirs, name) for name in _compared_fields(kind)}
             parts = [(name, getattr(ours, name), hints.get(name, Any)) for name in theirs]
         elif isinstance(ours, Mapping) and isinstance(theirs, Mapping):
-            if self._may_drop_keys and is_typed_dict(declared):
-                ours = {
-                    key: item for key, item in ours.items() if key in theirs or key in _field_types(declared)
-                }
             if set(map(_in_utc, ours)) != theirs.keys():
                 return "has a key that does not come back equal", path
             if isinstance(theirs, OrderedDict) and list(map(_in_utc, ours)) != list(theirs):
@@ -143,8 +135,7 @@ def _in_utc(value: Any) -> Any:
     return value.astimezone(UTC) if isinstance(value, datetime) and value.tzinfo else value
 
 
-def compared_fields(kind: type) -> list[str]:
-    """Return the names of the fields that ``==`` compares in an attrs class or a dataclass."""
+def _compared_fields(kind: type) -> list[str]:
     if attrs.has(kind):
         return [field.name for field in attrs.fields(kind) if field.eq]
     return [field.name for field in dataclasses.fields(kind) if field.compare]

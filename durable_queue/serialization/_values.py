@@ -12,7 +12,6 @@ import cattrs
 from durable_queue._util import json_text
 from durable_queue._util.facts import CLASS, EXTRA_KEYS, MAKERS, Facts, facts_at, has_fact, members_of
 from durable_queue._util.json_text import JsonText
-from durable_queue._util.placeholders import objects_in
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import (
     alternatives,
@@ -28,6 +27,7 @@ from durable_queue.serialization._annotations import (
 from durable_queue.serialization._codec import ClassCodec
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
 from durable_queue.serialization._misreading import changed_by_json, guessed_from_json, misreading
+from durable_queue.serialization._passing_on import classes_in
 from durable_queue.serialization._subclasses import narrowed
 
 ReturnsOf: TypeAlias = Callable[[str], Any]
@@ -133,7 +133,7 @@ class ValueCodecs:
     def note_delivered(self, value: object, facts: Facts) -> None:
         """Let the application pass on the subclasses in a value that has been read with these facts."""
         if has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
-            self.delivered |= set(map(type, objects_in(value)))
+            self.delivered |= classes_in(value)
 
     def read(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
         """Return the value that some JSON stands for. Each output in it has the subclass that its function returns.

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import attrs
 
-from durable_queue import DurableQueue, DurableQueueError, QueueStateError, TaskStateError
+from durable_queue import DurableQueue, DurableQueueError, TaskStateError
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 from tests.torture.journal import Journal
 from tests.torture.multi_process_contests import keep_contesting
@@ -109,7 +109,7 @@ class Member:
 
     def outcome_of(self, error):
         """Return the name of an error; "abandoned" if a stop has given up a write that outlasted its grace."""
-        is_abandoned = type(error) is QueueStateError and (self.is_stopped or self.is_closing)
+        is_abandoned = "the call may be stored" in str(error) and (self.is_stopped or self.is_closing)
         return "abandoned" if is_abandoned else type(error).__name__
 
     def connect(self):
