@@ -12,6 +12,9 @@ from typing import Any
 
 from durable_queue.calls import Declaration, MethodDeclaration
 
+_FOR_QT = {"im_func": "__func__", "im_self": "__self__"}
+"""PySide knows a method that is not Python's own by these attributes. Without them a slot runs in the wrong thread."""
+
 
 class TaskMethod:
     """Stands for a task function in the body of its class."""
@@ -55,7 +58,7 @@ class BoundTaskMethod:
         method = object.__getattribute__(self, "_method")
         if name == "_method":
             return method
-        found = getattr(method, name)
+        found = getattr(method, _FOR_QT.get(name, name))
         if name == "bind" and isinstance(found, Declaration):
             return MethodDeclaration(found, method.__self__, self)
         return found
