@@ -230,7 +230,7 @@ class Declaration:
         if hiding:
             return (
                 f". If the decorator {' or '.join(hiding)} supplies an argument, let its wrapper name the parameters "
-                "that a caller gives, in place of *args"
+                "that a caller gives, in place of *args. If it does not, give the wrapper the function's own names"
             )
         if next(iter(self.signature.parameters), None) in ("self", "cls"):
             return (

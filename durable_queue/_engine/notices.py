@@ -76,6 +76,24 @@ def result_is_guessed(read: type) -> Notice:
     )
 
 
+def output_is_converted(made: Any, read: Any) -> Notice:
+    """For an output that is read as an unrelated class."""
+    return Notice(
+        f"converted {type_name(made)}",
+        f"{{}} gets an output of type {type_name(made)} where it declares {type_name(read)}; the value is converted, "
+        f"and may lose fields or change its meaning. Declare {type_name(made)}, and convert it in the function",
+    )
+
+
+def has_several_forms(names: list[str]) -> Notice:
+    """For a task function that its module has both with and without some decorator."""
+    return Notice(
+        "forms",
+        f"{' and '.join(names)} share one bind, so the calls of each run the function that is registered as {{}}; "
+        "make the decorated one a task function of its own, with task(function, type=...)",
+    )
+
+
 def argument_is_dropped(name: str) -> Notice:
     """For a stored argument that the function has no parameter for."""
     shown = json_text.step(name)[1:]

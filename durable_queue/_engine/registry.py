@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Callable, Mapping
 from functools import partial
+from types import FunctionType
 from typing import Any, Literal
 
 import cattrs
 
 from durable_queue._core.failures import no_handler
-from durable_queue._engine.notices import Notices
+from durable_queue._engine.notices import Notices, has_several_forms
 from durable_queue._engine.task_type import TaskType, returns_of_maker
 from durable_queue._engine.unknown import why_unknown
 from durable_queue._util import json_text
@@ -116,6 +118,8 @@ class Registry:
                 self._by_source[str(declaration)] = task_type
             else:
                 self._ambiguous.add(str(declaration))
+            if names := _names_in_module(declaration):
+                task_type.notices.warn(has_several_forms(names))
         self.registrations += 1
 
     def _function_fields(
@@ -161,7 +165,7 @@ class Registry:
                 raise
             advice = f"by the return annotation of {task.type!r}; as_type=object gives what is stored"
             raise PayloadError(f"{error.reason}, {advice}", error.path) from None
-        self.codecs.note_delivered(result, facts)
+        self.codecs.note_delivered(result, annotation, facts)
         return result
 
     def can_run(self, task: StoredTask) -> bool:
@@ -219,3 +223,15 @@ def _function_name(function: Callable[..., Any]) -> str:
     if not name.isidentifier() or not hasattr(inspect.unwrap(function), "__name__"):
         raise TypeError('this task function has no name to be stored under; give it one with type="..."')
     return name
+
+
+def _names_in_module(declaration: Declaration) -> list[str]:
+    """Return the names of the different forms that a task function has in its module; none if it has only one."""
+    # `functools.wraps` copies `bind`, so a call cannot tell from which of them it was taken.
+    namespace = getattr(sys.modules.get(declaration.function.__module__), "__dict__", {})
+    forms = {
+        value: name
+        for name, value in list(namespace.items())
+        if type(value) is FunctionType and vars(value).get("bind") is declaration
+    }
+    return list(forms.values()) if len(forms) > 1 else []

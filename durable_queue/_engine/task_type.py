@@ -33,6 +33,7 @@ from durable_queue._util.checks import (
 from durable_queue._util.facts import (
     Facts,
     after_change,
+    facts_at,
     facts_from,
     facts_text,
 )
@@ -188,15 +189,15 @@ class TaskType:
         if type(self.codec) is ClassCodec:
             instance = self.codec.read(data, facts)
             if facts:
-                self.codecs.note_delivered(instance, facts)
+                self.codecs.note_delivered(instance, self.codec.task_class, facts)
             return instance
         assert isinstance(self.codec, FunctionCodec)
         assert self._passing is not None
         for name in self.codec.fit_in_place(data, facts, stored_keywords):
             self.notices.warn(notices.argument_is_dropped(name))
         given = self.codec.read(data, facts, partial(returns_of_maker, self.all_types, self.notices))
-        if facts:
-            self.codecs.note_delivered(given, facts)
+        for name in given if facts else ():
+            self.codecs.note_delivered(given[name], self.codec.type_of(name), facts_at(facts, name))
         return self._passing.arguments(given, None if with_defaults else form)
 
     @property

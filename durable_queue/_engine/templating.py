@@ -106,6 +106,8 @@ class Template:
             raise self._error(reading.refusal, path)
         if reading.json_type is not None:
             self._warn_of_json(reading.json_type, path)
+        if reading.conversion is not None:
+            self._reader.notices.warn(notices.output_is_converted(*reading.conversion))
         if reading.guessed_type is not None:
             maker.notices.warn(notices.result_is_guessed(reading.guessed_type))
         name = self._name_of(call)

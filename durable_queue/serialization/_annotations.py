@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import re
 import sys
 from collections import ChainMap, Counter
 from collections.abc import Iterable, Mapping
@@ -46,7 +47,8 @@ def type_name(kind: Any) -> str:
     """Return the name of a type for error messages."""
     if get_origin(kind) is None and isinstance(kind, type):
         return "None" if kind is NoneType else kind.__qualname__
-    return str(kind).replace("typing.", "")
+    # A script has no name for itself, and the reader may paste this annotation into it.
+    return re.sub(r"\b(typing|__main__|__mp_main__)\.", "", str(kind))
 
 
 def type_names(*kinds: Any) -> list[str]:
@@ -187,6 +189,26 @@ def attributes(kind: Any) -> list[attrs.Attribute[Any]]:
                 hint = _resolved(field.type, owner.__module__, variables, names, extras=False)
         found.append(field.evolve(type=hint))
     return found
+
+
+def compared_fields(kind: type, *, only_init: bool = False) -> list[str]:
+    """Return the fields that ``==`` compares in an attrs class or a dataclass, or those that it is also made from."""
+    if attrs.has(kind):
+        return [field.name for field in attrs.fields(kind) if field.eq and (field.init or not only_init)]
+    return [
+        field.name for field in dataclasses.fields(kind) if field.compare and (field.init or not only_init)
+    ]
+
+
+def required_fields(kind: Any) -> list[str]:
+    """Return the fields of a class or a typed dict that every stored value has."""
+    with suppress(Exception):  # as in `field_types`
+        if is_model(kind):
+            return [name for name, info in field_infos(kind).items() if info.is_required()]
+        if has_fields(kind):
+            return [field.name for field in attributes(kind) if field.init and field.default is attrs.NOTHING]
+        return [name for name, (_, is_required) in member_types(kind).items() if is_required]
+    return []
 
 
 def validated_types(kind: Any) -> dict[str, Any]:

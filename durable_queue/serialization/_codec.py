@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from contextlib import suppress
 from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
@@ -23,11 +22,12 @@ from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import has_fields, type_name, type_names
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
 from durable_queue.serialization._converter import Converter, configure, scalar_fields
+from durable_queue.serialization._losses import Delivered, check_state, hidden_state_test
 from durable_queue.serialization._object_facts import read_with_facts, write_with_facts
 from durable_queue.serialization._passing_on import write_passed_on
 from durable_queue.serialization._pydantic import is_old_model
 from durable_queue.serialization._pydantic_hooks import old_model_advice
-from durable_queue.serialization._round_trip import Comparison, are_equal, wrong_type
+from durable_queue.serialization._round_trip import Comparison, Problem, are_equal, wrong_type
 
 _T = TypeVar("_T")
 
@@ -153,13 +153,14 @@ class PayloadCodec(Generic[_T]):
 class ClassCodec(Generic[_T]):
     """Does what `PayloadCodec` does, together with the facts that a record keeps beside the text.
 
-    It also accepts an instance of one of the classes `delivered` where a base class is declared.
+    Args:
+        converter: see `make_converter`.
+        task_class: the class.
+        delivered: the subclasses and keys that it accepts although they are not declared.
     """
 
-    def __init__(
-        self, converter: cattrs.Converter, task_class: type[_T], delivered: Collection[type] = ()
-    ) -> None:
-        self._delivered = delivered
+    def __init__(self, converter: cattrs.Converter, task_class: type[_T], delivered: Delivered = ()) -> None:
+        self._converter, self._delivered = converter, delivered
         if not isinstance(task_class, type):
             raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")
         if is_old_model(task_class):
@@ -181,6 +182,7 @@ class ClassCodec(Generic[_T]):
         # A class of JSON scalars skips the hooks as long as each value has exactly its declared type. With the
         # hooks, `enqueue_all` takes up to a quarter more instructions.
         self._scalars = scalar_fields(converter, task_class)
+        self._may_hide_state = None if self._scalars is None else hidden_state_test(task_class)
 
     def write(self, task: _T) -> tuple[JsonText, Facts]:
         """Return the text of a task and the facts about it; see `PayloadCodec.encode`."""
@@ -195,30 +197,27 @@ class ClassCodec(Generic[_T]):
             if value is not None:
                 text = json_text.encode(value, checked=True)
                 again = self.task_class(**value)
+                may_lose_state = self._may_hide_state is not None and self._may_hide_state(task)
                 # Scalars have a single truth value, and this is the usual task.
-                if again == task:
+                if not may_lose_state and again == task:
                     return text, facts
             else:
                 size_with(self._unstructure, task)
                 if self._delivered:
-                    value, facts = write_passed_on(self._unstructure, task, self._delivered)
+                    value, facts, may_lose_state = write_passed_on(self._unstructure, task, self._delivered)
                 else:
-                    value, facts = write_with_facts(self._unstructure, task)
+                    value, facts, may_lose_state = write_with_facts(self._unstructure, task)
                 json_text.check(value, type_error=_NotJsonError)
                 text = json_text.encode(value, checked=True)
                 if type(value) is not dict:
                     raise mismatch("an object", value)
                 again = read_with_facts(self._structure, json_text.decode(text), self.task_class, facts)
-            if are_equal(again, task):
+            found = None if are_equal(again, task) else self._difference(task, again, text)
+            if found is None:
+                if may_lose_state:
+                    check_state(self._converter, task, again, self._delivered)
                 return text, facts
-            comparison = Comparison()
-            found = comparison.difference(task, again, self.task_class)
-            if found is None and (
-                comparison.is_complete
-                or Unordered(json_text.encode(self._unstructure(again))) == Unordered(text)
-            ):
-                return text, facts
-            problem = found or ("does not come back equal", "$")
+            problem = found
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
             if isinstance(error, _NotJsonError):
@@ -226,6 +225,15 @@ class ClassCodec(Generic[_T]):
                     problem = wrong_type(task, self.task_class, "$", problem[1]) or problem
         # Raised outside the handler, so that no chained exception carries the value.
         raise _refusal(task, *problem)
+
+    def _difference(self, task: _T, again: _T, text: JsonText) -> Problem | None:
+        """Return what has changed in a task that is not equal to what has come back; None if nothing matters."""
+        comparison = Comparison(self._delivered)
+        found = comparison.difference(task, again, self.task_class)
+        if found or comparison.is_complete:
+            return found
+        is_same = Unordered(json_text.encode(self._unstructure(again))) == Unordered(text)
+        return None if is_same else ("does not come back equal", "$")
 
     def read(self, data: Any, facts: Facts) -> _T:
         """Return a new task from the JSON value of a payload; see `PayloadCodec.decode`."""
@@ -285,7 +293,9 @@ def write_result(converter: cattrs.Converter, value: object) -> tuple[JsonText |
     if value is None:
         return None, {}
     try:
-        data, facts = (value, {}) if type(value) in SCALARS else write_with_facts(_Plain(converter), value)
+        if type(value) in SCALARS:
+            return json_text.encode(value), {}
+        data, facts, _ = write_with_facts(_Plain(converter), value)
         return json_text.encode(data), facts
     except Exception as error:  # noqa: BLE001  # application hooks may raise anything
         problem = _explain(error, type(value))

@@ -21,8 +21,8 @@ from durable_queue._util.facts import EXTRA_KEYS
 from durable_queue._util.json_text import SCALARS as SCALARS
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import is_anything, is_named_tuple, is_typed_dict, member_types
-from durable_queue.serialization._object_facts import fact_about
-from durable_queue.serialization._passing_on import note_extra_keys
+from durable_queue.serialization._object_facts import fact_about, note_hidden_state
+from durable_queue.serialization._passing_on import keep_extra_keys
 
 JSON_NAMES: dict[type, str] = {
     str: "a string",
@@ -228,7 +228,8 @@ def _other_object(kind: Any, converter: cattrs.Converter) -> Read:
     origin = get_origin(kind)
     key_kind, inner = (*get_args(kind), int)[:2]  # a Counter declares only its key type
     read = _object(dict[key_kind, inner], converter)  # type: ignore[valid-type]  # built at run time
-    build = partial(defaultdict, inner if callable(inner) else None) if origin is defaultdict else origin
+    factory = inner if callable(inner) and not is_anything(inner) else None
+    build = partial(defaultdict, factory) if origin is defaultdict else origin
     return lambda value, _: build(read(value, None))
 
 
@@ -268,6 +269,8 @@ def _array_writer(kind: Any, converter: cattrs.Converter) -> Write:
             return list(map(hook, value))
         if not _is_array_of(origin, value):
             return value
+        if isinstance(value, deque):
+            note_hidden_state()
         return (_in_order if isinstance(value, collections.abc.Set) else list)(map(hook, value))
 
     return Writer.of(write, lambda value: _size_of_all(hook, value) if _is_array_of(origin, value) else 0)
@@ -332,6 +335,9 @@ def _write_key(hook: Write, key: Any) -> Any:
     written = hook(key)
     if type(written) is str:
         return written
+    if type(written) not in SCALARS:
+        # There is no place for the facts about a key.
+        note_hidden_state()
     try:
         return str(json_text.encode(written, sort_keys=True))
     except PayloadError:
@@ -341,6 +347,8 @@ def _write_key(hook: Write, key: Any) -> Any:
 def _write_object(origin: Any, key_hook: Write, hook: Write, value: Any) -> Any:
     if not isinstance(value, origin):
         return value
+    if type(value) is defaultdict:
+        note_hidden_state()
     members = {key_hook(key): hook(item) for key, item in value.items()}
     # Two keys that are written alike: the value is left as it is, and refused because of its keys.
     return members if len(members) == len(value) else value
@@ -354,7 +362,7 @@ def _typed_dict_writer(kind: Any, converter: cattrs.Converter) -> Write:
             return value
         # Undeclared keys are written too, so that the round trip reports their loss.
         written = {key: hooks.get(key, identity)(item) for key, item in value.items()}
-        note_extra_keys(written, hooks)
+        keep_extra_keys(written, hooks)
         return written
 
     def measure(value: Any) -> int:

@@ -47,6 +47,7 @@ from durable_queue.serialization._annotations import (
     is_literal,
     is_union,
     origin_of,
+    with_arguments_of,
 )
 from durable_queue.serialization._collection_hooks import (
     JSON_NAMES,
@@ -60,8 +61,10 @@ from durable_queue.serialization._collection_hooks import (
     mismatch,
     writer_by_class,
 )
+from durable_queue.serialization._losses import hidden_state_test
 from durable_queue.serialization._model_hooks import model_reader, model_writer
 from durable_queue.serialization._numpy import is_numpy_scalar, plain_scalar
+from durable_queue.serialization._object_facts import note_hidden_state
 from durable_queue.serialization._passing_on import stored_subclass, write_subclass
 from durable_queue.serialization._pydantic import is_model, is_validated
 from durable_queue.serialization._pydantic_hooks import FALLBACKS, HOOKS
@@ -73,6 +76,7 @@ from durable_queue.serialization._union_hooks import (
     union_writer,
     write_enum,
 )
+from durable_queue.serialization._warnings import check_renamed
 from durable_queue.tasks import format_instant
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -391,13 +395,18 @@ def _fields(kind: Any, converter: Converter) -> Read:
     hook: Any = make_dict_structure_fn_from_attrs(
         fields, origin, converter, variables, **_overrides(kind, converter)
     )
+    is_reshaped = getattr(hook, "overrides", None) or any(_has_override(field.type) for field in fields)
+    names = dict.fromkeys(field.name for field in fields if field.init and not is_reshaped).keys()
 
     def read(value: Any, _: Any) -> Any:
         if type(value) is not dict:
             raise mismatch("an object", value)
-        if subclass := stored_subclass(value, origin):
-            return converter.structure(value, subclass)
-        return hook(value, kind)
+        if subclass := stored_subclass(value, origin, converter):
+            return converter.structure(value, with_arguments_of(kind, subclass))
+        instance = hook(value, kind)
+        if names and value.keys() != names:
+            check_renamed(converter, kind, value, names)
+        return instance
 
     # cattrs reads this attribute to disambiguate unions.
     read.overrides = getattr(hook, "overrides", {})  # type: ignore[attr-defined]  # functions take attributes
@@ -425,10 +434,15 @@ def _fields_writer(kind: Any, converter: Converter) -> Write:
     }
     measures = [(name, each.measure) for name, each in always_written.items() if isinstance(each, Writer)]
     size_of_keys = len('"x":,') * len(always_written)
+    may_hide_state = hidden_state_test(origin)
 
     def write(value: Any) -> Any:
-        # A subclass would come back as this class, and `==` need not notice: it may compare only an id.
-        return hook(value) if type(value) is origin else write_subclass(value, origin, converter)
+        if type(value) is not origin:
+            # A subclass would come back as this class, and `==` need not notice: it may compare only an id.
+            return write_subclass(value, kind, hook, converter)
+        if may_hide_state and may_hide_state(value):
+            note_hidden_state()
+        return hook(value)
 
     def measure(value: Any) -> int:
         if type(value) is not origin:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import lru_cache, partial
 from types import SimpleNamespace
 from typing import Any, get_type_hints
@@ -12,9 +13,10 @@ from durable_queue._util.facts import MAKERS, Facts, facts_at, has_fact, put_fac
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.signatures import BY_NAME, CallForm, stored_var_keyword
 from durable_queue.errors import PayloadError
-from durable_queue.serialization._annotations import is_anything
+from durable_queue.serialization._annotations import is_anything, type_name
 from durable_queue.serialization._codec import ClassCodec, write_result
 from durable_queue.serialization._collection_hooks import mismatch
+from durable_queue.serialization._untyped import annotation_for
 from durable_queue.serialization._values import ReturnsOf, ValueCodecs, codec_of
 
 
@@ -90,7 +92,20 @@ class FunctionCodec:
     def write(self, arguments: Mapping[str, Any]) -> tuple[JsonText, Facts]:
         """Return the payload of some arguments and the facts about it; PayloadError if one does not fit its type."""
         codec = self._for_names(frozenset(arguments))
-        return codec.write(codec.task_class(**arguments))
+        try:
+            return codec.write(codec.task_class(**arguments))
+        except PayloadError as error:
+            raise PayloadError(error.reason + self._advice(arguments, error.path), error.path) from None
+
+    def _advice(self, arguments: Mapping[str, Any], path: str) -> str:
+        """Return the annotation to add if the argument at this path lacks one, and could be stored with it."""
+        for name, value in arguments.items():
+            if is_anything(self._types[name]) and f"{path}.".startswith((f"$.{name}.", f"$.{name}[")):
+                with suppress(TypeError, PayloadError):
+                    annotation = annotation_for(value)
+                    self._codecs.of(annotation).write(value)
+                    return f"; annotate the parameter as {name}: {type_name(annotation)}"
+        return ""
 
     def fit_in_place(self, data: Any, facts: Facts, form: CallForm | None) -> list[str]:
         """Fit a payload and its facts to today's parameters, and return the names of the arguments that are dropped.

@@ -1,86 +1,167 @@
-"""Warns of the state of a value that is not stored.
+"""Warns of the parts of a value that do not come back from the store.
 
-The queue reads each value back and refuses one that differs. That check uses ``==``, which ignores some state, such as
-the `maxlen` of a deque. Programs store such values today, so they get a warning and no error.
+The queue reads each value back before it stores it, and refuses one that differs. That check uses ``==``, which ignores
+some state, such as the `maxlen` of a deque. Programs store such values today, so they get a warning and no error.
 """
 
 from __future__ import annotations
 
-import logging
+import re
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from functools import cached_property
-from typing import Any
-from weakref import WeakKeyDictionary
+from functools import cached_property, lru_cache
+from typing import Any, TypeAlias
 
 import cattrs
 
-from durable_queue.serialization._annotations import origin_of, type_name
+from durable_queue._util.json_text import SCALARS
+from durable_queue.serialization._annotations import (
+    alternatives,
+    compared_fields,
+    field_types,
+    has_fields,
+    origin_of,
+    type_name,
+)
+from durable_queue.serialization._pydantic import field_value, is_model
+from durable_queue.serialization._warnings import warn_once
 
-logger = logging.getLogger("durable_queue")
+Delivered: TypeAlias = Collection[type | str]
+"""The subclasses that a queue has read for a base class, and the undeclared keys that it has read in a typed dict."""
 
 _MISSING = object()
+_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
+_BOOKKEEPING = ("__", "_attrs_")
+"""How the attributes begin that Python and attrs keep in an instance."""
 
-_logged: WeakKeyDictionary[cattrs.Converter, list[Any]] = WeakKeyDictionary()
-"""For each converter, the types that it has warned of."""
-
-
-class Loss:
-    """The warning about the values of one declared type. It is logged once for a converter, and names no value."""
-
-    def __init__(self, kind: Any, converter: cattrs.Converter) -> None:
-        self._kind = kind
-        # Shared, because cattrs may make several hooks for one type.
-        self._logged = _logged.setdefault(converter, [])
-
-    @property
-    def is_logged(self) -> bool:
-        return self._kind in self._logged
-
-    def warn(self, what: str, advice: str) -> None:
-        """Log that such a value is stored without something."""
-        if not self.is_logged:
-            self._logged.append(self._kind)
-            logger.warning("a value of type %s is stored without %s; %s", type_name(self._kind), what, advice)
+# Asked for each object in a value.
+_has_fields: Callable[[Any], bool] = lru_cache(1024)(has_fields)
+_is_model: Callable[[Any], bool] = lru_cache(1024)(is_model)
 
 
-def check_maxlen(loss: Loss, value: object) -> None:
-    """Warn of a bounded deque."""
-    if isinstance(value, deque) and value.maxlen is not None:
-        loss.warn("its maxlen", "pass the limit too, and make the deque in the function that appends to it")
+def hidden_state_test(kind: type) -> Callable[[Any], bool] | None:
+    """Return a cheap test of whether an attrs or dataclass instance needs `check_state`; None if no instance does."""
+    if _unchecked_fields(kind):
+        return lambda _: True
+    count = len(_field_names(kind))
+    return (lambda value: len(value.__dict__) > count) if _has_dict(kind) else None
 
 
-def check_factory(loss: Loss, value: object, declared: Any) -> None:
-    """Warn of a defaultdict whose factory is not the declared type of its values, which takes the factory's place."""
-    if isinstance(value, defaultdict) and origin_of(value.default_factory) is not origin_of(declared):
-        loss.warn(
-            f"its factory, and comes back with the factory {type_name(declared)}",
-            "pass a dict, and make the defaultdict in the function that reads it",
-        )
+def check_state(converter: cattrs.Converter, value: object, read_back: object, delivered: Delivered) -> None:
+    """Warn of each part of a value that has come back without some of its state."""
+    left, seen = [(value, read_back)], set()
+    while left:
+        ours, theirs = left.pop()
+        if type(ours) in SCALARS or id(ours) in seen:
+            continue
+        seen.add(id(ours))
+        # The application's hooks, properties and reprs may do anything, and that must not refuse the value.
+        with suppress(Exception):
+            if _are_plain_twins(ours, theirs):
+                continue
+            left += _paired_parts(ours, theirs)
+            for loss in _losses(ours, theirs, delivered):
+                warn_once(converter, f"a value of type {type_name(type(ours))} is stored without {loss}")
 
 
-def check_attributes(
-    loss: Loss, value: object, names: Collection[str], read_back: Callable[[], object]
-) -> None:
-    """Warn of an instance that comes back with another value in one of the attributes that are not stored."""
-    names = [name for name in names if not _is_bookkeeping(type(value), name)]
-    # If it cannot be read back, the caller refuses it with a better message.
-    with suppress(Exception):
-        again = read_back() if names else None
-        for name in names:
-            if _differ(getattr(value, name, _MISSING), getattr(again, name, _MISSING)):
-                loss.warn(f"its attribute {name!r}", "make that a field which the constructor takes")
+def _are_plain_twins(ours: Any, theirs: Any) -> bool:
+    """Whether two objects consist of the same scalars. It is a shortcut for long lists of rows."""
+    kind: type = type(ours)
+    if not _keeps_all_in_dict(kind) or kind is not type(theirs):
+        return False
+    return SCALARS.issuperset(map(type, vars(ours).values())) and vars(ours) == vars(theirs)
 
 
-def _is_bookkeeping(kind: type, name: str) -> bool:
-    return name.startswith("__") or isinstance(getattr(kind, name, None), cached_property)
+def _losses(ours: Any, theirs: Any, delivered: Delivered) -> Iterator[str]:
+    """Yield what one value has lost, with advice; its parts are not looked at."""
+    if type(ours) in delivered and type(ours) is not type(theirs):
+        yield f"its class, and comes back as {type_name(type(theirs))}; declare the subclass"
+    elif isinstance(ours, deque):
+        if ours.maxlen != getattr(theirs, "maxlen", None) and not isinstance(theirs, tuple):
+            yield "its maxlen; pass the limit too, and make the deque in the function that appends to it"
+    elif isinstance(ours, defaultdict) and isinstance(theirs, defaultdict):
+        if _factory_of(ours) is not _factory_of(theirs):
+            yield "its factory; pass a dict, and make the defaultdict in the function that reads it"
+    elif isinstance(ours, dict):
+        for key in [key for key in ours if key in delivered and key not in theirs]:
+            yield f"its undeclared key {key!r}, whose value is not JSON; declare the typed dict that has this key"
+    elif _has_fields(type(ours)):
+        yield from _lost_attributes(ours, theirs)
+
+
+def _factory_of(mapping: defaultdict[Any, Any]) -> Any:
+    # A defaultdict that was read has the annotation of its values as its factory.
+    return origin_of(alternatives(mapping.default_factory)[0])
+
+
+def _lost_attributes(ours: Any, theirs: Any) -> Iterator[str]:
+    kind: type = type(ours)
+    if _is_model(kind):
+        if ours.model_fields_set != theirs.model_fields_set:
+            yield "its unset fields, because it is the key of a dict or your own serializer writes it"
+        names = list(ours.__pydantic_private__ or ())
+    else:
+        state = vars(ours) if _has_dict(kind) else {}
+        names = [*_unchecked_fields(kind), *(name for name in state if name not in _field_names(kind))]
+    for name in names:
+        if name.startswith(_BOOKKEEPING) or isinstance(getattr(kind, name, None), cached_property):
+            continue
+        if _differ(getattr(ours, name, _MISSING), getattr(theirs, name, _MISSING)):
+            yield f"its attribute {name!r}; if that matters, make it a field that the constructor leaves unchanged"
 
 
 def _differ(ours: object, theirs: object) -> bool:
-    if type(ours) is not type(theirs):
-        return True
-    # Nothing can be said of two locks or two arrays.
+    """Whether two values differ visibly. ``==`` alone would say so of two locks, and nothing of two arrays."""
     with suppress(Exception):
-        return ours.__eq__(theirs) is False
-    return False
+        if ours == theirs:
+            return False
+    return _look_of(ours) != _look_of(theirs)
+
+
+def _look_of(value: object) -> str:
+    return _ADDRESS.sub("", repr((value, getattr(value, "__dict__", None))))
+
+
+def _paired_parts(ours: Any, theirs: Any) -> Iterable[tuple[object, object]]:
+    """Return each part of a value together with the part that has come back for it."""
+    if _has_fields(type(ours)) and _has_fields(type(theirs)):
+        kind: type = type(theirs)
+        names = _field_names(kind) - _unchecked_fields(kind)
+        return [(field_value(ours, name), field_value(theirs, name)) for name in names]
+    if isinstance(ours, Mapping) and isinstance(theirs, Mapping):
+        keys = list(ours) if len(ours) == len(theirs) else [key for key in ours if key in theirs]
+        return [*zip(keys, theirs, strict=False), *zip(map(ours.get, keys), theirs.values(), strict=False)]
+    if isinstance(ours, AbstractSet) and isinstance(theirs, AbstractSet):
+        twins = {each: each for each in theirs}
+        return [(each, twins[each]) for each in ours if each in twins]
+    if isinstance(ours, list | tuple | deque) and isinstance(theirs, list | tuple | deque):
+        return zip(ours, theirs, strict=False)
+    return ()
+
+
+@lru_cache(1024)
+def _field_names(kind: type) -> frozenset[str]:
+    return frozenset(field_types(kind))
+
+
+@lru_cache(1024)
+def _unchecked_fields(kind: type) -> frozenset[str]:
+    """Return the fields of a class that may change unnoticed: those that are not stored, or not compared."""
+    return (
+        frozenset()
+        if is_model(kind)
+        else _field_names(kind).difference(compared_fields(kind, only_init=True))
+    )
+
+
+@lru_cache(1024)
+def _keeps_all_in_dict(kind: type) -> bool:
+    return has_fields(kind) and not any(vars(base).get("__slots__") for base in kind.__mro__)
+
+
+@lru_cache(1024)
+def _has_dict(kind: type) -> bool:
+    """Whether the instances of a class can have attributes that it does not declare."""
+    return any("__dict__" in vars(base) for base in kind.__mro__)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from pathlib import PurePath
 from typing import Any, NamedTuple, get_args
 from uuid import UUID
@@ -18,14 +19,20 @@ from durable_queue._util.json_text import SCALARS
 from durable_queue.serialization._annotations import (
     alternatives,
     class_of,
+    field_types,
+    has_fields,
     is_anything,
     is_literal,
+    is_named_tuple,
     is_subclass,
     key_type,
+    required_fields,
     type_name,
+    value_type,
 )
 from durable_queue.serialization._collection_hooks import is_mapping
 from durable_queue.serialization._pairs import is_record, member_pairs
+from durable_queue.serialization._pydantic import without_arguments
 from durable_queue.serialization._union_hooks import write_enum
 
 _STORED_AS_TEXT = (bytes, date, time, Decimal, PurePath, UUID)
@@ -71,6 +78,16 @@ def changed_by_json(made: Any, read: Any) -> Any:
             is_changed = (takes_json or is_bare) and not _is_json(kind)
         if is_changed:
             return kind
+    return None
+
+
+def unrelated_classes(made: Any, read: Any) -> tuple[Any, Any] | None:
+    """Return a class in `made`, and the unrelated class of the same sort that reads its values; or None."""
+    for kind, readers, _, _ in _places(made, read):
+        if not any(is_anything(each) or is_subclass(kind, without_arguments(each)) for each in readers):
+            for is_sort in (has_fields, is_named_tuple, partial(is_subclass, bases=Enum)):
+                if is_sort(kind) and (reader := next(filter(is_sort, readers), None)):
+                    return kind, reader
     return None
 
 
@@ -141,4 +158,13 @@ def _places(made: Any, read: Any) -> Iterator[_Place]:
                 converts = is_converted or is_record(kind) or not is_subclass(kind, reader)
                 if is_mapping(kind) and (is_mapping(reader) or is_anything(reader)):
                     left.append((key_type(kind), key_type(reader), converts, True))
-                left += [(one, other, converts, False) for one, other in reversed(member_pairs(kind, reader))]
+                left += [(one, other, converts, False) for one, other in reversed(_sure_pairs(kind, reader))]
+
+
+def _sure_pairs(kind: Any, reader: Any) -> list[tuple[Any, Any]]:
+    """Return the `member_pairs` that certainly meet. A dict may lack an optional field, or have a type for each key."""
+    if not (is_mapping(kind) and is_record(reader)):
+        return member_pairs(kind, reader)
+    values, fields = value_type(kind), field_types(reader)
+    is_one_type = len(alternatives(values)) == 1 and not is_anything(values)
+    return [(values, fields[name]) for name in required_fields(reader) if is_one_type and name in fields]

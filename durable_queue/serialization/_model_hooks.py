@@ -26,7 +26,7 @@ from durable_queue.serialization._collection_hooks import (
     size_with,
     writer_by_class,
 )
-from durable_queue.serialization._object_facts import fact_about, note_fact
+from durable_queue.serialization._object_facts import fact_about, note_fact, note_hidden_state
 from durable_queue.serialization._passing_on import stored_subclass, write_subclass
 from durable_queue.serialization._pydantic import (
     all_marks,
@@ -40,6 +40,7 @@ from durable_queue.serialization._pydantic import (
 )
 from durable_queue.serialization._pydantic_hooks import CODECS, PARSERS, SERIALIZERS, first_problem, is_known
 from durable_queue.serialization._round_trip import are_equal
+from durable_queue.serialization._warnings import check_renamed
 
 
 class _Layout:
@@ -137,7 +138,8 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
     hooks = {name: converter.get_structure_hook(hint) for name, hint in layout.hints.items()}
 
     def read(value: Any, _: Any) -> Any:
-        if subclass := stored_subclass(value, without_arguments(layout.origin)):
+        subclass = stored_subclass(value, without_arguments(layout.origin), converter)
+        if subclass not in (None, layout.origin):
             return converter.structure(value, subclass)
         unset = fact_about(value, UNSET) if layout.has_fields_set else ()
         instance = validate(value, unset)
@@ -165,7 +167,10 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
             for key in outer:
                 holder = holder.setdefault(key, {})
             holder[last] = field
-        return layout.validate(data)
+        instance = layout.validate(data)
+        if value.keys() != layout.places.keys() and not layout.keeps_extras:
+            check_renamed(converter, kind, value, layout.places)
+        return instance
 
     return read
 
@@ -194,7 +199,10 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
 
     def write(value: Any) -> Any:
         if not is_own(value):
-            return write_subclass(value, own_class, converter)
+            return write_subclass(value, own_class, to_json, converter)
+        if layout.left_to_pydantic or getattr(value, "__pydantic_private__", True):
+            # Only a model whose fields the converter writes, and that has no private attributes, is known in full.
+            note_hidden_state()
         written = to_json(value)
         if read is not None:
             # Nothing else reads a result back before it is stored, and pydantic may have masked or dropped a value.

@@ -10,19 +10,36 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, TypeAlias
 
+import attrs
+
 from durable_queue._util.facts import Facts, facts_at, members_of
 
 _Table: TypeAlias = dict[int, tuple[object, Facts]]
 """By `id`, a JSON object and its facts. The object is kept so that its `id` is not used again."""
 
-_written: ContextVar[_Table | None] = ContextVar("durable_queue_facts_written", default=None)
+
+@attrs.define
+class _Notes:
+    """What the hooks have noted during one write."""
+
+    table: _Table
+    may_lose_state: bool = False
+
+
+_written: ContextVar[_Notes | None] = ContextVar("durable_queue_facts_written", default=None)
 _to_read: ContextVar[_Table | None] = ContextVar("durable_queue_facts_to_read", default=None)
 
 
 def note_fact(written: object, key: str, names: list[str]) -> None:
     """Record a fact about a JSON object that a hook has written."""
-    if (table := _written.get()) is not None:
-        table.setdefault(id(written), (written, {}))[1][key] = names
+    if (notes := _written.get()) is not None:
+        notes.table.setdefault(id(written), (written, {}))[1][key] = names
+
+
+def note_hidden_state() -> None:
+    """Record that a hook has met a value which may have more state than ``==`` compares."""
+    if (notes := _written.get()) is not None:
+        notes.may_lose_state = True
 
 
 def fact_about(data: object, key: str) -> list[str]:
@@ -31,15 +48,15 @@ def fact_about(data: object, key: str) -> list[str]:
     return table[id(data)][1].get(key, []) if table and id(data) in table else []
 
 
-def write_with_facts(write: Callable[[Any], Any], value: object) -> tuple[Any, Facts]:
-    """Return what a write hook makes of a value, and the facts that the hooks have noted."""
-    table: _Table = {}
-    token = _written.set(table)
+def write_with_facts(write: Callable[[Any], Any], value: object) -> tuple[Any, Facts, bool]:
+    """Return what a write hook makes of a value, the facts about that, and whether the value may have hidden state."""
+    notes = _Notes({})
+    token = _written.set(notes)
     try:
         data = write(value)
     finally:
         _written.reset(token)
-    return data, _collect(data, table) if table else {}
+    return data, _collect(data, notes.table) if notes.table else {}, notes.may_lose_state
 
 
 def read_with_facts(read: Callable[[Any, Any], Any], data: object, kind: Any, facts: Facts) -> Any:

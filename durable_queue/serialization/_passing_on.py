@@ -2,55 +2,47 @@
 
 Such an instance is normally refused, because a storage may drop the fact that names its class. But once a queue has
 delivered a subclass, the application cannot avoid having it, and the storage has shown that it keeps facts.
+
+Release 0.3.0 delivered only the base class, which could always be passed on. So where the subclass cannot be stored,
+the hooks here write the base class and do not refuse the value. `_losses` then warns.
 """
 
 from __future__ import annotations
 
 import json
-import logging
-from collections import deque
 from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
 from contextvars import ContextVar
-from functools import lru_cache
 from typing import Any
 
 import cattrs
 
+from durable_queue._util import json_text
 from durable_queue._util.facts import CLASS, EXTRA_KEYS, Facts
-from durable_queue._util.json_text import SCALARS
-from durable_queue._util.placeholders import parts_of
+from durable_queue.errors import PayloadError
+from durable_queue.serialization._annotations import origin_of, with_arguments_of
+from durable_queue.serialization._losses import Delivered
 from durable_queue.serialization._object_facts import fact_about, note_fact, write_with_facts
+from durable_queue.serialization._warnings import warn_once
 
-logger = logging.getLogger("durable_queue")
-
-_delivered: ContextVar[Collection[type]] = ContextVar("durable_queue_delivered_classes", default=())
-"""The classes that the hooks accept for a base class during the current write."""
+_delivered: ContextVar[Delivered] = ContextVar("durable_queue_delivered", default=())
+"""What the hooks accept during the current write."""
 
 
 def write_passed_on(
-    write: Callable[[Any], Any], value: object, delivered: Collection[type]
-) -> tuple[Any, Facts]:
-    """Do what `write_with_facts` does, and accept instances of some subclasses."""
+    write: Callable[[Any], Any], value: object, delivered: Delivered
+) -> tuple[Any, Facts, bool]:
+    """Do what `write_with_facts` does, and accept what has been delivered; that always counts as hidden state."""
     token = _delivered.set(delivered)
     try:
-        data, facts = write_with_facts(write, value)
+        data, facts, _ = write_with_facts(write, value)
         # A copy, because the queue's event loop may add a class while another thread enqueues.
-        has_scalars = any(issubclass(each, str | int | float) for each in list(delivered))
-        return _with_plain_scalars(data) if has_scalars else data, facts
+        has_scalars = any(
+            isinstance(each, type) and issubclass(each, str | int | float) for each in list(delivered)
+        )
+        return _with_plain_scalars(data) if has_scalars else data, facts, True
     finally:
         _delivered.reset(token)
-
-
-def classes_in(root: object) -> set[type]:
-    """Return the classes of a decoded value and of its parts."""
-    classes, left = set(), [root]
-    while left:
-        if type(value := left.pop()) not in SCALARS:
-            classes.add(type(value))
-            left += parts_of(value)
-            if isinstance(value, dict | set | frozenset | deque):
-                left += value
-    return classes
 
 
 def is_passed_on(value: object) -> bool:
@@ -58,16 +50,29 @@ def is_passed_on(value: object) -> bool:
     return type(value) in _delivered.get()
 
 
-def write_subclass(value: object, base: type, converter: cattrs.Converter) -> Any:
+def write_subclass(
+    value: object, base: Any, write_base: Callable[[Any], Any], converter: cattrs.Converter
+) -> Any:
     """Return the JSON of a value that is not of the declared class itself; or the value, which is then refused."""
-    if not (isinstance(value, base) and is_passed_on(value)):
+    if not (isinstance(value, origin_of(base)) and is_passed_on(value)):
         return value
-    written = converter.unstructure(value)
+    subclass = with_arguments_of(base, type(value))
+    # An instance of a generic class does not know its type arguments, and the base class may not tell them all.
+    if getattr(type(value), "__parameters__", ()) and not _comes_back(value, subclass, converter):
+        return write_base(value)
+    written = converter.unstructure(value, subclass)
     note_fact(written, CLASS, list(map(_name_of, type(value).__mro__[:-1])))
     return written
 
 
-def stored_subclass(data: object, base: type) -> type | None:
+def _comes_back(value: object, kind: Any, converter: cattrs.Converter) -> bool:
+    with suppress(Exception):  # application hooks may raise anything
+        text = json_text.encode(converter.unstructure(value, kind))
+        return bool(converter.structure(json_text.decode(text), kind) == value)
+    return False
+
+
+def stored_subclass(data: object, base: type, converter: cattrs.Converter) -> type | None:
     """Return the subclass that a JSON object was written from; None if it was not written from one of this base.
 
     Nothing is imported: the class is looked for among the subclasses that the program has defined.
@@ -75,30 +80,27 @@ def stored_subclass(data: object, base: type) -> type | None:
     names = fact_about(data, CLASS)
     if not names or names[0] == _name_of(base):
         return None
-    # Also without the modules, because a class may have moved since.
     own, *bases = (name.rpartition(":")[2] for name in names)
     if base.__qualname__ not in bases:
         return None
-    # The last one first, because a class with slots or from a notebook leaves its earlier definitions behind.
-    namesakes = [each for each in _subclasses_of(base) if each.__qualname__ == own][::-1]
-    if not namesakes:
-        if own != base.__qualname__:
-            _warn_once(names[0], base)
-        return None
-    return next((each for each in namesakes if _name_of(each) == names[0]), namesakes[0])
+    # A later definition wins, because a class with slots or from a notebook leaves its earlier ones behind.
+    namesakes = {_name_of(each): each for each in _subclasses_of(base) if each.__qualname__ == own}
+    if names[0] in namesakes:
+        return namesakes[names[0]]
+    if len(namesakes) == 1:
+        # The class has moved to another module.
+        return next(iter(namesakes.values()))
+    if namesakes or own != base.__qualname__:
+        warn_once(
+            converter,
+            f"a value was stored as {names[0]}, which is not defined here, so it is read as its base class "
+            f"{base.__qualname__}; import its module",
+        )
+    return None
 
 
 def _name_of(kind: type) -> str:
     return f"{kind.__module__}:{kind.__qualname__}"
-
-
-@lru_cache(256)
-def _warn_once(name: str, base: type) -> None:
-    logger.warning(
-        "a value was stored as %s, which is not defined here, so it is read as its base class %s; import its module",
-        name,
-        base.__qualname__,
-    )
 
 
 def _subclasses_of(base: type) -> Iterator[type]:
@@ -122,7 +124,17 @@ def _with_plain_scalars(data: Any) -> Any:
     return data
 
 
-def note_extra_keys(written: dict[str, Any], declared: Collection[str]) -> None:
-    """Record the keys that a typed dict has beyond the declared ones, if it is passed on."""
-    if is_passed_on(written) and (extra := [key for key in written if key not in declared]):
-        note_fact(written, EXTRA_KEYS, extra)
+def keep_extra_keys(written: dict[str, Any], declared: Collection[str]) -> None:
+    """Record the delivered keys that a typed dict has beyond the declared ones, and remove those that are not JSON.
+
+    A dict does not know the class that declares such a key, so nothing says how to read another value back.
+    """
+    delivered, kept = _delivered.get(), []
+    for key in [key for key in written if key in delivered and key not in declared] if delivered else ():
+        try:
+            json_text.check(written[key])
+            kept.append(key)
+        except PayloadError:
+            del written[key]
+    if kept:
+        note_fact(written, EXTRA_KEYS, kept)

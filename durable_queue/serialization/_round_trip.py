@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
@@ -11,13 +10,12 @@ from functools import lru_cache
 from itertools import count, cycle
 from typing import Any, TypeAlias, get_args
 
-import attrs
-
 from durable_queue._util import json_text
 from durable_queue.serialization import _annotations
 from durable_queue.serialization._annotations import (
     alternatives,
     class_of,
+    compared_fields,
     extends,
     has_fields,
     is_anything,
@@ -28,6 +26,7 @@ from durable_queue.serialization._annotations import (
     type_names,
 )
 from durable_queue.serialization._collection_hooks import SCALARS
+from durable_queue.serialization._losses import Delivered
 from durable_queue.serialization._numpy import plain_scalar
 from durable_queue.serialization._pydantic import field_value, is_model, without_arguments
 
@@ -36,7 +35,7 @@ Problem: TypeAlias = tuple[str, str]
 
 # Needed for each task whose list comes back as a tuple, and resolving annotations is slow.
 _alternatives = lru_cache(1024)(alternatives)
-_field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.field_types)
+cached_field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.field_types)
 
 
 def are_equal(one: Any, other: Any) -> bool | None:
@@ -61,16 +60,20 @@ def wrong_class(value: object, declared: Any) -> str:
 class Comparison:
     """Compares a task with what comes back; a collection may come back as another that its annotation admits.
 
+    Args:
+        delivered: the subclasses that may come back as their base class, and the keys that may be dropped.
+
     Attributes:
         is_complete: False once it has met a value whose class has no equality, or none with a single truth value.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, delivered: Delivered) -> None:
+        self._delivered = delivered
         self.is_complete = True
 
     def difference(self, ours: Any, theirs: Any, declared: Any, path: str = "$") -> Problem | None:
         """Return the first value that the round trip changed, or None."""
-        if are_equal(ours, theirs):
+        if are_equal(ours, theirs) or self._is_cut(ours, theirs):
             return None
         if isinstance(ours, datetime) and isinstance(theirs, datetime):
             return None if _in_utc(ours) == _in_utc(theirs) else ("does not come back equal", path)
@@ -88,12 +91,22 @@ class Comparison:
                 break
         return found
 
+    def _is_cut(self, ours: Any, theirs: Any) -> bool:
+        """Whether a delivered subclass has come back as its base class."""
+        return type(ours) in self._delivered and extends(ours, without_arguments(type(theirs)))
+
+    def _as_stored(self, ours: Mapping[Any, Any], theirs: Mapping[Any, Any]) -> dict[Any, Any]:
+        """Return a dict without the delivered keys that were dropped, and with each cut key as it has come back."""
+        keys = [key for key in ours if key in theirs or key not in self._delivered]
+        cut = {key: twin for key, twin in zip(keys, theirs, strict=False) if self._is_cut(key, twin)}
+        return {cut.get(key, key): ours[key] for key in keys}
+
     def _inner_difference(self, ours: Any, theirs: Any, declared: Any, path: str) -> Problem | None:
         kind, unequal = type(ours), ("does not come back equal", path)
         if is_model(kind):
             if not are_equal(ours.__pydantic_private__, theirs.__pydantic_private__):
                 return "has a private attribute that does not come back equal; make it a field", path
-            hints = _field_types(type(theirs))
+            hints = cached_field_types(type(theirs))
             ours, theirs = (
                 {name: field_value(each, name) for name in hints} | (each.model_extra or {})
                 for each in (ours, theirs)
@@ -102,21 +115,22 @@ class Comparison:
                 return unequal
             parts: Iterable[Any] = [(name, item, hints.get(name, Any)) for name, item in ours.items()]
         elif has_fields(kind):
-            hints = _field_types(declared if class_of(declared) is kind else kind)
-            theirs = {name: getattr(theirs, name) for name in _compared_fields(kind)}
+            hints = cached_field_types(declared if class_of(declared) is kind else kind)
+            theirs = {name: getattr(theirs, name) for name in compared_fields(kind)}
             parts = [(name, getattr(ours, name), hints.get(name, Any)) for name in theirs]
         elif isinstance(ours, Mapping) and isinstance(theirs, Mapping):
+            ours = self._as_stored(ours, theirs) if self._delivered else ours
             if set(map(_in_utc, ours)) != theirs.keys():
                 return "has a key that does not come back equal", path
             if isinstance(theirs, OrderedDict) and list(map(_in_utc, ours)) != list(theirs):
                 return "does not come back in its order", path
-            parts = _parts(ours, declared)
+            parts = typed_parts(ours, declared)
         elif isinstance(ours, AbstractSet):
             return None if set(map(_in_utc, ours)) == set(theirs) else unequal
         elif type(theirs) in (list, deque) or isinstance(theirs, tuple):
             if len(ours) != len(theirs):
                 return unequal
-            parts = () if are_equal(list(ours), list(theirs)) else _parts(ours, declared)
+            parts = () if are_equal(list(ours), list(theirs)) else typed_parts(ours, declared)
         elif kind is type(theirs) and (
             are_equal(ours, theirs) is None or ours.__eq__(theirs) is NotImplemented
         ):
@@ -135,12 +149,6 @@ def _in_utc(value: Any) -> Any:
     return value.astimezone(UTC) if isinstance(value, datetime) and value.tzinfo else value
 
 
-def _compared_fields(kind: type) -> list[str]:
-    if attrs.has(kind):
-        return [field.name for field in attrs.fields(kind) if field.eq]
-    return [field.name for field in dataclasses.fields(kind) if field.compare]
-
-
 def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | None:
     """Return a value that is not of its declared type, at the path `target` or above it."""
     kind, members = type(value), _alternatives(declared)
@@ -151,7 +159,7 @@ def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | N
         return wrong_class(value, declared), path
     if path == target and extends(value, fitting[0]):
         return f"must be of type {type_name(declared)}, not its subclass {kind.__qualname__}", path
-    for key, item, hint in _parts(value, fitting[0]) if path != target else ():
+    for key, item, hint in typed_parts(value, fitting[0]) if path != target else ():
         inner = path + json_text.step(key)
         is_on_path = f"{target}.".startswith((f"{inner}.", f"{inner}["))
         if is_on_path and (problem := wrong_type(item, hint, inner, target)):
@@ -159,14 +167,14 @@ def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | N
     return None
 
 
-def _parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
+def typed_parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
     """Return the key, value and declared type of each field or element of a value."""
     if has_fields(declared):
-        return [(name, field_value(value, name), hint) for name, hint in _field_types(declared).items()]
+        return [(name, field_value(value, name), hint) for name, hint in cached_field_types(declared).items()]
     if is_typed_dict(declared):
-        return [(name, item, _field_types(declared).get(name, Any)) for name, item in dict.items(value)]
+        return [(name, item, cached_field_types(declared).get(name, Any)) for name, item in dict.items(value)]
     if is_named_tuple(declared):
-        hints = list(_field_types(declared).values())
+        hints = list(cached_field_types(declared).values())
     else:
         hints = [hint for hint in get_args(declared) if hint is not Ellipsis]
     if isinstance(value, Mapping):

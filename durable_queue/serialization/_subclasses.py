@@ -6,14 +6,18 @@ reader's annotation is narrowed: each base class in it is replaced by the subcla
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias, TypedDict, get_args
+from collections.abc import Mapping
+from typing import Any, TypeAlias, TypedDict, cast, get_args
 
+from durable_queue._util.json_text import SCALARS
 from durable_queue.serialization._annotations import (
     alternatives,
     class_of,
     field_types,
     fixed_types,
+    has_fields,
     is_anything,
+    is_instance,
     is_named_tuple,
     is_subclass,
     is_typed_dict,
@@ -21,10 +25,12 @@ from durable_queue.serialization._annotations import (
     origin_of,
     type_name,
     union_of,
+    with_arguments_of,
 )
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
 from durable_queue.serialization._pairs import member_pairs
 from durable_queue.serialization._pydantic import without_arguments
+from durable_queue.serialization._round_trip import cached_field_types, typed_parts
 
 _Pairs: TypeAlias = tuple[tuple[Any, Any], ...]
 
@@ -97,3 +103,29 @@ def _array(kind: Any, reader: Any, inner: tuple[Any, ...]) -> Any:
     if fixed_types(reader) or (fixed_types(kind) and is_subclass(tuple, reader)):
         return tuple[inner]  # type: ignore[valid-type]  # built at run time
     return origin_of(reader)[union_of(inner), *get_args(reader)[1:]]
+
+
+def subclasses_in(root: object, declared: Any) -> set[type | str]:
+    """Return the subclasses that stand for a base class in a value, and the undeclared keys of its typed dicts."""
+    found: set[type | str] = set()
+    left, seen = [(root, declared)], set()
+    while left:
+        value, hint = left.pop()
+        if type(value) in SCALARS or id(value) in seen:
+            continue
+        seen.add(id(value))
+        members = [each for each in alternatives(hint) if is_instance(value, without_arguments(each))]
+        is_declared = any(
+            without_arguments(class_of(each)) is without_arguments(type(value)) for each in members
+        )
+        if members and not is_declared and (has_fields(type(value)) or isinstance(value, str | int | float)):
+            found.add(type(value))
+            members.append(with_arguments_of(members[0], type(value)))
+        for member in members:
+            if is_typed_dict(member):
+                declared_keys = cached_field_types(member)
+                found.update(key for key in cast(Any, value) if key not in declared_keys)
+            elif isinstance(value, Mapping):
+                left += [(key, key_type(member)) for key in value]
+            left += [(item, inner) for _, item, inner in typed_parts(value, member)]
+    return found

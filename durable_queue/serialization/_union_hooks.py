@@ -41,6 +41,7 @@ from durable_queue.serialization._collection_hooks import (
 from durable_queue.serialization._passing_on import is_passed_on
 from durable_queue.serialization._pydantic import is_model, is_root_model, is_validated
 from durable_queue.serialization._round_trip import are_equal
+from durable_queue.serialization._warnings import is_trial
 
 _Literals: TypeAlias = dict[tuple[type, Any], Any]
 
@@ -204,10 +205,13 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
     hooks = {member: converter.get_structure_hook(member) for member in members}
 
     def read(value: Any, _: Any) -> Any:
-        found = {}
-        for member, hook in hooks.items():
-            with suppress(Exception):  # application hooks may raise anything
-                found[member] = hook(value, member)
+        found, token = {}, is_trial.set(True)
+        try:
+            for member, hook in hooks.items():
+                with suppress(Exception):  # application hooks may raise anything
+                    found[member] = hook(value, member)
+        finally:
+            is_trial.reset(token)
         if not found:
             raise Refusal(f"is not a valid {' or '.join(type_names(*members))}")
         if len(found) > 1:

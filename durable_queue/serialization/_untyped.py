@@ -19,6 +19,9 @@ from durable_queue.serialization._numpy import plain_scalar
 _SAMPLE = 20
 """How many members of a container `annotation_for` looks at."""
 
+_DEPTH = 4
+"""How many levels it looks at; a list that was refused may contain itself."""
+
 
 def first_non_json(value: object) -> type | None:
     """Return the class of a part of a stored value that JSON has changed; None if the value is JSON already."""
@@ -34,19 +37,22 @@ def first_non_json(value: object) -> type | None:
     return None
 
 
-def annotation_for(value: Any, type_of: Mapping[type, Callable[[Any], Any]] | None = None) -> Any:
+def annotation_for(
+    value: Any, type_of: Mapping[type, Callable[[Any], Any]] | None = None, depth: int = 0
+) -> Any:
     """Return an annotation that would keep a value, as a suggestion for a message.
 
     Args:
         value: the value.
         type_of: for some classes, a function that returns the annotation of an instance.
+        depth: how many containers are around the value.
     """
     if type_of and type(value) in type_of:
         return type_of[type(value)](value)
-    if type(value) not in (list, tuple, dict) or not value:
+    if type(value) not in (list, tuple, dict) or not value or depth == _DEPTH:
         return _declarable(type(plain_scalar(value)))
     members = [
-        annotation_for(each, type_of)
+        annotation_for(each, type_of, depth + 1)
         for each in list(value.values() if type(value) is dict else value)[:_SAMPLE]
     ]
     kinds: Any = union_of(members)

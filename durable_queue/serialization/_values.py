@@ -26,9 +26,13 @@ from durable_queue.serialization._annotations import (
 )
 from durable_queue.serialization._codec import ClassCodec
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
-from durable_queue.serialization._misreading import changed_by_json, guessed_from_json, misreading
-from durable_queue.serialization._passing_on import classes_in
-from durable_queue.serialization._subclasses import narrowed
+from durable_queue.serialization._misreading import (
+    changed_by_json,
+    guessed_from_json,
+    misreading,
+    unrelated_classes,
+)
+from durable_queue.serialization._subclasses import narrowed, subclasses_in
 
 ReturnsOf: TypeAlias = Callable[[str], Any]
 """Takes the type name of a function, and returns its return annotation; `Any` if the function is not known."""
@@ -91,12 +95,14 @@ class Reading(NamedTuple):
         has_subclass: whether the function returns a subclass of a class that the reader declares.
         refusal: why the output would be misread, or None.
         json_type: a type in the output that arrives as JSON, or None.
+        conversion: a class in the output and the unrelated class that it becomes, or None.
         guessed_type: a type that the reader makes of JSON, although the function declares none; or None.
     """
 
     has_subclass: bool
     refusal: str | None
     json_type: Any
+    conversion: tuple[Any, Any] | None
     guessed_type: Any
 
 
@@ -106,6 +112,7 @@ def _reading(made: Any, read: Any) -> Reading:
         narrow is not read,
         misreading(made, narrow),
         changed_by_json(made, narrow),
+        unrelated_classes(made, narrow),
         guessed_from_json(made, narrow),
     )
 
@@ -114,13 +121,13 @@ class ValueCodecs:
     """The codecs of one converter, each made once.
 
     Attributes:
-        delivered: the classes that have been read for a base class, and that may therefore be passed on as one.
+        delivered: the subclasses and undeclared keys that have been read, and that may therefore be passed on.
         reading: takes a return annotation and the annotation of a reader, and returns their `Reading`.
     """
 
     def __init__(self, converter: cattrs.Converter) -> None:
         self.converter = converter
-        self.delivered: set[type] = set()
+        self.delivered: set[type | str] = set()
         self._codec_of = _cached(partial(ValueCodec, self))
         self._narrowed = _cached(narrowed)
         self.reading: Callable[[Any, Any], Reading] = _cached(_reading)
@@ -130,10 +137,10 @@ class ValueCodecs:
         codec: ValueCodec = self._codec_of(annotation)
         return codec
 
-    def note_delivered(self, value: object, facts: Facts) -> None:
+    def note_delivered(self, value: object, annotation: Any, facts: Facts) -> None:
         """Let the application pass on the subclasses in a value that has been read with these facts."""
         if has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
-            self.delivered |= classes_in(value)
+            self.delivered |= subclasses_in(value, annotation)
 
     def read(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
         """Return the value that some JSON stands for. Each output in it has the subclass that its function returns.

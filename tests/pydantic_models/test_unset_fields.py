@@ -3,7 +3,7 @@
 import sqlite3
 from contextlib import closing
 from datetime import UTC, date, datetime, timedelta
-from typing import ClassVar
+from typing import ClassVar, Generic, TypeVar
 from uuid import UUID, uuid4
 
 import pytest
@@ -22,6 +22,8 @@ from durable_queue import DurableQueue, FakeQueueClock, MemoryQueueStorage, Task
 from durable_queue.testing import MemoryEffects, advance, run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.encryption.support import SECRET, both, new, old
+
+T = TypeVar("T")
 
 
 class Patch(BaseModel):
@@ -257,7 +259,7 @@ class Number(Key, frozen=True):
         (
             Packed,
             lambda **fields: Packed(key=Key(**fields)),
-            "without the unset fields of the models in 'key'",
+            "Key is stored without its unset fields",
         ),
         (Number, Number, "Number is stored without its unset fields"),
     ],
@@ -275,6 +277,50 @@ async def test_the_log_warns_where_unset_fields_cannot_be_kept(queue, caplog, de
     await queue.enqueue(take.bind(make_value()))
     [warning] = caplog.messages
     assert said in warning
+
+
+class Reply(BaseModel, Generic[T]):
+    body: T
+
+
+class Signed(Reply[T], Generic[T]):
+    signature: str = "ada"
+
+
+async def test_a_generic_model_that_was_received_can_be_passed_on(queue):
+    """S22.16."""
+
+    @task
+    async def sign() -> Signed[int]:
+        return Signed[int](body=1)
+
+    @task
+    async def forward(reply: Reply[int]) -> Reply[int]:
+        return reply
+
+    queue.register(sign)
+    queue.register(forward)
+
+    assert await queue.result(await queue.enqueue(forward.bind(sign.bind().output))) == Signed[int](body=1)
+
+
+async def test_the_members_that_a_union_only_tries_give_no_warning(queue, caplog):
+    """S22.17."""
+
+    class ByName(BaseModel):
+        name: str = ""
+
+    class ByEmail(BaseModel):
+        email: str = ""
+
+    @task
+    async def find(by: ByName | ByEmail) -> str:
+        return by.email
+
+    queue.register(find)
+
+    assert await queue.result(await queue.enqueue(find.bind(ByEmail(email="a")))) == "a"
+    assert caplog.messages == []
 
 
 async def test_a_future_time_outside_a_model_may_be_past_when_its_task_runs(queue):

@@ -85,8 +85,8 @@ def _functions_of(module: ModuleType) -> list[tuple[Declaration, object]]:
     found = []
     for value in list(vars(module).values()):
         # Statically, because any other lookup would evaluate the lazy proxies of web frameworks.
-        declaration = (getattr if type(value) is BoundTaskMethod else inspect.getattr_static)(
-            value, "bind", None
+        declaration = (
+            value.bind if type(value) is BoundTaskMethod else inspect.getattr_static(value, "bind", None)
         )
         if isinstance(declaration, Declaration):
             found.append((declaration, value))

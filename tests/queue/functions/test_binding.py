@@ -192,6 +192,23 @@ async def test_a_parameter_keeps_its_type_if_a_wrapper_renames_it(result_of):
     )
 
 
+@memory_only
+async def test_the_log_warns_of_a_second_form_of_a_task_function(make_queue, caplog, monkeypatch):
+    """S22.14: `functools.wraps` has copied `bind`, so both names give the same calls."""
+
+    @task
+    def number() -> int:
+        return 1
+
+    monkeypatch.setitem(globals(), "number", number)
+    make_queue(tasks=[number])
+    assert caplog.messages == []
+
+    monkeypatch.setitem(globals(), "more", functools.wraps(number)(lambda: number() + 100))
+    make_queue(tasks=[number])
+    assert "number and more share one bind" in caplog.text
+
+
 def test_bind_names_a_decorator_that_may_supply_an_argument():
     """S22.14."""
     with pytest.raises(TypeError, match=r"missing .* 'day'\. If the decorator with_hidden_session supplies"):

@@ -37,7 +37,57 @@ class Cart:
 @dataclass
 class Job:
     task_type = "job"
-    tries: int = field(init=False, default=0, compare=False)
+    name: str
+
+
+@dataclass
+class Stamped:
+    note: str = field(default="", compare=False)
+
+    def __post_init__(self):
+        self.note += "!"
+
+
+class Counts:
+    visits = 0
+
+
+@dataclass
+class Site:
+    def __post_init__(self):
+        self.counts = Counts()
+
+
+@dataclass
+class Node:
+    children: "list[Node]"
+    parent: "Node | None" = field(init=False, default=None, compare=False, repr=False)
+
+    def __post_init__(self):
+        self.mean, self.locks = float("nan"), [threading.Lock()]
+        for child in self.children:
+            child.parent = self
+
+
+@dataclass
+class Root(Node):
+    title: str = ""
+
+
+@dataclass
+class Window:
+    last: deque[int]
+
+    def __post_init__(self):
+        self.last = deque(self.last, maxlen=3)
+
+
+@dataclass(slots=True)
+class Lookup:
+    data: dict[str, int]
+
+    def __getattr__(self, name):
+        return self.data[name]
 
 
 def changed(value, **attributes):
@@ -60,15 +110,17 @@ async def logged_for(make_queue, caplog, declared, value):
 @pytest.mark.parametrize(
     ("declared", "value", "said"),
     [
-        (deque[int], deque([1], maxlen=3), "deque[int] is stored without its maxlen"),
+        (deque[int], deque([1], maxlen=3), "deque is stored without its maxlen"),
         (list[MutableSequence[int]], [deque([1], maxlen=3)], "without its maxlen"),
         (
             defaultdict[str, int],
             defaultdict(lambda: 5),
-            "without its factory, and comes back with the factory int",
+            "defaultdict is stored without its factory",
         ),
         (Page, changed(Page("A"), visits=2), "Page is stored without its attribute 'visits'"),
         (Page | None, changed(Page("A"), note="secret"), "Page is stored without its attribute 'note'"),
+        (Stamped, Stamped(), "Stamped is stored without its attribute 'note'"),
+        (Site, changed(Site(), counts=changed(Counts(), visits=2)), "without its attribute 'counts'"),
         (Cart, changed(Cart(), total=2), "Cart is stored without its attribute 'total'"),
     ],
 )
@@ -87,6 +139,8 @@ async def test_the_log_names_the_lost_state_once(make_queue, caplog, declared, v
         (defaultdict[str, list[int]], defaultdict(list)),
         (Page, changed(Page("A"), token="cached")),
         (Cart, Cart()),
+        (Node, Node([Node([])])),
+        (Window, Window(deque())),
     ],
 )
 async def test_state_that_comes_back_needs_no_warning(make_queue, caplog, declared, value):
@@ -98,6 +152,39 @@ async def test_a_task_class_is_warned_too(make_queue, caplog):
     """S22.13."""
     queue = make_queue()
     queue.register(Job)
-    await queue.enqueue(changed(Job(), tries=1))
+    await queue.enqueue(changed(Job("a"), tries=1))
 
     assert "Job is stored without its attribute 'tries'" in caplog.text
+
+
+async def test_the_checks_survive_cycles_and_dynamic_attributes(result_of):
+    """S22.13, S22.16."""
+
+    @task
+    async def make() -> Root:
+        return Root([Node([])])
+
+    @task
+    async def count(node: Node, lookup: Lookup) -> int:
+        return len(node.children) + lookup.extra
+
+    assert await result_of(count.bind(make.bind().output, Lookup({"extra": 1})), make) == 2
+
+
+@pytest.mark.parametrize(("stored", "warnings"), [({"qty": 4}, 1), ({"qty": 4, "count": 1}, 0), ({}, 0)])
+async def test_a_field_that_seems_renamed_is_named(make_queue, caplog, stored, warnings):
+    """S22.17: a field that was only added or only removed needs no warning."""
+
+    @dataclass
+    class Item:
+        count: int = 1
+
+    @task
+    async def load() -> dict[str, int]:
+        return stored
+
+    async with make_queue(tasks=[load]) as queue:
+        assert await queue.result(await queue.enqueue(load.bind()), as_type=Item) == Item(1)
+    assert ["'qty' is dropped" in each and "'count' gets" in each for each in caplog.messages] == [
+        True
+    ] * warnings

@@ -8,9 +8,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from enum import IntEnum
 from http import HTTPMethod, HTTPStatus
 from pathlib import Path
-from typing import Any, Generic, Literal, TypedDict, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
 import attrs
 import pytest
@@ -21,7 +22,7 @@ from durable_queue.serialization import make_converter
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, atomic_only, memory_only
 
-T = TypeVar("T")
+T, U = TypeVar("T"), TypeVar("U")
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
 PAGES = [9, 10, 2, 1]
 
@@ -56,6 +57,37 @@ class Box(Generic[T]):
 @dataclass
 class Tagged(Box[T]):
     tag: str
+
+
+@dataclass
+class Labelled(Box[T], Generic[T, U]):
+    label: U
+
+
+@dataclass(frozen=True)
+class Code:
+    number: int
+
+
+@dataclass(frozen=True)
+class LongCode(Code):
+    area: int
+
+
+@dataclass
+class Options:
+    retries: int
+    wait: timedelta = HOUR
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+class Mirrored(NamedTuple):
+    y: int
+    x: int
 
 
 class Row(TypedDict):
@@ -267,6 +299,9 @@ async def test_a_function_may_pass_on_a_subclass_that_it_has_received(result_of)
     ("returns", "value", "declared", "arrives", "warnings"),
     [
         (Tagged[Path], Tagged(Path("a"), "new"), Box[Path], Tagged(Path("a"), "new"), 0),
+        (Tagged[list[Path]], Tagged([Path("a")], "new"), Box[list[Path]], Tagged([Path("a")], "new"), 0),
+        (Labelled[int, Path], Labelled(1, Path("a")), Box[int], Box(1), 1),
+        (dict[LongCode, int], {LongCode(1, 2): 3}, dict[Code, int], {Code(1): 3}, 1),
         (FileRow, {"id": 1, "name": "a", "path": Path("a")}, Row, {"id": 1, "name": "a"}, 1),
     ],
 )
@@ -282,13 +317,35 @@ async def test_passing_on_does_not_fail_for_what_a_subclass_adds(
     make = making(returns, value)
 
     assert await result_of(forward.bind(make.bind().output), make) == arrives
-    assert ["undeclared keys whose values are not JSON" in each for each in caplog.messages] == [
-        True
-    ] * warnings
+    assert ["is stored without its" in each for each in caplog.messages] == [True] * warnings
 
 
 @memory_only
-async def test_a_received_enum_can_be_stored_like_the_text_that_was_declared(result_of):
+async def test_only_what_stood_for_a_base_class_is_accepted_afterwards(make_queue):
+    """S22.16."""
+
+    @task
+    async def take(order: Order, gift: Gift, method: HTTPMethod, row: Row) -> None: ...
+
+    sale, row = making(Discounted, SALE, "sale"), making(NamedRow, {"id": 1, "name": "a"}, "row")
+    read = reading(tuple[Order, Any, Row])
+    async with make_queue(tasks=[sale, row, take, read]) as queue:
+        await queue.result(
+            await queue.enqueue(take.bind(sale.bind().output, Gift(5), HTTPMethod.GET, row.bind().output))
+        )
+
+        await queue.enqueue(read.bind((SALE, None, {"id": 1, "name": "b"})))
+        for value in (
+            (Gift(5), None, {"id": 1}),
+            (SALE, HTTPMethod.GET, {"id": 1}),
+            (SALE, None, {"id": 1, "nam": ""}),
+        ):
+            with pytest.raises(PayloadError):
+                await queue.enqueue(read.bind(value))
+
+
+@memory_only
+async def test_a_received_enum_can_be_stored_like_the_text_that_was_declared(result_of, caplog):
     """S22.16."""
 
     @task
@@ -298,6 +355,7 @@ async def test_a_received_enum_can_be_stored_like_the_text_that_was_declared(res
     make = making(HTTPMethod, HTTPMethod.GET)
 
     assert repr(await result_of(describe.bind(make.bind().output), make)) == "{'GET': ['GET']}"
+    assert "HTTPMethod is stored without its class, and comes back as str" in caplog.text
 
 
 @memory_only
@@ -316,13 +374,19 @@ async def test_a_subclass_in_a_result_can_be_enqueued_again(make_queue):
 @memory_only
 @pytest.mark.parametrize(
     ("stored_as", "arrives", "warnings"),
-    [("shop:Seconds", "shop", 0), ("moved:Seconds", "other", 0), ("shop:Minutes", __name__, 1)],
+    [
+        ("shop:Seconds", "shop", 0),
+        ("moved:Hours", "other", 0),
+        ("moved:Seconds", __name__, 1),
+        ("shop:Minutes", __name__, 1),
+    ],
 )
 async def test_a_stored_subclass_is_found_by_its_name(
     make_queue, storage, caplog, stored_as, arrives, warnings
 ):
     """S22.16: here it has the name of its base class, and of another subclass."""
     subclasses = [type("Seconds", (Seconds,), {"__module__": module}) for module in ("shop", "other")]
+    subclasses.append(type("Hours", (Seconds,), {"__module__": "other"}))
     make = making(Seconds, Seconds(5))
     async with make_queue(tasks=[make]) as queue:
         record = await queue.wait(await queue.enqueue(make.bind()))
@@ -379,6 +443,8 @@ async def test_an_output_that_would_be_misread_is_refused(result_of, returns, re
     [
         (Seconds, Seconds(5), dict[str, Any], {"wait": 5}),
         (str, "a", Path, Path("a")),
+        (dict[str, int], {"retries": 3}, Options, Options(3)),
+        (dict[str, Any], {"retries": 3}, Options, Options(3)),
         (TextRow, {"id": "a", "name": "b"}, PathRow, {"id": Path("a"), "name": "b"}),
         (int, 5, int | timedelta, 5),
         (str, "abcd", str | bytes, "abcd"),
@@ -425,6 +491,50 @@ async def test_the_log_names_the_annotation_that_a_value_needs(
 
     [warning] = caplog.messages
     assert re.search(advice, warning)
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("value", "reads"),
+    [
+        (LongCode(1, 2), make_dataclass("Other", [("number", int)])),
+        (HTTPStatus.OK, IntEnum("Other", {"BIG": 200})),
+        (Point(1, 2), Mirrored),
+    ],
+)
+async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of, caplog, value, reads):
+    """S22.17."""
+    make = making(type(value), value)
+
+    assert reads.__name__ in await result_of(reading(reads).bind(make.bind().output), make)
+    [warning] = caplog.messages
+    assert (
+        f"'read' gets an output of type {type(value).__name__} where it declares {reads.__name__}" in warning
+    )
+
+
+@memory_only
+async def test_a_suggested_annotation_can_be_pasted_into_a_script(result_of, caplog):
+    """S22.17."""
+    item = make_dataclass("Item", [])
+    item.__module__ = "__main__"
+    await result_of(making(Any, [item()]).bind())
+
+    assert caplog.text.endswith("-> list[Item]\n")
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("value", "said"),
+    [
+        ([Seconds(1)], r"; annotate the parameter as value: list\[.*Seconds\] \(in"),
+        (print, r"is not JSON \(in"),
+    ],
+)
+async def test_a_refused_argument_is_told_the_annotation_that_would_store_it(result_of, value, said):
+    """S22.17."""
+    with pytest.raises(PayloadError, match=said):
+        await result_of(reading(Any).bind(value))
 
 
 @memory_only
