@@ -80,8 +80,8 @@ def output_is_converted(made: Any, read: Any) -> Notice:
     """For an output that is read as an unrelated class."""
     return Notice(
         f"converted {type_name(made)}",
-        f"{{}} gets an output of type {type_name(made)} where it declares {type_name(read)}; the value is converted, "
-        f"and may lose fields or change its meaning. Declare {type_name(made)}, and convert it in the function",
+        f"{{}} may get an output of type {type_name(made)} where it declares {type_name(read)}; such a value is "
+        "converted, and may lose fields or change its meaning. Declare the type that the output's function returns",
     )
 
 

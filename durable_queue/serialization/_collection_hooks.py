@@ -20,7 +20,14 @@ from durable_queue._util import json_text
 from durable_queue._util.facts import EXTRA_KEYS
 from durable_queue._util.json_text import SCALARS as SCALARS
 from durable_queue.errors import PayloadError
-from durable_queue.serialization._annotations import is_anything, is_named_tuple, is_typed_dict, member_types
+from durable_queue.serialization._annotations import (
+    alternatives,
+    class_of,
+    is_anything,
+    is_named_tuple,
+    is_typed_dict,
+    member_types,
+)
 from durable_queue.serialization._object_facts import fact_about, note_hidden_state
 from durable_queue.serialization._passing_on import keep_extra_keys
 
@@ -228,9 +235,14 @@ def _other_object(kind: Any, converter: cattrs.Converter) -> Read:
     origin = get_origin(kind)
     key_kind, inner = (*get_args(kind), int)[:2]  # a Counter declares only its key type
     read = _object(dict[key_kind, inner], converter)  # type: ignore[valid-type]  # built at run time
-    factory = inner if callable(inner) and not is_anything(inner) else None
-    build = partial(defaultdict, factory) if origin is defaultdict else origin
+    build = partial(defaultdict, _factory_for(inner)) if origin is defaultdict else origin
     return lambda value, _: build(read(value, None))
+
+
+def _factory_for(kind: Any) -> Any:
+    """Return the factory of a defaultdict with values of this type: their class, if they have exactly one."""
+    only, *others = map(class_of, alternatives(kind))
+    return only if isinstance(only, type) and not others and not is_anything(only) else None
 
 
 def _read_key(hook: Read, text: str, kind: Any) -> Any:

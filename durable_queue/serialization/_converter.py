@@ -395,7 +395,9 @@ def _fields(kind: Any, converter: Converter) -> Read:
     hook: Any = make_dict_structure_fn_from_attrs(
         fields, origin, converter, variables, **_overrides(kind, converter)
     )
-    is_reshaped = getattr(hook, "overrides", None) or any(_has_override(field.type) for field in fields)
+    # With these options of cattrs, the stored keys are not simply the names of the fields.
+    has_overrides = getattr(hook, "overrides", None) or any(_has_override(field.type) for field in fields)
+    is_reshaped = has_overrides or converter.omit_if_default
     names = dict.fromkeys(field.name for field in fields if field.init and not is_reshaped).keys()
 
     def read(value: Any, _: Any) -> Any:

@@ -18,14 +18,13 @@ import cattrs
 
 from durable_queue._util.json_text import SCALARS
 from durable_queue.serialization._annotations import (
-    alternatives,
     compared_fields,
     field_types,
     has_fields,
     origin_of,
     type_name,
 )
-from durable_queue.serialization._pydantic import field_value, is_model
+from durable_queue.serialization._pydantic import field_value, is_model, is_root_model
 from durable_queue.serialization._warnings import warn_once
 
 Delivered: TypeAlias = Collection[type | str]
@@ -82,7 +81,7 @@ def _losses(ours: Any, theirs: Any, delivered: Delivered) -> Iterator[str]:
         if ours.maxlen != getattr(theirs, "maxlen", None) and not isinstance(theirs, tuple):
             yield "its maxlen; pass the limit too, and make the deque in the function that appends to it"
     elif isinstance(ours, defaultdict) and isinstance(theirs, defaultdict):
-        if _factory_of(ours) is not _factory_of(theirs):
+        if origin_of(ours.default_factory) is not theirs.default_factory:
             yield "its factory; pass a dict, and make the defaultdict in the function that reads it"
     elif isinstance(ours, dict):
         for key in [key for key in ours if key in delivered and key not in theirs]:
@@ -91,15 +90,10 @@ def _losses(ours: Any, theirs: Any, delivered: Delivered) -> Iterator[str]:
         yield from _lost_attributes(ours, theirs)
 
 
-def _factory_of(mapping: defaultdict[Any, Any]) -> Any:
-    # A defaultdict that was read has the annotation of its values as its factory.
-    return origin_of(alternatives(mapping.default_factory)[0])
-
-
 def _lost_attributes(ours: Any, theirs: Any) -> Iterator[str]:
     kind: type = type(ours)
     if _is_model(kind):
-        if ours.model_fields_set != theirs.model_fields_set:
+        if ours.model_fields_set != theirs.model_fields_set and not is_root_model(kind):
             yield "its unset fields, because it is the key of a dict or your own serializer writes it"
         names = list(ours.__pydantic_private__ or ())
     else:

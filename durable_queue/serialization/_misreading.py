@@ -155,7 +155,9 @@ def _places(made: Any, read: Any) -> Iterator[_Place]:
         for kind in alternatives(made):
             yield _Place(kind, readers, is_converted, is_key)
             for reader in [] if kind in readers else readers:
-                converts = is_converted or is_record(kind) or not is_subclass(kind, reader)
+                converts = (
+                    is_converted or is_record(kind) or is_record(reader) or not is_subclass(kind, reader)
+                )
                 if is_mapping(kind) and (is_mapping(reader) or is_anything(reader)):
                     left.append((key_type(kind), key_type(reader), converts, True))
                 left += [(one, other, converts, False) for one, other in reversed(_sure_pairs(kind, reader))]

@@ -34,7 +34,7 @@ Problem: TypeAlias = tuple[str, str]
 """A reason and a path."""
 
 # Needed for each task whose list comes back as a tuple, and resolving annotations is slow.
-_alternatives = lru_cache(1024)(alternatives)
+cached_alternatives = lru_cache(1024)(alternatives)
 cached_field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.field_types)
 
 
@@ -79,11 +79,15 @@ class Comparison:
             return None if _in_utc(ours) == _in_utc(theirs) else ("does not come back equal", path)
         kind, other = without_arguments(type(ours)), without_arguments(type(theirs))
         members = [
-            each for each in _alternatives(declared) if is_instance(ours, each) and is_instance(theirs, each)
+            each
+            for each in cached_alternatives(declared)
+            if is_instance(ours, each) and is_instance(theirs, each)
         ]
         may_change = members and isinstance(ours, Collection) and not has_fields(kind)
         if kind is not other and not may_change and not {kind, other} <= {int, float}:
-            if not any(is_anything(each) or is_instance(ours, each) for each in _alternatives(declared)):
+            if not any(
+                is_anything(each) or is_instance(ours, each) for each in cached_alternatives(declared)
+            ):
                 return wrong_class(ours, declared), path
             return "comes back as {} instead of {}".format(*type_names(other, kind)), path
         for member in members or [kind]:
@@ -151,7 +155,7 @@ def _in_utc(value: Any) -> Any:
 
 def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | None:
     """Return a value that is not of its declared type, at the path `target` or above it."""
-    kind, members = type(value), _alternatives(declared)
+    kind, members = type(value), cached_alternatives(declared)
     if kind in SCALARS or any(map(is_anything, members)):
         return None
     fitting = [member for member in members if is_instance(value, without_arguments(member))]
@@ -170,7 +174,9 @@ def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | N
 def typed_parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
     """Return the key, value and declared type of each field or element of a value."""
     if has_fields(declared):
-        return [(name, field_value(value, name), hint) for name, hint in cached_field_types(declared).items()]
+        # A field that the constructor does not take may have no value yet.
+        fields = cached_field_types(declared).items()
+        return [(name, field_value(value, name), hint) for name, hint in fields if _has_value(value, name)]
     if is_typed_dict(declared):
         return [(name, item, cached_field_types(declared).get(name, Any)) for name, item in dict.items(value)]
     if is_named_tuple(declared):
@@ -182,3 +188,8 @@ def typed_parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
         items = dict.items(value) if isinstance(value, dict) else value.items()
         return ((key, item, hints[1] if len(hints) == 2 else Any) for key, item in items)
     return zip(count(), value, cycle(hints or [Any])) if isinstance(value, Collection) else ()
+
+
+def _has_value(instance: object, name: str) -> bool:
+    # Not `hasattr` for a model, which warns of a deprecated field.
+    return hasattr(type(instance), "__pydantic_fields_set__") or hasattr(instance, name)

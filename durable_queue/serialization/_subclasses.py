@@ -28,9 +28,9 @@ from durable_queue.serialization._annotations import (
     with_arguments_of,
 )
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
-from durable_queue.serialization._pairs import member_pairs
+from durable_queue.serialization._pairs import is_record, member_pairs
 from durable_queue.serialization._pydantic import without_arguments
-from durable_queue.serialization._round_trip import cached_field_types, typed_parts
+from durable_queue.serialization._round_trip import cached_alternatives, cached_field_types, typed_parts
 
 _Pairs: TypeAlias = tuple[tuple[Any, Any], ...]
 
@@ -114,18 +114,24 @@ def subclasses_in(root: object, declared: Any) -> set[type | str]:
         if type(value) in SCALARS or id(value) in seen:
             continue
         seen.add(id(value))
-        members = [each for each in alternatives(hint) if is_instance(value, without_arguments(each))]
+        members = [each for each in cached_alternatives(hint) if is_instance(value, without_arguments(each))]
         is_declared = any(
             without_arguments(class_of(each)) is without_arguments(type(value)) for each in members
         )
         if members and not is_declared and (has_fields(type(value)) or isinstance(value, str | int | float)):
             found.add(type(value))
             members.append(with_arguments_of(members[0], type(value)))
-        for member in members:
+        for member in filter(_has_typed_parts, members):
             if is_typed_dict(member):
                 declared_keys = cached_field_types(member)
                 found.update(key for key in cast(Any, value) if key not in declared_keys)
             elif isinstance(value, Mapping):
                 left += [(key, key_type(member)) for key in value]
-            left += [(item, inner) for _, item, inner in typed_parts(value, member)]
+            left += [
+                (item, inner) for _, item, inner in typed_parts(value, member) if type(item) not in SCALARS
+            ]
     return found
+
+
+def _has_typed_parts(kind: Any) -> bool:
+    return is_array(kind) or is_mapping(kind) or is_record(kind) or is_named_tuple(kind)

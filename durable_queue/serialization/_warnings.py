@@ -10,7 +10,6 @@ from weakref import WeakKeyDictionary
 
 import cattrs
 
-from durable_queue._util import json_text
 from durable_queue.serialization._annotations import type_name
 
 logger = logging.getLogger("durable_queue")
@@ -34,11 +33,11 @@ def check_renamed(
     converter: cattrs.Converter, kind: Any, stored: Collection[str], names: Collection[str]
 ) -> None:
     """Warn if an object has been read that has an unknown field and lacks a known one, as after a rename."""
-    unknown = next((name for name in stored if name not in names), None)
     missing = next((name for name in names if name not in stored), None)
-    if unknown is not None and missing is not None and not is_trial.get():
+    if missing is not None and any(name not in names for name in stored) and not is_trial.get():
+        # The unknown name is not logged, because it may be the key of a dict of the application.
         warn_once(
             converter,
-            f"the stored field {json_text.step(unknown)[1:]!r} is dropped, because {type_name(kind)} has no such "
-            f"field, and {missing!r} gets its default; when you rename a field, raise version= and give migrate=",
+            f"a stored value is read as {type_name(kind)}, which drops one of its fields and gives {missing!r} its "
+            "default; if that field was renamed, raise version= and give migrate=",
         )

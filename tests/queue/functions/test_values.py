@@ -443,6 +443,7 @@ async def test_an_output_that_would_be_misread_is_refused(result_of, returns, re
     [
         (Seconds, Seconds(5), dict[str, Any], {"wait": 5}),
         (str, "a", Path, Path("a")),
+        (dict[str, Path], {"id": Path("a"), "name": Path("b")}, TextRow, {"id": "a", "name": "b"}),
         (dict[str, int], {"retries": 3}, Options, Options(3)),
         (dict[str, Any], {"retries": 3}, Options, Options(3)),
         (TextRow, {"id": "a", "name": "b"}, PathRow, {"id": Path("a"), "name": "b"}),
@@ -509,7 +510,8 @@ async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of,
     assert reads.__name__ in await result_of(reading(reads).bind(make.bind().output), make)
     [warning] = caplog.messages
     assert (
-        f"'read' gets an output of type {type(value).__name__} where it declares {reads.__name__}" in warning
+        f"'read' may get an output of type {type(value).__name__} where it declares {reads.__name__}"
+        in warning
     )
 
 
