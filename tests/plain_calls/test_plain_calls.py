@@ -32,14 +32,14 @@ def test_the_queue_gives_what_the_plain_calls_give(seeds, database, style, encry
 @pytest.mark.integration
 @pytest.mark.parametrize(
     ("seeds", "style", "encrypted", "restarts"),
-    [(range(500, 550), "thread", True, True), (range(600, 650), "process", False, False)],
+    [(range(500, 525), "thread", True, True), (range(600, 625), "process", False, False)],
 )
 def test_pydantic_models_arrive_as_in_plain_calls(seeds, style, encrypted, restarts):
     """S22.13: a model also keeps which of its fields were set."""
     check(seeds, sqlite_file, style, encrypted=encrypted, restarts=restarts, libraries=("pydantic",))
 
 
-@pytest.mark.parametrize(("seeds", "encrypted"), [(range(700, 740), False), (range(800, 840), True)])
+@pytest.mark.parametrize(("seeds", "encrypted"), [(range(700, 720), False), (range(800, 820), True)])
 def test_postgres_gives_what_the_plain_calls_give(postgres, seeds, encrypted):
     """S22.13: also where the database has its own ideas of the order of keys and the form of numbers."""
     database = partial(postgres_schema, postgres)

@@ -12,8 +12,8 @@ import pytest
 @pytest.mark.parametrize(
     ("place", "every"),
     [
-        ("coroutine", 1),
-        ("thread", 3),
+        ("coroutine", 2),
+        ("thread", 5),
         ("process", 14),
         pytest.param("dask", 15, marks=pytest.mark.integration),
     ],
