@@ -6,9 +6,10 @@ import dataclasses
 import re
 import sys
 from collections import ChainMap, Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import date, datetime
+from functools import lru_cache
 from operator import is_
 from types import NoneType, UnionType
 from typing import (
@@ -33,6 +34,8 @@ import attrs
 from cattrs.cols import is_namedtuple
 
 from durable_queue.serialization._pydantic import all_marks, field_infos, is_model, is_of
+
+_T = TypeVar("_T")
 
 # Python has it since 3.13; before, typing_extensions has one of its own.
 _READ_ONLY = frozenset({"typing.ReadOnly", "typing_extensions.ReadOnly"})
@@ -130,6 +133,20 @@ def aliased(kind: Any) -> Any:
 def union_of(members: Iterable[Any]) -> Any:
     """Return the union of some types, or the only one."""
     return Union[tuple(members)]  # noqa: UP007  # not every annotation supports `|`
+
+
+def cached(function: Callable[..., _T]) -> Callable[..., _T]:
+    """Return a function of annotations that remembers its answers; not every annotation is hashable."""
+    remembering = lru_cache(1024)(function)
+
+    def call(*annotations: Any) -> _T:
+        try:
+            hash(annotations)
+        except TypeError:
+            return function(*annotations)
+        return remembering(*annotations)
+
+    return call
 
 
 def alternatives(kind: Any) -> list[Any]:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from types import FunctionType
 from typing import Any, TypeAlias
 
 import cattrs
@@ -50,7 +51,7 @@ def hidden_state_test(kind: type) -> Callable[[Any], bool] | None:
 
 def check_state(converter: cattrs.Converter, value: object, read_back: object, delivered: Delivered) -> None:
     """Warn of each part of a value that has come back without some of its state."""
-    left, seen = [(value, read_back)], set()
+    left, seen, attributes = [(value, read_back)], set(), _Attributes()
     while left:
         ours, theirs = left.pop()
         if type(ours) in SCALARS or id(ours) in seen:
@@ -61,7 +62,7 @@ def check_state(converter: cattrs.Converter, value: object, read_back: object, d
             if _are_plain_twins(ours, theirs):
                 continue
             left += _paired_parts(ours, theirs)
-            for loss in _losses(ours, theirs, delivered):
+            for loss in _losses(ours, theirs, delivered, attributes):
                 warn_once(converter, f"a value of type {type_name(type(ours))} is stored without {loss}")
 
 
@@ -73,7 +74,7 @@ def _are_plain_twins(ours: Any, theirs: Any) -> bool:
     return SCALARS.issuperset(map(type, vars(ours).values())) and vars(ours) == vars(theirs)
 
 
-def _losses(ours: Any, theirs: Any, delivered: Delivered) -> Iterator[str]:
+def _losses(ours: Any, theirs: Any, delivered: Delivered, attributes: _Attributes) -> Iterator[str]:
     """Yield what one value has lost, with advice; its parts are not looked at."""
     if type(ours) in delivered and type(ours) is not type(theirs):
         yield f"its class, and comes back as {type_name(type(theirs))}; declare the subclass"
@@ -81,16 +82,30 @@ def _losses(ours: Any, theirs: Any, delivered: Delivered) -> Iterator[str]:
         if ours.maxlen != getattr(theirs, "maxlen", None) and not isinstance(theirs, tuple):
             yield "its maxlen; pass the limit too, and make the deque in the function that appends to it"
     elif isinstance(ours, defaultdict) and isinstance(theirs, defaultdict):
-        if origin_of(ours.default_factory) is not theirs.default_factory:
+        if _class_made_by(ours.default_factory) is not theirs.default_factory:
             yield "its factory; pass a dict, and make the defaultdict in the function that reads it"
     elif isinstance(ours, dict):
         for key in [key for key in ours if key in delivered and key not in theirs]:
             yield f"its undeclared key {key!r}, whose value is not JSON; declare the typed dict that has this key"
     elif _has_fields(type(ours)):
-        yield from _lost_attributes(ours, theirs)
+        yield from _lost_attributes(ours, theirs, attributes)
 
 
-def _lost_attributes(ours: Any, theirs: Any) -> Iterator[str]:
+def _class_made_by(factory: Any) -> Any:
+    """Return the class that can replace a factory, such as `int` for ``lambda: 0``; otherwise the factory."""
+    return type(made) if _is_constant(factory) and not (made := factory()) else origin_of(factory)
+
+
+def _is_constant(function: object) -> bool:
+    """Whether a function can reach nothing but plain constants, so that calling it has no effect."""
+    if not isinstance(function, FunctionType):
+        return False
+    code = function.__code__
+    has_variables = code.co_names or code.co_freevars or code.co_nlocals
+    return not has_variables and SCALARS.issuperset(map(type, code.co_consts))
+
+
+def _lost_attributes(ours: Any, theirs: Any, attributes: _Attributes) -> Iterator[str]:
     kind: type = type(ours)
     if _is_model(kind):
         if ours.model_fields_set != theirs.model_fields_set and not is_root_model(kind):
@@ -102,8 +117,30 @@ def _lost_attributes(ours: Any, theirs: Any) -> Iterator[str]:
     for name in names:
         if name.startswith(_BOOKKEEPING) or isinstance(getattr(kind, name, None), cached_property):
             continue
-        if _differ(getattr(ours, name, _MISSING), getattr(theirs, name, _MISSING)):
-            yield f"its attribute {name!r}; if that matters, make it a field that the constructor leaves unchanged"
+        if attributes.is_newly_lost(name, ours, theirs):
+            # Any other name has come from `setattr`, and may be the application's data.
+            lost = f"its attribute {name!r}" if name.isidentifier() else "one of its attributes"
+            yield f"{lost}; if that matters, make it a field that the constructor leaves unchanged"
+
+
+class _Attributes:
+    """Compares attributes without repeating itself, because each of many rows may refer to one large object."""
+
+    def __init__(self) -> None:
+        self._lost: set[tuple[type, str]] = set()
+        # The values are kept, so that their ids stay theirs.
+        self._alike: dict[tuple[int, int], tuple[object, object]] = {}
+
+    def is_newly_lost(self, name: str, ours: object, theirs: object) -> bool:
+        """Whether an attribute has changed, and this is the first instance of its class in which it has."""
+        one, other = getattr(ours, name, _MISSING), getattr(theirs, name, _MISSING)
+        if (type(ours), name) in self._lost or (id(one), id(other)) in self._alike:
+            return False
+        if _differ(one, other):
+            self._lost.add((type(ours), name))
+            return True
+        self._alike[id(one), id(other)] = one, other
+        return False
 
 
 def _differ(ours: object, theirs: object) -> bool:

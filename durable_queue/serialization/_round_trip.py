@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime
-from functools import lru_cache
 from itertools import count, cycle
 from typing import Any, TypeAlias, get_args
 
 from durable_queue._util import json_text
-from durable_queue.serialization import _annotations
 from durable_queue.serialization._annotations import (
     alternatives,
+    cached,
     class_of,
     compared_fields,
     extends,
+    field_types,
     has_fields,
     is_anything,
     is_instance,
@@ -34,8 +34,8 @@ Problem: TypeAlias = tuple[str, str]
 """A reason and a path."""
 
 # Needed for each task whose list comes back as a tuple, and resolving annotations is slow.
-cached_alternatives = lru_cache(1024)(alternatives)
-cached_field_types: Callable[[Any], dict[str, Any]] = lru_cache(1024)(_annotations.field_types)
+cached_alternatives = cached(alternatives)
+cached_field_types = cached(field_types)
 
 
 def are_equal(one: Any, other: Any) -> bool | None:

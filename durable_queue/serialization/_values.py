@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Mapping
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
 import cattrs
@@ -15,6 +15,7 @@ from durable_queue._util.json_text import JsonText
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import (
     alternatives,
+    cached,
     element_types,
     field_types,
     is_named_tuple,
@@ -128,9 +129,9 @@ class ValueCodecs:
     def __init__(self, converter: cattrs.Converter) -> None:
         self.converter = converter
         self.delivered: set[type | str] = set()
-        self._codec_of = _cached(partial(ValueCodec, self))
-        self._narrowed = _cached(narrowed)
-        self.reading: Callable[[Any, Any], Reading] = _cached(_reading)
+        self._codec_of = cached(partial(ValueCodec, self))
+        self._narrowed = cached(narrowed)
+        self.reading: Callable[[Any, Any], Reading] = cached(_reading)
 
     def of(self, annotation: Any) -> ValueCodec:
         """Return the codec of a type; TypeError if it cannot be stored."""
@@ -193,17 +194,3 @@ def _holds(kind: Any, data: Any) -> bool:
     if type(data) is dict:
         return is_mapping(kind) or (is_typed_dict(kind) and origin_of(kind).__required_keys__ <= data.keys())
     return (is_array(kind) or is_named_tuple(kind)) and len(element_types(kind, len(data))) == len(data)
-
-
-def _cached(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function of annotations that remembers its answers; not every annotation is hashable."""
-    remembering = lru_cache(1024)(function)
-
-    def call(*annotations: Any) -> Any:
-        try:
-            hash(annotations)
-        except TypeError:
-            return function(*annotations)
-        return remembering(*annotations)
-
-    return call

@@ -1,9 +1,10 @@
 """State that ``==`` ignores is not stored, and the log says so."""
 
+import itertools
 import threading
 import typing
 from collections import defaultdict, deque
-from collections.abc import MutableSequence
+from collections.abc import MutableSequence, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -14,6 +15,8 @@ from durable_queue import task
 from tests.queue.common import memory_only
 
 pytestmark = memory_only
+
+NUMBERS = itertools.repeat(0)
 
 
 @dataclass
@@ -119,6 +122,8 @@ async def logged_for(make_queue, caplog, declared, value):
             defaultdict(lambda: 5),
             "defaultdict is stored without its factory",
         ),
+        (defaultdict[str, int], defaultdict(lambda: next(NUMBERS)), "without its factory"),
+        (Page, changed(Page("A"), **{"secret@example.com": 1}), "without one of its attributes"),
         (Page, changed(Page("A"), visits=2), "Page is stored without its attribute 'visits'"),
         (Page | None, changed(Page("A"), note="secret"), "Page is stored without its attribute 'note'"),
         (Stamped, Stamped(), "Stamped is stored without its attribute 'note'"),
@@ -139,6 +144,8 @@ async def test_the_log_names_the_lost_state_once(make_queue, caplog, declared, v
     [
         (deque[int], deque([1])),
         (defaultdict[str, list[int]], defaultdict(list)),
+        (defaultdict[str, list[int]], defaultdict(lambda: [])),  # noqa: PIE807
+        (defaultdict[str, int], defaultdict(lambda: 0)),
         (Page, changed(Page("A"), token="cached")),
         (Cart, Cart()),
         (Node, Node([Node([])])),
@@ -171,6 +178,52 @@ async def test_the_checks_survive_cycles_and_dynamic_attributes(result_of):
         return len(node.children) + lookup.extra
 
     assert await result_of(count.bind(make.bind().output, Lookup({"extra": 1})), make) == 2
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_an_object_that_all_rows_refer_to_is_compared_once(make_queue, caplog, is_lost):
+    """S22.13."""
+    comparisons = []
+
+    class Catalog:
+        __hash__ = None
+
+        def __eq__(self, other):
+            comparisons.append(other)
+            return self is other
+
+    catalog = Catalog()
+
+    @dataclass
+    class Row:
+        number: int
+
+        def __post_init__(self):
+            self.catalog = None if is_lost else catalog
+
+    @task
+    async def count(rows: list[Row]) -> int:
+        return len(rows)
+
+    rows = [changed(Row(number), catalog=catalog) for number in range(50)]
+    await make_queue(tasks=[count]).enqueue(count.bind(rows))
+
+    assert len(comparisons) == 1
+    assert len(caplog.messages) == is_lost
+
+
+async def test_an_annotation_need_not_be_hashable(result_of):
+    """S22.16."""
+
+    @task
+    async def make() -> Root:
+        return Root([], "top")
+
+    @task
+    async def title(node: typing.Annotated[Node, {}], numbers: typing.Annotated[Sequence[int], {}]) -> str:
+        return f"{node.title} {len(numbers)}"
+
+    assert await result_of(title.bind(make.bind().output, [1, 2]), make) == "top 2"
 
 
 async def test_a_defaultdict_gets_the_class_of_its_values_as_its_factory(result_of):
