@@ -239,7 +239,9 @@ async def _put_graph(
         if task_id not in tx.records:
             tx.reads.expect_status(task_id, _MAY_BECOME[state.status])
     for index, name in enumerate(order, 1):
-        record = changed(records[name], depends_on=needs[name], status=TaskStatus.WAITING)
+        record = records[name]
+        if needs[name]:
+            record = changed(record, depends_on=needs[name], status=TaskStatus.WAITING)
         if name in with_outputs:
             needed = {id_of.get(one, one) for one in records[name].depends_on if one not in record.tolerated}
             record = changed(
@@ -248,7 +250,7 @@ async def _put_graph(
                 tolerated=frozenset(needs[name]) - needed,
             )
         verdict = evaluate(record, states)
-        if verdict is Verdict.RELEASE:
+        if verdict is Verdict.RELEASE and record.status is not TaskStatus.PENDING:
             record = changed(record, status=TaskStatus.PENDING)
         tx.put(record, TaskEnqueued)
         if isinstance(verdict, Blocked):

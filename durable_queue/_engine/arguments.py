@@ -60,7 +60,7 @@ class Passing:
 
     def __init__(self, handler: Callable[..., Any], signature: inspect.Signature) -> None:
         self._signature = signature
-        parameters = signature.parameters.values()
+        self._names, parameters = tuple(signature.parameters), signature.parameters.values()
         self._positional = [one for one in parameters if one.kind in BY_POSITION]
         self._var_positional = next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")
         self._var_keyword = next((one.name for one in parameters if one.kind is one.VAR_KEYWORD), "")
@@ -73,8 +73,10 @@ class Passing:
 
     def arguments(self, given: dict[str, Any], form: CallForm | None) -> Arguments:
         """Return the arguments of a call, from their values by parameter and the stored form of the call."""
-        if form is None or (form == self._all_positional and len(given) == len(form)):
+        if form is None:
             return arguments_of(self._signature, given)
+        if form == self._all_positional and len(given) == len(form):
+            return Arguments(given, tuple(map(given.__getitem__, self._names)), {})
         rest = dict(given)
         further = rest.pop(self._var_positional, ())
         count = len(self._positional) if further else self._count_positional(given, form)

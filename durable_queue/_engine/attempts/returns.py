@@ -46,11 +46,15 @@ async def ending_of(
             raise TaskStateError(
                 "an attempt that hands off or postpones has no result, so it cannot return outputs; use context.spawn"
             )
-        outcome: Outcome = requested or Completed(duration=duration)
-        if isinstance(outcome, Postponed):
-            outcome = attrs.evolve(outcome, duration=duration)
-        elif isinstance(outcome, Completed) and not is_parent:
-            outcome = task_type.completed(returned.value, duration)
+        outcome: Outcome
+        if requested is None:
+            outcome = (
+                Completed(duration=duration) if is_parent else task_type.completed(returned.value, duration)
+            )
+        else:
+            outcome = (
+                attrs.evolve(requested, duration=duration) if isinstance(requested, Postponed) else requested
+            )
         new_tasks = None
         if is_parent or returned.spawned:
             if returned.has_marked:
@@ -71,7 +75,7 @@ async def ending_of(
     for notice in returned.notices:
         task_type.notices.warn(notice)
     # A postponed handler comes back to its outputs.
-    if not isinstance(outcome, Postponed) and (unused := last_unused(returned.taken)):
+    if returned.taken and not isinstance(outcome, Postponed) and (unused := last_unused(returned.taken)):
         task_type.notices.warn(output_is_unused(str(unused.function)))
     return Ending(outcome, new_tasks)
 
