@@ -128,12 +128,12 @@ def until_file(task, context):
 
 
 def flush_at_exit(task, context):
-    """At exit, make a file and wait until it is deleted."""
+    """At exit, make a file and wait until there is a file "go" beside it."""
     file = Path(task.text)
 
     @atexit.register
     def flush():
         file.touch()
-        while file.exists():
+        while not file.with_name("go").exists():
             time.sleep(0.01)
         file.with_name("sent").touch()

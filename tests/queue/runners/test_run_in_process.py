@@ -78,7 +78,7 @@ async def test_a_stop_waits_for_exit_handlers(queue, processes, monkeypatch, tmp
 
     stopping = await begin_stop(queue, grace)
     await eventually((tmp_path / "flushing").exists)
-    (tmp_path / "flushing").unlink()
+    (tmp_path / "go").touch()
     await stopping
 
     assert ((tmp_path / "sent").exists(), caplog.messages) == (True, [])
