@@ -66,7 +66,7 @@ lint: $(DEV_READY) ## Check style, format and the layers of imports
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-# The first one fills the default cache, which the tests that run mypy use too.
+# The check for Linux fills the default cache, which the tests that run mypy use too.
 types: $(DEV_READY) ## Check types for Linux, Windows and macOS
 	$(BIN)/mypy --platform linux
 	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32

@@ -60,7 +60,8 @@ class Passing:
 
     def __init__(self, handler: Callable[..., Any], signature: inspect.Signature) -> None:
         self._signature = signature
-        self._names, parameters = tuple(signature.parameters), signature.parameters.values()
+        self._names = tuple(signature.parameters)
+        parameters = signature.parameters.values()
         self._positional = [one for one in parameters if one.kind in BY_POSITION]
         self._var_positional = next((one.name for one in parameters if one.kind is one.VAR_POSITIONAL), "")
         self._var_keyword = next((one.name for one in parameters if one.kind is one.VAR_KEYWORD), "")

@@ -118,7 +118,7 @@ def _lost_attributes(ours: Any, theirs: Any, attributes: _Attributes) -> Iterato
         if name.startswith(_BOOKKEEPING) or isinstance(getattr(kind, name, None), cached_property):
             continue
         if attributes.is_newly_lost(name, ours, theirs):
-            # Any other name has come from `setattr`, and may be the application's data.
+            # A name that is no identifier has come from `setattr`, and may be the application's data.
             lost = f"its attribute {name!r}" if name.isidentifier() else "one of its attributes"
             yield f"{lost}; if that matters, make it a field that the constructor leaves unchanged"
 
@@ -128,11 +128,11 @@ class _Attributes:
 
     def __init__(self) -> None:
         self._lost: set[tuple[type, str]] = set()
-        # The values are kept, so that their ids stay theirs.
+        # The compared values are kept alive, because Python reuses the id of a freed object.
         self._alike: dict[tuple[int, int], tuple[object, object]] = {}
 
     def is_newly_lost(self, name: str, ours: object, theirs: object) -> bool:
-        """Whether an attribute has changed, and this is the first instance of its class in which it has."""
+        """Whether an attribute has changed; True only once for each class and name."""
         one, other = getattr(ours, name, _MISSING), getattr(theirs, name, _MISSING)
         if (type(ours), name) in self._lost or (id(one), id(other)) in self._alike:
             return False

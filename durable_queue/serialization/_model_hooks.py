@@ -202,7 +202,7 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
             return write_subclass(value, own_class, to_json, converter)
         if layout.left_to_pydantic or getattr(value, "__pydantic_private__", True):
             # Only a model whose fields the converter writes, and that has no private attributes, is known in full.
-            # A pydantic dataclass lacks this attribute, and may have any others.
+            # A pydantic dataclass has no `__pydantic_private__`, and may have attributes of any name.
             note_hidden_state()
         written = to_json(value)
         if read is not None:

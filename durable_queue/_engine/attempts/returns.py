@@ -47,14 +47,14 @@ async def ending_of(
                 "an attempt that hands off or postpones has no result, so it cannot return outputs; use context.spawn"
             )
         outcome: Outcome
-        if requested is None:
-            outcome = (
-                Completed(duration=duration) if is_parent else task_type.completed(returned.value, duration)
-            )
+        if isinstance(requested, Postponed):
+            outcome = attrs.evolve(requested, duration=duration)
+        elif requested is not None:
+            outcome = requested
+        elif is_parent:
+            outcome = Completed(duration=duration)
         else:
-            outcome = (
-                attrs.evolve(requested, duration=duration) if isinstance(requested, Postponed) else requested
-            )
+            outcome = task_type.completed(returned.value, duration)
         new_tasks = None
         if is_parent or returned.spawned:
             if returned.has_marked:
