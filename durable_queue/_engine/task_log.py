@@ -24,13 +24,14 @@ def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted, *, is
     """
     # The failure of a leaf ends every task above it; the leaf and the root say all.
     is_between = task.parent_id is not None and kind_of(task.last_failure) == "dependency"
+    # A retried parent fails again without an attempt of its own.
+    attempt = f" (attempt {task.attempts} of {task.retry_policy.max_attempts})" if task.attempts else ""
     logger.log(
         logging.DEBUG if is_between else logging.WARNING,
-        "task %r of type %r failed (attempt %d of %d): %s",
+        "task %r of type %r failed%s: %s",
         task.id,
         task.type,
-        task.attempts,
-        task.retry_policy.max_attempts,
+        attempt,
         _failure_summary(task, raised_at, rule, is_confidential=is_confidential),
         extra={"task_id": task.id, "task_type": task.type},
     )

@@ -86,6 +86,21 @@ async def test_a_failed_leaf_of_a_recursion_is_logged_with_its_root_alone(queue,
     assert texts(caplog)[1].endswith(f"a child has not completed, because of task {leaf!r}")
 
 
+async def test_a_retried_parent_is_logged_without_an_attempt(queue, caplog):
+    """S15.12: its handler has not run again."""
+
+    @task(type="down", retries=0)
+    async def down(depth: int) -> float:
+        return down.bind(depth - 1).output if depth else 1 / depth
+
+    queue.register(down)
+    root = await queue.enqueue(down.bind(1))
+    await run_all(queue)
+    await queue.retry(root)
+    await queue.wait(root)
+    assert caplog.messages[-1].startswith(f"task {root!r} of type 'down' failed: DependencyFailedError")
+
+
 async def test_a_task_without_a_handler_and_its_dependent(queue, caplog):
     queue.register(Work)
     queue.register(Other, fail)
