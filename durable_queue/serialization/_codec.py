@@ -28,6 +28,7 @@ from durable_queue.serialization._passing_on import write_passed_on
 from durable_queue.serialization._pydantic import is_old_model
 from durable_queue.serialization._pydantic_hooks import old_model_advice
 from durable_queue.serialization._round_trip import Comparison, Problem, are_equal, wrong_type
+from durable_queue.serialization._warnings import hold_back_warnings
 
 _T = TypeVar("_T")
 
@@ -211,7 +212,10 @@ class ClassCodec(Generic[_T]):
                 text = json_text.encode(value, checked=True)
                 if type(value) is not dict:
                     raise mismatch("an object", value)
-                again = read_with_facts(self._structure, json_text.decode(text), self.task_class, facts)
+                # What reading would warn of is refused below.
+                again, _ = hold_back_warnings(
+                    read_with_facts, self._structure, json_text.decode(text), self.task_class, facts
+                )
             found = None if are_equal(again, task) else self._difference(task, again, text)
             if found is None:
                 if may_lose_state:

@@ -30,6 +30,7 @@ from durable_queue.serialization._annotations import (
 )
 from durable_queue.serialization._object_facts import fact_about, note_hidden_state
 from durable_queue.serialization._passing_on import keep_extra_keys
+from durable_queue.serialization._warnings import check_dropped
 
 JSON_NAMES: dict[type, str] = {
     str: "a string",
@@ -50,6 +51,14 @@ def mismatch(expected: str, value: object) -> Refusal:
     """Return the error for a JSON value of the wrong type."""
     kind = type(value)
     return Refusal(f"must be {expected}, not {JSON_NAMES.get(kind, kind.__qualname__)}")
+
+
+def exact_float(number: int) -> float:
+    """Return an integer as a float, or as it is if no float equals it. A plain call would not round it either."""
+    with suppress(OverflowError):
+        if float(number) == number:
+            return float(number)
+    return number
 
 
 class Inside(Exception):  # noqa: N818  # a wrapper that locates another error
@@ -201,7 +210,10 @@ def _typed_dict(kind: Any, converter: cattrs.Converter) -> Read:
             except Exception as error:  # noqa: BLE001  # application hooks may raise anything
                 raise Inside(name, inner, error) from None
         extra = fact_about(value, EXTRA_KEYS)
-        return {name: found.get(name, item) for name, item in value.items() if name in found or name in extra}
+        kept = {name: found.get(name, item) for name, item in value.items() if name in found or name in extra}
+        if len(kept) < len(value):
+            check_dropped(converter, kind, value, [*members, *extra])
+        return kept
 
     return read
 

@@ -58,6 +58,7 @@ from durable_queue.serialization._collection_hooks import (
     Write,
     Writer,
     chosen_writer,
+    exact_float,
     mismatch,
     writer_by_class,
 )
@@ -76,7 +77,7 @@ from durable_queue.serialization._union_hooks import (
     union_writer,
     write_enum,
 )
-from durable_queue.serialization._warnings import check_renamed
+from durable_queue.serialization._warnings import check_dropped
 from durable_queue.tasks import format_instant
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -187,7 +188,7 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
     """
     if type(converter) is not Converter or any(getattr(converter, name, None) for name in _OPTIONS):
         return None
-    if any(converter.class_hooks.get(id(hook)) is not hook for hook in _hooks_for(converter, kind)):
+    if not all(_is_ours(hook, converter) for hook in _hooks_for(converter, kind)):
         return None
     fields = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
     if not all(field.init and getattr(field, "alias", field.name) == field.name for field in fields):
@@ -203,6 +204,11 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
 
 def _hooks_for(converter: Converter, kind: type) -> tuple[Read, Write]:
     return converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
+
+
+def _is_ours(hook: Read | Write, converter: Converter) -> bool:
+    """Whether this module has made the hook of a class, and not the application."""
+    return converter.class_hooks.get(id(hook)) is hook
 
 
 def _plain_writer(plain: type, convert: Write) -> Write:
@@ -235,7 +241,7 @@ def _scalar_reader(plain: type) -> Read:
         if isinstance(kind, type) and issubclass(kind, Enum):
             return read_enum(value, kind)
         if plain is float and type(value) is int:
-            return float(value)
+            return exact_float(value)
         if type(value) is not plain:
             raise mismatch(JSON_NAMES[plain], value)
         return kind(value)
@@ -406,8 +412,9 @@ def _fields(kind: Any, converter: Converter) -> Read:
         if subclass := stored_subclass(value, origin, converter):
             return converter.structure(value, with_arguments_of(kind, subclass))
         instance = hook(value, kind)
-        if names and value.keys() != names:
-            check_renamed(converter, kind, value, names)
+        # A write hook of the application may add keys that only its own read hook needs.
+        if names and value.keys() != names and _is_ours(converter.get_unstructure_hook(kind), converter):
+            check_dropped(converter, kind, value, names)
         return instance
 
     # cattrs reads this attribute to disambiguate unions.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cached_property, lru_cache
-from types import FunctionType
+from types import FunctionType, MemberDescriptorType
 from typing import Any, TypeAlias
 
 import cattrs
@@ -179,12 +179,19 @@ def _field_names(kind: type) -> frozenset[str]:
 
 @lru_cache(1024)
 def _unchecked_fields(kind: type) -> frozenset[str]:
-    """Return the fields of a class that may change unnoticed: those that are not stored, or not compared."""
-    return (
-        frozenset()
-        if is_model(kind)
-        else _field_names(kind).difference(compared_fields(kind, only_init=True))
-    )
+    """Return the fields and slots of a class that may change unnoticed, because they are not stored or not compared."""
+    if is_model(kind):
+        return frozenset()
+    return _field_names(kind).union(_slots_of(kind)).difference(compared_fields(kind, only_init=True))
+
+
+def _slots_of(kind: type) -> Iterator[str]:
+    for base in kind.__mro__:
+        # attrs writes the slots of its classes itself, and adds one for each `cached_property`.
+        if "__attrs_attrs__" not in vars(base):
+            for name, member in vars(base).items():
+                if isinstance(member, MemberDescriptorType) and not name.startswith(_BOOKKEEPING):
+                    yield name
 
 
 @lru_cache(1024)

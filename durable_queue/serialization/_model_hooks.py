@@ -40,7 +40,7 @@ from durable_queue.serialization._pydantic import (
 )
 from durable_queue.serialization._pydantic_hooks import CODECS, PARSERS, SERIALIZERS, first_problem, is_known
 from durable_queue.serialization._round_trip import are_equal
-from durable_queue.serialization._warnings import check_renamed
+from durable_queue.serialization._warnings import check_dropped
 
 
 class _Layout:
@@ -50,6 +50,7 @@ class _Layout:
         hints: the types of the fields that the converter reads and writes.
         left_to_pydantic: the names of the other fields.
         has_fields_set: whether its instances remember which fields were set.
+        expects_extras: whether the class itself says what to do with a field that it does not declare.
         is_opaque: whether the class has a form of its own as a whole, so that all is left to pydantic.
         places: for each field, the keys that lead to it in pydantic's input.
         defaults: the default of each field; a marker of pydantic for a field that has none, or has a factory.
@@ -61,6 +62,7 @@ class _Layout:
         self.has_fields_set = is_model(origin) and not self.is_root
         config = origin.model_config if is_model(origin) else getattr(origin, "__pydantic_config__", {})
         self.keeps_extras = is_model(origin) and config.get("extra") == "allow"
+        self.expects_extras = self.keeps_extras or config.get("extra") == "ignore"
         decorators = origin.__pydantic_decorators__
         self.is_opaque = bool(
             is_model(origin)
@@ -168,8 +170,8 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
                 holder = holder.setdefault(key, {})
             holder[last] = field
         instance = layout.validate(data)
-        if value.keys() != layout.places.keys() and not layout.keeps_extras:
-            check_renamed(converter, kind, value, layout.places)
+        if value.keys() != layout.places.keys() and not layout.expects_extras:
+            check_dropped(converter, kind, value, layout.places)
         return instance
 
     return read

@@ -35,13 +35,14 @@ from durable_queue.serialization._collection_hooks import (
     Write,
     Writer,
     chosen_writer,
+    exact_float,
     mismatch,
     size_with,
 )
 from durable_queue.serialization._passing_on import is_passed_on
 from durable_queue.serialization._pydantic import is_model, is_root_model, is_validated
 from durable_queue.serialization._round_trip import are_equal
-from durable_queue.serialization._warnings import is_trial
+from durable_queue.serialization._warnings import hold_back_warnings, warn_once
 
 _Literals: TypeAlias = dict[tuple[type, Any], Any]
 
@@ -98,7 +99,8 @@ def union_reader(kind: Any, converter: cattrs.Converter, own_hooks: Mapping[Any,
     if any(member in SCALARS or is_literal(member) for member in members):
         return _scalars_first(members, converter)
     if kind in own_hooks:
-        return own_hooks[kind]
+        # Such a hook usually stores a tag, which the members drop on purpose.
+        return lambda value, union: hold_back_warnings(own_hooks[kind], value, union)[0]
     records = [member for member in members if _is_record(member)]
     if len(records) < len(members):
         others = [member for member in members if member not in records]
@@ -121,7 +123,7 @@ def _scalars_first(members: Sequence[Any], converter: cattrs.Converter) -> Read:
         if plain in SCALARS and (plain, value) in allowed:
             return allowed[plain, value]
         if plain is int and float_only:
-            return float(value)
+            return exact_float(value)
         if hook is None:
             names = [name for kind, name in JSON_NAMES.items() if kind in scalars]
             raise mismatch(" or ".join([*names, *(["a literal value"] if allowed else [])]), value)
@@ -205,13 +207,10 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
     hooks = {member: converter.get_structure_hook(member) for member in members}
 
     def read(value: Any, _: Any) -> Any:
-        found, token = {}, is_trial.set(True)
-        try:
-            for member, hook in hooks.items():
-                with suppress(Exception):  # application hooks may raise anything
-                    found[member] = hook(value, member)
-        finally:
-            is_trial.reset(token)
+        found, warnings = {}, {}
+        for member, hook in hooks.items():
+            with suppress(Exception):  # application hooks may raise anything
+                found[member], warnings[member] = hold_back_warnings(hook, value, member)
         if not found:
             raise Refusal(f"is not a valid {' or '.join(type_names(*members))}")
         if len(found) > 1:
@@ -225,6 +224,8 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
         # Equal is not enough: named tuples and enums of different classes can be equal.
         if any(are_equal(other, first) is False or repr(other) != repr(first) for other in others):
             raise Refusal(f"could be {' or '.join(type_names(*found))} once it is stored; declare only one")
+        for warning in warnings[next(iter(found))]:
+            warn_once(converter, warning)
         return first
 
     return ByTrial(read)

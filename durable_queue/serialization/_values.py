@@ -34,6 +34,7 @@ from durable_queue.serialization._misreading import (
     unrelated_classes,
 )
 from durable_queue.serialization._subclasses import narrowed, subclasses_in
+from durable_queue.serialization._warnings import check_dropped
 
 ReturnsOf: TypeAlias = Callable[[str], Any]
 """Takes the type name of a function, and returns its return annotation; `Any` if the function is not known."""
@@ -176,7 +177,9 @@ class ValueCodecs:
         """Read a container member by member, because each member may have a class of its own."""
         read = partial(self.read_member, data, facts=facts, returns_of=returns_of)
         if is_typed_dict(kind):
-            return {key: read(key, value_type(kind, key)) for key in data if key in field_types(kind)}
+            kept = {key: read(key, value_type(kind, key)) for key in data if key in field_types(kind)}
+            check_dropped(self.converter, kind, data, field_types(kind))
+            return kept
         # The hook for `Any` passes a member on as it is, so the codecs below only build the container.
         if is_mapping(kind):
             members = {key: read(key, value_type(kind)) for key in data}

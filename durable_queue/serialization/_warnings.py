@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextvars import ContextVar
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -14,30 +14,40 @@ from durable_queue.serialization._annotations import type_name
 
 logger = logging.getLogger("durable_queue")
 
-is_trial: ContextVar[bool] = ContextVar("durable_queue_is_trial", default=False)
-"""True while a union tries which of its members can read a value. The other members then meet fields that they lack."""
-
 _MOST_WARNINGS = 1000
 _logged: WeakKeyDictionary[cattrs.Converter, set[str]] = WeakKeyDictionary()
+_held_back: ContextVar[set[str] | None] = ContextVar("durable_queue_warnings_held_back", default=None)
 
 
 def warn_once(converter: cattrs.Converter, text: str) -> None:
-    """Log a warning, unless this converter has logged it before."""
+    """Log a warning, unless this converter has logged it before or `hold_back_warnings` is collecting it."""
+    if (held_back := _held_back.get()) is not None:
+        held_back.add(text)
+        return
     logged = _logged.setdefault(converter, set())
     if text not in logged and len(logged) < _MOST_WARNINGS:
         logged.add(text)
         logger.warning("%s", text)
 
 
-def check_renamed(
-    converter: cattrs.Converter, kind: Any, stored: Collection[str], names: Collection[str]
+def hold_back_warnings(read: Callable[..., Any], *arguments: Any) -> tuple[Any, set[str]]:
+    """Call a function, and return its value together with the warnings that it would have logged."""
+    warnings: set[str] = set()
+    token = _held_back.set(warnings)
+    try:
+        return read(*arguments), warnings
+    finally:
+        _held_back.reset(token)
+
+
+def check_dropped(
+    converter: cattrs.Converter, kind: Any, stored: Collection[str], declared: Collection[str]
 ) -> None:
-    """Warn if an object has been read that has an unknown field and lacks a known one, as after a rename."""
-    missing = next((name for name in names if name not in stored), None)
-    if missing is not None and any(name not in names for name in stored) and not is_trial.get():
-        # The unknown name is not logged, because it may be the key of a dict of the application.
-        warn_once(
-            converter,
-            f"a stored value is read as {type_name(kind)}, which drops one of its fields and gives {missing!r} its "
-            "default; if that field was renamed, raise version= and give migrate=",
-        )
+    """Warn if a JSON object with the keys `stored` has been read as a type that does not declare them all."""
+    if all(name in declared for name in stored):
+        return
+    # The dropped name is not logged, because it may be the key of a dict of the application.
+    text = f"a stored value loses a field that {type_name(kind)} does not declare; if the field matters, declare it"
+    if missing := next((name for name in declared if name not in stored), None):
+        text += f". If it was renamed to {missing!r}, raise version= and give migrate="
+    warn_once(converter, text)

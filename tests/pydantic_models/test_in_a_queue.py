@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+from pydantic import BaseModel
 
 from durable_queue import DurableQueue, MemoryQueueStorage, task
 from tests.architecture.sources import ROOT
@@ -61,3 +62,24 @@ def test_the_queue_never_imports_pydantic_first():
     printed = subprocess.check_output([sys.executable, "-c", WITHOUT_MODELS], cwd=ROOT, text=True)
 
     assert printed.strip() == "{'size': 1} []"
+
+
+@pytest.mark.parametrize(("extra", "warnings"), [(None, 1), ("ignore", 0), ("allow", 0)])
+async def test_a_model_that_drops_a_key_warns_unless_it_is_told_to(caplog, extra, warnings):
+    """S22.17."""
+
+    class User(BaseModel, extra=extra):
+        name: str
+
+    @task
+    def load() -> dict[str, str]:
+        return {"name": "ann", "role": "admin"}
+
+    @task
+    def greet(user: User) -> str:
+        return user.name
+
+    async with DurableQueue(MemoryQueueStorage(), tasks=[load, greet]) as queue:
+        assert await queue.result(await queue.enqueue(greet.bind(load.bind().output))) == "ann"
+
+    assert caplog.text.count("loses a field") == warnings

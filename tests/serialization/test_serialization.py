@@ -63,8 +63,6 @@ def test_every_kind_of_field_comes_back_equal_and_of_the_same_type():
         ({"number": True}, "$.number: must be a number, not a boolean"),
         ({"number": "1"}, "$.number: must be a number, not a string"),
         ({"number": float("nan")}, "$.number: NaN and infinities are not JSON"),
-        ({"number": 2**53 + 1}, "$.number: does not come back equal"),
-        ({"number": 10**400}, "$.number: is not a valid float (OverflowError)"),
         ({"yes": 1}, "$.yes: must be a boolean, not an integer"),
         ({"yes": None}, "$.yes: must be a boolean, not null"),
         ({"maybe": "x"}, "$.maybe: must be an integer or null, not a string"),

@@ -3,6 +3,7 @@
 import itertools
 import threading
 import typing
+import uuid
 from collections import defaultdict, deque
 from collections.abc import MutableSequence, Sequence
 from dataclasses import dataclass, field
@@ -95,6 +96,22 @@ class Lookup:
         return self.data[name]
 
 
+class Marked:
+    __slots__ = ("mark",)
+
+
+@dataclass(slots=True)
+class Seat(Marked):
+    number: int
+
+
+@attrs.define
+class Ticket:
+    @cached_property
+    def token(self):
+        return uuid.uuid4()
+
+
 def changed(value, **attributes):
     for name, attribute in attributes.items():
         setattr(value, name, attribute)
@@ -129,6 +146,7 @@ async def logged_for(make_queue, caplog, declared, value):
         (Stamped, Stamped(), "Stamped is stored without its attribute 'note'"),
         (Site, changed(Site(), counts=changed(Counts(), visits=2)), "without its attribute 'counts'"),
         (Cart, changed(Cart(), total=2), "Cart is stored without its attribute 'total'"),
+        (Seat, changed(Seat(1), mark="secret"), "Seat is stored without its attribute 'mark'"),
     ],
 )
 async def test_the_log_names_the_lost_state_once(make_queue, caplog, declared, value, said):
@@ -148,6 +166,8 @@ async def test_the_log_names_the_lost_state_once(make_queue, caplog, declared, v
         (defaultdict[str, int], defaultdict(lambda: 0)),
         (Page, changed(Page("A"), token="cached")),
         (Cart, Cart()),
+        (Seat, Seat(1)),
+        (Ticket, Ticket()),
         (Node, Node([Node([])])),
         (Window, Window(deque())),
     ],
@@ -234,22 +254,3 @@ async def test_a_defaultdict_gets_the_class_of_its_values_as_its_factory(result_
         return groups["new"]
 
     assert await result_of(missing.bind(defaultdict(list))) == []
-
-
-@pytest.mark.parametrize(("stored", "warnings"), [({"qty": 4}, 1), ({"qty": 4, "count": 1}, 0), ({}, 0)])
-async def test_a_field_that_seems_renamed_is_named(make_queue, caplog, stored, warnings):
-    """S22.17: a field that was only added or only removed needs no warning."""
-
-    @dataclass
-    class Item:
-        count: int = 1
-
-    @task
-    async def load() -> dict[str, int]:
-        return stored
-
-    async with make_queue(tasks=[load]) as queue:
-        assert await queue.result(await queue.enqueue(load.bind()), as_type=Item) == Item(1)
-    assert ["gives 'count' its default" in each and "qty" not in each for each in caplog.messages] == [
-        True
-    ] * warnings

@@ -317,7 +317,8 @@ async def test_passing_on_does_not_fail_for_what_a_subclass_adds(
     make = making(returns, value)
 
     assert await result_of(forward.bind(make.bind().output), make) == arrives
-    assert ["is stored without its" in each for each in caplog.messages] == [True] * warnings
+    assert caplog.text.count("is stored without its") == warnings
+    assert bool(caplog.messages) == bool(warnings)
 
 
 @memory_only
@@ -508,11 +509,21 @@ async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of,
     make = making(type(value), value)
 
     assert reads.__name__ in await result_of(reading(reads).bind(make.bind().output), make)
-    [warning] = caplog.messages
-    assert (
-        f"'read' may get an output of type {type(value).__name__} where it declares {reads.__name__}"
-        in warning
-    )
+    said = f"'read' may get an output of type {type(value).__name__} where it declares {reads.__name__}"
+    assert said in caplog.messages[0]
+
+
+@memory_only
+@pytest.mark.parametrize("declared", [float, float | None])
+@pytest.mark.parametrize(
+    ("number", "arrives"), [(3, 3.0), (2**53 + 1, 2**53 + 1), (10**400, 10**400)], ids=["3", "odd", "huge"]
+)
+async def test_an_integer_is_not_rounded_for_a_float(result_of, declared, number, arrives):
+    """S22.13: as an output, and given directly."""
+    make, read = making(int, number), reading(declared)
+
+    assert await result_of(read.bind(make.bind().output), make) == repr(arrives)
+    assert await result_of(read.bind(number)) == repr(arrives)
 
 
 @memory_only
