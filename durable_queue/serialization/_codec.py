@@ -22,7 +22,8 @@ from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import has_fields, type_name, type_names
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
 from durable_queue.serialization._converter import Converter, configure, scalar_fields
-from durable_queue.serialization._losses import Delivered, check_state, hidden_state_test
+from durable_queue.serialization._delivered import Delivered
+from durable_queue.serialization._losses import check_state, hidden_state_test
 from durable_queue.serialization._object_facts import read_with_facts, write_with_facts
 from durable_queue.serialization._passing_on import write_passed_on
 from durable_queue.serialization._pydantic import is_old_model
@@ -127,7 +128,7 @@ class PayloadCodec(Generic[_T]):
     """
 
     def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
-        self._codec = ClassCodec(converter, task_class)
+        self._codec = ClassCodec(converter, task_class, Delivered())
         self.task_class = task_class
 
     def encode(self, task: _T) -> JsonText:
@@ -160,7 +161,7 @@ class ClassCodec(Generic[_T]):
         delivered: the subclasses and keys that it accepts although they are not declared.
     """
 
-    def __init__(self, converter: cattrs.Converter, task_class: type[_T], delivered: Delivered = ()) -> None:
+    def __init__(self, converter: cattrs.Converter, task_class: type[_T], delivered: Delivered) -> None:
         self._converter, self._delivered = converter, delivered
         if not isinstance(task_class, type):
             raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from types import FunctionType, MemberDescriptorType
-from typing import Any, TypeAlias
+from typing import Any
 
 import cattrs
 
@@ -25,11 +25,9 @@ from durable_queue.serialization._annotations import (
     origin_of,
     type_name,
 )
+from durable_queue.serialization._delivered import Delivered
 from durable_queue.serialization._pydantic import field_value, is_model, is_root_model
 from durable_queue.serialization._warnings import warn_once
-
-Delivered: TypeAlias = Collection[type | str]
-"""The subclasses that a queue has read for a base class, and the undeclared keys that it has read in a typed dict."""
 
 _MISSING = object()
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
@@ -76,7 +74,7 @@ def _are_plain_twins(ours: Any, theirs: Any) -> bool:
 
 def _losses(ours: Any, theirs: Any, delivered: Delivered, attributes: _Attributes) -> Iterator[str]:
     """Yield what one value has lost, with advice; its parts are not looked at."""
-    if type(ours) in delivered and type(ours) is not type(theirs):
+    if type(ours) in delivered.classes and type(ours) is not type(theirs):
         yield f"its class, and comes back as {type_name(type(theirs))}; declare the subclass"
     elif isinstance(ours, deque):
         if ours.maxlen != getattr(theirs, "maxlen", None) and not isinstance(theirs, tuple):
@@ -85,7 +83,7 @@ def _losses(ours: Any, theirs: Any, delivered: Delivered, attributes: _Attribute
         if _class_made_by(ours.default_factory) is not theirs.default_factory:
             yield "its factory; pass a dict, and make the defaultdict in the function that reads it"
     elif isinstance(ours, dict):
-        for key in [key for key in ours if key in delivered and key not in theirs]:
+        for key in [key for key in ours if key in delivered.keys and key not in theirs]:
             yield f"its undeclared key {key!r}, whose value is not JSON; declare the typed dict that has this key"
     elif _has_fields(type(ours)):
         yield from _lost_attributes(ours, theirs, attributes)

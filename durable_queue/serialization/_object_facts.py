@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import attrs
 
@@ -16,6 +16,20 @@ from durable_queue._util.facts import Facts, facts_at, members_of
 
 _Table: TypeAlias = dict[int, tuple[object, Facts]]
 """By `id`, a JSON object and its facts. The object is kept so that its `id` is not used again."""
+
+
+class Written(NamedTuple):
+    """What a write hook has made of a value.
+
+    Attributes:
+        data: its JSON.
+        facts: the facts about that JSON.
+        may_lose_state: whether the value may have more state than ``==`` compares.
+    """
+
+    data: Any
+    facts: Facts
+    may_lose_state: bool
 
 
 @attrs.define
@@ -48,15 +62,15 @@ def fact_about(data: object, key: str) -> list[str]:
     return table[id(data)][1].get(key, []) if table and id(data) in table else []
 
 
-def write_with_facts(write: Callable[[Any], Any], value: object) -> tuple[Any, Facts, bool]:
-    """Return what a write hook makes of a value, the facts about that, and whether the value may have hidden state."""
+def write_with_facts(write: Callable[[Any], Any], value: object) -> Written:
+    """Call a write hook, and collect what the hooks note meanwhile."""
     notes = _Notes({})
     token = _written.set(notes)
     try:
         data = write(value)
     finally:
         _written.reset(token)
-    return data, _collect(data, notes.table) if notes.table else {}, notes.may_lose_state
+    return Written(data, _collect(data, notes.table) if notes.table else {}, notes.may_lose_state)
 
 
 def read_with_facts(read: Callable[[Any, Any], Any], data: object, kind: Any, facts: Facts) -> Any:

@@ -18,36 +18,33 @@ from typing import Any
 import cattrs
 
 from durable_queue._util import json_text
-from durable_queue._util.facts import CLASS, EXTRA_KEYS, Facts
+from durable_queue._util.facts import CLASS, EXTRA_KEYS
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import origin_of, with_arguments_of
-from durable_queue.serialization._losses import Delivered
-from durable_queue.serialization._object_facts import fact_about, note_fact, write_with_facts
+from durable_queue.serialization._delivered import Delivered
+from durable_queue.serialization._object_facts import Written, fact_about, note_fact, write_with_facts
 from durable_queue.serialization._warnings import warn_once
 
-_delivered: ContextVar[Delivered] = ContextVar("durable_queue_delivered", default=())
+_delivered: ContextVar[Delivered | None] = ContextVar("durable_queue_delivered", default=None)
 """What the hooks accept during the current write."""
 
 
-def write_passed_on(
-    write: Callable[[Any], Any], value: object, delivered: Delivered
-) -> tuple[Any, Facts, bool]:
+def write_passed_on(write: Callable[[Any], Any], value: object, delivered: Delivered) -> Written:
     """Do what `write_with_facts` does, and accept what has been delivered; that always counts as hidden state."""
     token = _delivered.set(delivered)
     try:
         data, facts, _ = write_with_facts(write, value)
         # A copy, because the queue's event loop may add a class while another thread enqueues.
-        has_scalars = any(
-            isinstance(each, type) and issubclass(each, str | int | float) for each in list(delivered)
-        )
-        return _with_plain_scalars(data) if has_scalars else data, facts, True
+        has_scalars = any(issubclass(each, str | int | float) for each in list(delivered.classes))
+        return Written(_with_plain_scalars(data) if has_scalars else data, facts, may_lose_state=True)
     finally:
         _delivered.reset(token)
 
 
 def is_passed_on(value: object) -> bool:
     """Whether a value may stand for a base class of its own."""
-    return type(value) in _delivered.get()
+    delivered = _delivered.get()
+    return delivered is not None and type(value) in delivered.classes
 
 
 def write_subclass(
@@ -129,8 +126,10 @@ def keep_extra_keys(written: dict[str, Any], declared: Collection[str]) -> None:
 
     A dict does not know the class that declares such a key, so nothing says how to read another value back.
     """
-    delivered, kept = _delivered.get(), []
-    for key in [key for key in written if key in delivered and key not in declared] if delivered else ():
+    if (delivered := _delivered.get()) is None:
+        return
+    kept = []
+    for key in [key for key in written if key in delivered.keys and key not in declared]:
         try:
             json_text.check(written[key])
             kept.append(key)

@@ -26,7 +26,7 @@ from durable_queue.serialization._annotations import (
     type_names,
 )
 from durable_queue.serialization._collection_hooks import SCALARS
-from durable_queue.serialization._losses import Delivered
+from durable_queue.serialization._delivered import Delivered
 from durable_queue.serialization._numpy import plain_scalar
 from durable_queue.serialization._pydantic import field_value, is_model, without_arguments
 
@@ -97,11 +97,11 @@ class Comparison:
 
     def _is_cut(self, ours: Any, theirs: Any) -> bool:
         """Whether a delivered subclass has come back as its base class."""
-        return type(ours) in self._delivered and extends(ours, without_arguments(type(theirs)))
+        return type(ours) in self._delivered.classes and extends(ours, without_arguments(type(theirs)))
 
     def _as_stored(self, ours: Mapping[Any, Any], theirs: Mapping[Any, Any]) -> dict[Any, Any]:
         """Return a dict without the delivered keys that were dropped, and with each cut key as it has come back."""
-        keys = [key for key in ours if key in theirs or key not in self._delivered]
+        keys = [key for key in ours if key in theirs or key not in self._delivered.keys]
         cut = {key: twin for key, twin in zip(keys, theirs, strict=False) if self._is_cut(key, twin)}
         return {cut.get(key, key): ours[key] for key in keys}
 

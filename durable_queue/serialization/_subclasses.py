@@ -28,6 +28,7 @@ from durable_queue.serialization._annotations import (
     with_arguments_of,
 )
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
+from durable_queue.serialization._delivered import Delivered
 from durable_queue.serialization._pairs import is_record, member_pairs
 from durable_queue.serialization._pydantic import without_arguments
 from durable_queue.serialization._round_trip import cached_alternatives, cached_field_types, typed_parts
@@ -105,9 +106,8 @@ def _array(kind: Any, reader: Any, inner: tuple[Any, ...]) -> Any:
     return origin_of(reader)[union_of(inner), *get_args(reader)[1:]]
 
 
-def subclasses_in(root: object, declared: Any) -> set[type | str]:
-    """Return the subclasses that stand for a base class in a value, and the undeclared keys of its typed dicts."""
-    found: set[type | str] = set()
+def note_undeclared(delivered: Delivered, root: object, declared: Any) -> None:
+    """Add the subclasses that stand for a base class in a value, and the undeclared keys of its typed dicts."""
     left, seen = [(root, declared)], set()
     while left:
         value, hint = left.pop()
@@ -119,18 +119,17 @@ def subclasses_in(root: object, declared: Any) -> set[type | str]:
             without_arguments(class_of(each)) is without_arguments(type(value)) for each in members
         )
         if members and not is_declared and (has_fields(type(value)) or isinstance(value, str | int | float)):
-            found.add(type(value))
+            delivered.classes.add(type(value))
             members.append(with_arguments_of(members[0], type(value)))
         for member in filter(_has_typed_parts, members):
             if is_typed_dict(member):
                 declared_keys = cached_field_types(member)
-                found.update(key for key in cast(Any, value) if key not in declared_keys)
+                delivered.keys.update(key for key in cast(Any, value) if key not in declared_keys)
             elif isinstance(value, Mapping):
                 left += [(key, key_type(member)) for key in value]
             left += [
                 (item, inner) for _, item, inner in typed_parts(value, member) if type(item) not in SCALARS
             ]
-    return found
 
 
 def _has_typed_parts(kind: Any) -> bool:

@@ -27,13 +27,14 @@ from durable_queue.serialization._annotations import (
 )
 from durable_queue.serialization._codec import ClassCodec
 from durable_queue.serialization._collection_hooks import is_array, is_mapping
+from durable_queue.serialization._delivered import Delivered
 from durable_queue.serialization._misreading import (
     changed_by_json,
     guessed_from_json,
     misreading,
     unrelated_classes,
 )
-from durable_queue.serialization._subclasses import narrowed, subclasses_in
+from durable_queue.serialization._subclasses import narrowed, note_undeclared
 from durable_queue.serialization._warnings import check_dropped
 
 ReturnsOf: TypeAlias = Callable[[str], Any]
@@ -129,7 +130,7 @@ class ValueCodecs:
 
     def __init__(self, converter: cattrs.Converter) -> None:
         self.converter = converter
-        self.delivered: set[type | str] = set()
+        self.delivered = Delivered()
         self._codec_of = cached(partial(ValueCodec, self))
         self._narrowed = cached(narrowed)
         self.reading: Callable[[Any, Any], Reading] = cached(_reading)
@@ -142,7 +143,7 @@ class ValueCodecs:
     def note_delivered(self, value: object, annotation: Any, facts: Facts) -> None:
         """Let the application pass on the subclasses in a value that has been read with these facts."""
         if has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
-            self.delivered |= subclasses_in(value, annotation)
+            note_undeclared(self.delivered, value, annotation)
 
     def read(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
         """Return the value that some JSON stands for. Each output in it has the subclass that its function returns.
