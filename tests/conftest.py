@@ -119,6 +119,13 @@ def unfrozen_heap():
     gc.freeze()
 
 
+@pytest.fixture
+def caplog(caplog):
+    """The log of this test alone. asyncio logs a forgotten task or error whenever the collector comes upon it."""
+    gc.collect()
+    return caplog
+
+
 @pytest.fixture(scope="session", autouse=True)
 def signals() -> None:
     """In the background of a shell a suite is told to ignore some signals, and so would be the processes it starts."""

@@ -1,6 +1,8 @@
 """A queue and the event loop that it belongs to (S2.8)."""
 
 import asyncio
+import gc
+import weakref
 
 import pytest
 
@@ -9,6 +11,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.queue.common import run_all, settle, started
 from tests.queue.handlers import Handler, succeed
 from tests.support import Work
+from tests.waiting import until
 
 
 @pytest.fixture(params=["memory", "sqlite"])
@@ -144,8 +147,21 @@ def run_and_leave(coroutine):
     loop.close()
 
 
+@pytest.fixture
+def abandoned():
+    """A weak set for the tasks that a test leaves pending. asyncio logs their end, so they must end with the test."""
+    tasks = weakref.WeakSet()
+
+    def are_gone():
+        gc.collect()
+        return all(task.done() for task in tasks)
+
+    yield tasks
+    until(are_gone)
+
+
 @pytest.mark.parametrize("run", [asyncio.run, run_and_leave])
-def test_a_file_whose_queue_was_not_stopped_in_another_loop(tmp_path, run):
+def test_a_file_whose_queue_was_not_stopped_in_another_loop(tmp_path, abandoned, run):
     """S10.8: once the storage is closed, which the second loop can do, a new queue over it runs what was left."""
     storage, handler = SqliteQueueStorage(tmp_path / "queue.db"), Handler()
 
@@ -158,6 +174,7 @@ def test_a_file_whose_queue_was_not_stopped_in_another_loop(tmp_path, run):
         await queue.enqueue_all([Work(1), Work(2)])
         await handler.began.wait()
         await settle()
+        abandoned.update(asyncio.all_tasks())
 
     async def second():
         await storage.close()
