@@ -27,10 +27,11 @@ from durable_queue.serialization._annotations import (
     is_named_tuple,
     is_typed_dict,
     member_types,
+    type_name,
 )
 from durable_queue.serialization._object_facts import fact_about, note_hidden_state
 from durable_queue.serialization._passing_on import keep_extra_keys
-from durable_queue.serialization._warnings import check_dropped
+from durable_queue.serialization._warnings import warn_once
 
 JSON_NAMES: dict[type, str] = {
     str: "a string",
@@ -51,14 +52,6 @@ def mismatch(expected: str, value: object) -> Refusal:
     """Return the error for a JSON value of the wrong type."""
     kind = type(value)
     return Refusal(f"must be {expected}, not {JSON_NAMES.get(kind, kind.__qualname__)}")
-
-
-def exact_float(number: int) -> float:
-    """Return an integer as a float, or as it is if no float equals it. A plain call would not round it either."""
-    with suppress(OverflowError):
-        if float(number) == number:
-            return float(number)
-    return number
 
 
 class Inside(Exception):  # noqa: N818  # a wrapper that locates another error
@@ -105,6 +98,45 @@ def chosen_writer(choose: Callable[[Any], Write]) -> Writer:
 def writer_by_class(converter: cattrs.Converter) -> Writer:
     """Return a hook for values without a declared type."""
     return chosen_writer(lambda value: converter.get_unstructure_hook(value.__class__))
+
+
+def rounded(converter: cattrs.Converter, number: int) -> float:
+    """Return an integer as a float, and warn if that changes it."""
+    if float(number) != number:
+        warn_once(
+            converter,
+            "a large integer is rounded because it is read as a float; declare int | float to keep it",
+        )
+    return float(number)
+
+
+def check_dropped(
+    converter: cattrs.Converter,
+    kind: Any,
+    stored: Collection[str],
+    fields: Collection[str],
+    derived: Collection[str] = (),
+) -> None:
+    """Warn if a JSON object with the keys `stored` has been read as a type that does not declare them all.
+
+    `fields` are the names that the type reads, and `derived` those that it computes itself.
+    """
+    if all(name in fields or name in derived for name in stored):
+        return
+    missing = next((name for name in fields if name not in stored), None)
+    if missing is None and _may_get_extra_keys(converter, kind):
+        return
+    # The dropped name is not logged, because it may be the key of a dict of the application.
+    text = f"a stored value loses a field that {type_name(kind)} does not declare; if the field matters, declare it"
+    if missing is not None:
+        text += f". If it was renamed to {missing!r}, raise version= and give migrate="
+    warn_once(converter, text)
+
+
+def _may_get_extra_keys(converter: Any, kind: Any) -> bool:
+    """Whether the application has a hook that may add keys to a type on purpose, such as the tag of a union."""
+    is_tagged = any(kind in get_args(union) for union in converter.union_readers)
+    return is_tagged or type(converter.get_unstructure_hook(kind)) is not Writer
 
 
 def _size_of_all(hook: Write, values: Collection[Any]) -> int:
@@ -212,7 +244,7 @@ def _typed_dict(kind: Any, converter: cattrs.Converter) -> Read:
         extra = fact_about(value, EXTRA_KEYS)
         kept = {name: found.get(name, item) for name, item in value.items() if name in found or name in extra}
         if len(kept) < len(value):
-            check_dropped(converter, kind, value, [*members, *extra])
+            check_dropped(converter, kind, value, members, extra)
         return kept
 
     return read

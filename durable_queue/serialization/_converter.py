@@ -57,9 +57,10 @@ from durable_queue.serialization._collection_hooks import (
     Read,
     Write,
     Writer,
+    check_dropped,
     chosen_writer,
-    exact_float,
     mismatch,
+    rounded,
     writer_by_class,
 )
 from durable_queue.serialization._losses import hidden_state_test
@@ -77,7 +78,6 @@ from durable_queue.serialization._union_hooks import (
     union_writer,
     write_enum,
 )
-from durable_queue.serialization._warnings import check_dropped
 from durable_queue.tasks import format_instant
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -102,12 +102,14 @@ class Converter(cattrs.Converter):
 
     Attributes:
         union_readers: the application's read hooks for unions, which cattrs would rank below `union_reader`.
+        scalar_readers: the read hooks for JSON's scalars that this module has made.
         class_hooks: the hooks for attrs classes and dataclasses that this module has made; any other is the
             application's. By `id`, because a hook need not be hashable.
     """
 
     def __init__(self, *args: Any, **options: Any) -> None:
         self.union_readers: dict[Any, Read] = {}
+        self.scalar_readers: dict[type, Read] = {}
         self.class_hooks: WeakValueDictionary[int, Read | Write] = WeakValueDictionary()
         super().__init__(*args, **options)
 
@@ -119,6 +121,7 @@ class Converter(cattrs.Converter):
     def copy(self, *args: Any, **options: Any) -> Any:
         copied: Any = super().copy(*args, **options)
         copied.union_readers.update(self.union_readers)
+        copied.scalar_readers.update(self.scalar_readers)
         return copied
 
     def get_structure_hook(self, type: Any, cache_result: bool = True) -> Read:
@@ -155,7 +158,8 @@ class Converter(cattrs.Converter):
 
 def configure(converter: Converter) -> None:
     """Register every hook on a new converter."""
-    for kind, read in _SCALAR_READERS.items():
+    converter.scalar_readers.update({kind: _scalar_reader(kind, converter) for kind in SCALARS})
+    for kind, read in converter.scalar_readers.items():
         converter.register_structure_hook(kind, read)
     converter.register_structure_hook(Enum, read_enum)
     # cattrs dispatches an enum derived from str to the hook for str.
@@ -188,7 +192,7 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
     """
     if type(converter) is not Converter or any(getattr(converter, name, None) for name in _OPTIONS):
         return None
-    if not all(_is_ours(hook, converter) for hook in _hooks_for(converter, kind)):
+    if any(converter.class_hooks.get(id(hook)) is not hook for hook in _hooks_for(converter, kind)):
         return None
     fields = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
     if not all(field.init and getattr(field, "alias", field.name) == field.name for field in fields):
@@ -197,18 +201,13 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
     for hint in declared.values():
         if hint not in (str, int, float, bool):
             return None
-        if _hooks_for(converter, hint) != (_SCALAR_READERS[hint], _PLAIN[hint]):
+        if _hooks_for(converter, hint) != (converter.scalar_readers.get(hint), _PLAIN[hint]):
             return None
     return dict(sorted(declared.items()))
 
 
 def _hooks_for(converter: Converter, kind: type) -> tuple[Read, Write]:
     return converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
-
-
-def _is_ours(hook: Read | Write, converter: Converter) -> bool:
-    """Whether this module has made the hook of a class, and not the application."""
-    return converter.class_hooks.get(id(hook)) is hook
 
 
 def _plain_writer(plain: type, convert: Write) -> Write:
@@ -233,7 +232,7 @@ _PLAIN = {
 }
 
 
-def _scalar_reader(plain: type) -> Read:
+def _scalar_reader(plain: type, converter: Converter) -> Read:
     def read(value: Any, kind: Any) -> Any:
         if type(value) is plain and kind is plain:
             return value
@@ -241,15 +240,12 @@ def _scalar_reader(plain: type) -> Read:
         if isinstance(kind, type) and issubclass(kind, Enum):
             return read_enum(value, kind)
         if plain is float and type(value) is int:
-            return exact_float(value)
+            return rounded(converter, value)
         if type(value) is not plain:
             raise mismatch(JSON_NAMES[plain], value)
         return kind(value)
 
     return read
-
-
-_SCALAR_READERS = {kind: _scalar_reader(kind) for kind in SCALARS}
 
 
 class _Form(NamedTuple):
@@ -404,7 +400,8 @@ def _fields(kind: Any, converter: Converter) -> Read:
     # With these options of cattrs, the stored keys are not simply the names of the fields.
     has_overrides = getattr(hook, "overrides", None) or any(_has_override(field.type) for field in fields)
     is_reshaped = has_overrides or converter.omit_if_default
-    names = dict.fromkeys(field.name for field in fields if field.init and not is_reshaped).keys()
+    names = dict.fromkeys(field.name for field in fields if field.init).keys()
+    derived = {field.name for field in fields if not field.init}
 
     def read(value: Any, _: Any) -> Any:
         if type(value) is not dict:
@@ -412,9 +409,8 @@ def _fields(kind: Any, converter: Converter) -> Read:
         if subclass := stored_subclass(value, origin, converter):
             return converter.structure(value, with_arguments_of(kind, subclass))
         instance = hook(value, kind)
-        # A write hook of the application may add keys that only its own read hook needs.
-        if names and value.keys() != names and _is_ours(converter.get_unstructure_hook(kind), converter):
-            check_dropped(converter, kind, value, names)
+        if value.keys() != names and not is_reshaped:
+            check_dropped(converter, kind, value, names, derived)
         return instance
 
     # cattrs reads this attribute to disambiguate unions.

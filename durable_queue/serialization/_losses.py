@@ -43,7 +43,9 @@ def hidden_state_test(kind: type) -> Callable[[Any], bool] | None:
     """Return a cheap test of whether an attrs or dataclass instance needs `check_state`; None if no instance does."""
     if _unchecked_fields(kind):
         return lambda _: True
-    count = len(_field_names(kind))
+    count = sum(
+        not isinstance(getattr(kind, name, None), MemberDescriptorType) for name in _field_names(kind)
+    )
     return (lambda value: len(value.__dict__) > count) if _has_dict(kind) else None
 
 

@@ -22,6 +22,7 @@ from durable_queue.serialization._collection_hooks import (
     Refusal,
     Write,
     Writer,
+    check_dropped,
     mismatch,
     size_with,
     writer_by_class,
@@ -40,7 +41,6 @@ from durable_queue.serialization._pydantic import (
 )
 from durable_queue.serialization._pydantic_hooks import CODECS, PARSERS, SERIALIZERS, first_problem, is_known
 from durable_queue.serialization._round_trip import are_equal
-from durable_queue.serialization._warnings import check_dropped
 
 
 class _Layout:
@@ -51,6 +51,7 @@ class _Layout:
         left_to_pydantic: the names of the other fields.
         has_fields_set: whether its instances remember which fields were set.
         expects_extras: whether the class itself says what to do with a field that it does not declare.
+        computed: the names of its computed fields.
         is_opaque: whether the class has a form of its own as a whole, so that all is left to pydantic.
         places: for each field, the keys that lead to it in pydantic's input.
         defaults: the default of each field; a marker of pydantic for a field that has none, or has a factory.
@@ -64,6 +65,7 @@ class _Layout:
         self.keeps_extras = is_model(origin) and config.get("extra") == "allow"
         self.expects_extras = self.keeps_extras or config.get("extra") == "ignore"
         decorators = origin.__pydantic_decorators__
+        self.computed = decorators.computed_fields.keys()
         self.is_opaque = bool(
             is_model(origin)
             and decorators.model_serializers
@@ -171,7 +173,7 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
             holder[last] = field
         instance = layout.validate(data)
         if value.keys() != layout.places.keys() and not layout.expects_extras:
-            check_dropped(converter, kind, value, layout.places)
+            check_dropped(converter, kind, value, layout.places, layout.computed)
         return instance
 
     return read

@@ -125,6 +125,11 @@ class Comparison:
         elif isinstance(ours, Mapping) and isinstance(theirs, Mapping):
             ours = self._as_stored(ours, theirs) if self._delivered else ours
             if set(map(_in_utc, ours)) != theirs.keys():
+                if is_typed_dict(declared):
+                    return (
+                        f"has a key that {type_name(declared)} does not declare; declare it or remove it",
+                        path,
+                    )
                 return "has a key that does not come back equal", path
             if isinstance(theirs, OrderedDict) and list(map(_in_utc, ours)) != list(theirs):
                 return "does not come back in its order", path

@@ -35,8 +35,8 @@ from durable_queue.serialization._collection_hooks import (
     Write,
     Writer,
     chosen_writer,
-    exact_float,
     mismatch,
+    rounded,
     size_with,
 )
 from durable_queue.serialization._passing_on import is_passed_on
@@ -99,8 +99,7 @@ def union_reader(kind: Any, converter: cattrs.Converter, own_hooks: Mapping[Any,
     if any(member in SCALARS or is_literal(member) for member in members):
         return _scalars_first(members, converter)
     if kind in own_hooks:
-        # Such a hook usually stores a tag, which the members drop on purpose.
-        return lambda value, union: hold_back_warnings(own_hooks[kind], value, union)[0]
+        return own_hooks[kind]
     records = [member for member in members if _is_record(member)]
     if len(records) < len(members):
         others = [member for member in members if member not in records]
@@ -123,7 +122,7 @@ def _scalars_first(members: Sequence[Any], converter: cattrs.Converter) -> Read:
         if plain in SCALARS and (plain, value) in allowed:
             return allowed[plain, value]
         if plain is int and float_only:
-            return exact_float(value)
+            return rounded(converter, value)
         if hook is None:
             names = [name for kind, name in JSON_NAMES.items() if kind in scalars]
             raise mismatch(" or ".join([*names, *(["a literal value"] if allowed else [])]), value)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import cattrs
 
@@ -49,6 +50,10 @@ def annotation_for(
     """
     if type_of and type(value) in type_of:
         return type_of[type(value)](value)
+    if type(value) is defaultdict:
+        # A bare `defaultdict` cannot be read back, because its factory comes from the type of its values.
+        arguments = get_args(annotation_for(dict(value), type_of, depth))
+        return defaultdict[arguments or (str, Any)]  # type: ignore[misc]  # built at run time
     if type(value) not in (list, tuple, dict) or not value or depth == _DEPTH:
         return _declarable(type(plain_scalar(value)))
     members = [

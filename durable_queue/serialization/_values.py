@@ -26,7 +26,7 @@ from durable_queue.serialization._annotations import (
     value_type,
 )
 from durable_queue.serialization._codec import ClassCodec
-from durable_queue.serialization._collection_hooks import is_array, is_mapping
+from durable_queue.serialization._collection_hooks import check_dropped, is_array, is_mapping
 from durable_queue.serialization._delivered import Delivered
 from durable_queue.serialization._misreading import (
     changed_by_json,
@@ -35,7 +35,6 @@ from durable_queue.serialization._misreading import (
     unrelated_classes,
 )
 from durable_queue.serialization._subclasses import narrowed, note_undeclared
-from durable_queue.serialization._warnings import check_dropped
 
 ReturnsOf: TypeAlias = Callable[[str], Any]
 """Takes the type name of a function, and returns its return annotation; `Any` if the function is not known."""
@@ -155,12 +154,12 @@ class ValueCodecs:
             annotation = self._narrowed(returns_of(maker), annotation)
         errors = []
         if any(has_fact(facts_at(facts, step), MAKERS) for step, _ in members_of(data) if facts):
-            for kind in alternatives(annotation):
-                if _holds(kind, data):
-                    try:
-                        return self._read_members(data, kind, facts, returns_of)
-                    except PayloadError as error:
-                        errors.append(error)
+            holders = [kind for kind in alternatives(annotation) if _holds(kind, data)]
+            for kind in sorted(holders, key=partial(_drops_keys, data)):
+                try:
+                    return self._read_members(data, kind, facts, returns_of)
+                except PayloadError as error:
+                    errors.append(error)
         if errors:
             raise errors[0]
         return self.of(annotation).read(data, facts)
@@ -191,6 +190,10 @@ class ValueCodecs:
             if is_named_tuple(kind)
             else self.of(origin_of(kind)).read(elements, {})
         )
+
+
+def _drops_keys(data: Any, kind: Any) -> bool:
+    return is_typed_dict(kind) and not data.keys() <= field_types(kind).keys()
 
 
 def _holds(kind: Any, data: Any) -> bool:

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import cattrs
-
-from durable_queue.serialization._annotations import type_name
 
 logger = logging.getLogger("durable_queue")
 
@@ -38,16 +36,3 @@ def hold_back_warnings(read: Callable[..., Any], *arguments: Any) -> tuple[Any, 
         return read(*arguments), warnings
     finally:
         _held_back.reset(token)
-
-
-def check_dropped(
-    converter: cattrs.Converter, kind: Any, stored: Collection[str], declared: Collection[str]
-) -> None:
-    """Warn if a JSON object with the keys `stored` has been read as a type that does not declare them all."""
-    if all(name in declared for name in stored):
-        return
-    # The dropped name is not logged, because it may be the key of a dict of the application.
-    text = f"a stored value loses a field that {type_name(kind)} does not declare; if the field matters, declare it"
-    if missing := next((name for name in declared if name not in stored), None):
-        text += f". If it was renamed to {missing!r}, raise version= and give migrate="
-    warn_once(converter, text)

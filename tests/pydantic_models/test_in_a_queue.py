@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, computed_field
 
 from durable_queue import DurableQueue, MemoryQueueStorage, task
 from tests.architecture.sources import ROOT
@@ -64,16 +64,23 @@ def test_the_queue_never_imports_pydantic_first():
     assert printed.strip() == "{'size': 1} []"
 
 
-@pytest.mark.parametrize(("extra", "warnings"), [(None, 1), ("ignore", 0), ("allow", 0)])
-async def test_a_model_that_drops_a_key_warns_unless_it_is_told_to(caplog, extra, warnings):
+@pytest.mark.parametrize(
+    ("key", "extra", "warnings"),
+    [("role", None, 1), ("role", "ignore", 0), ("role", "allow", 0), ("title", None, 0)],
+)
+async def test_a_model_that_drops_a_key_warns_unless_it_is_told_to(caplog, key, extra, warnings):
     """S22.17."""
 
     class User(BaseModel, extra=extra):
         name: str
 
+        @computed_field
+        def title(self) -> str:
+            return self.name.title()
+
     @task
     def load() -> dict[str, str]:
-        return {"name": "ann", "role": "admin"}
+        return {"name": "ann", key: "Ann"}
 
     @task
     def greet(user: User) -> str:

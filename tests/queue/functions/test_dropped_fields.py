@@ -1,6 +1,6 @@
 """A type that does not declare a stored field drops it, and the log says so."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Generic, NotRequired, TypedDict, TypeVar
 
 import pytest
@@ -41,7 +41,18 @@ class Coupon:
     code: str
 
 
-async def logged_for(result_of, caplog, stored, declared):
+@dataclass
+class Empty:
+    pass
+
+
+@dataclass
+class Counted:
+    name: str
+    count: int = field(init=False, default=2)
+
+
+async def logged_for(result_of, caplog, stored, declared, **options):
     @task
     async def load() -> Any:
         return stored
@@ -49,7 +60,7 @@ async def logged_for(result_of, caplog, stored, declared):
     @task
     async def save(first: declared, second: declared) -> None: ...
 
-    await result_of(save.bind(load.bind().output, load.bind().output), load)
+    await result_of(save.bind(load.bind().output, load.bind().output), load, **options)
     return caplog.messages
 
 
@@ -57,6 +68,7 @@ async def logged_for(result_of, caplog, stored, declared):
     ("declared", "name"),
     [
         (Row, "Row"),
+        (Empty, "Empty"),
         (Item, "Item"),
         (Named[str], f"{__name__}.Named[str]"),
         (Page | Row, "Row"),
@@ -78,7 +90,7 @@ async def test_a_field_that_may_have_been_renamed_is_named(result_of, caplog, de
     assert warning.endswith("If it was renamed to 'count', raise version= and give migrate=")
 
 
-@pytest.mark.parametrize("declared", [Row, Item, Named[str] | Row | None, dict[str, Any]])
+@pytest.mark.parametrize("declared", [Row, Item, Counted, Named[str] | Row | None, dict[str, Any]])
 async def test_a_type_that_keeps_every_field_gets_no_warning(result_of, caplog, declared):
     """S22.17: in a union, only the member that is chosen counts."""
     assert await logged_for(result_of, caplog, {"name": "a", "count": 2}, declared) == []
@@ -117,15 +129,26 @@ async def test_an_old_worker_says_that_it_drops_a_new_field(make_queue, caplog):
     assert "loses a field that Item does not declare" in caplog.text
 
 
-@pytest.mark.parametrize("declared", [Item | Coupon, Named[str]])
-async def test_a_key_that_the_hooks_of_the_application_add_gets_no_warning(result_of, caplog, declared):
-    """S22.17."""
+@pytest.fixture
+def converter():
+    """A converter whose hooks add a tag to `Item` and `Coupon`, and a key to `Page`."""
     converter = make_converter()
     configure_tagged_union(Item | Coupon, converter)
-    converter.register_unstructure_hook_func(
-        lambda kind: kind == Named[str], lambda named: {"name": named.name, "format": 2}
-    )
-    value = Named("a") if declared == Named[str] else Item("a")
+    converter.register_unstructure_hook_func(lambda kind: kind is Page, lambda page: page | {"format": 2})
+    return converter
+
+
+async def test_a_renamed_field_is_named_also_beside_a_tag(result_of, caplog, converter):
+    """S22.17."""
+    stored = {"_type": "Item", "name": "a", "qty": 4}
+    [warning] = await logged_for(result_of, caplog, stored, Item | Coupon, converter=converter)
+
+    assert "renamed to 'count'" in warning
+
+
+@pytest.mark.parametrize(("declared", "value"), [(Item | Coupon, Item("a")), (Page, {"title": "a"})])
+async def test_a_key_that_a_hook_adds_gets_no_warning(result_of, caplog, converter, declared, value):
+    """S22.17."""
 
     @task
     async def echo(received: declared) -> declared:

@@ -112,6 +112,13 @@ class Ticket:
         return uuid.uuid4()
 
 
+@attrs.define
+class Visit(Counts):
+    """Its field is a slot, and its base class gives it a `__dict__` too."""
+
+    url: str
+
+
 def changed(value, **attributes):
     for name, attribute in attributes.items():
         setattr(value, name, attribute)
@@ -175,6 +182,18 @@ async def test_the_log_names_the_lost_state_once(make_queue, caplog, declared, v
 async def test_state_that_comes_back_needs_no_warning(make_queue, caplog, declared, value):
     """S22.13."""
     assert await logged_for(make_queue, caplog, declared, value) == []
+
+
+async def test_an_attribute_beside_slots_is_named(result_of, caplog):
+    """S22.13."""
+
+    @task
+    async def visit() -> Visit:
+        return changed(Visit("a"), visits=2)
+
+    await result_of(visit.bind())
+
+    assert "Visit is stored without its attribute 'visits'" in caplog.text
 
 
 async def test_a_task_class_is_warned_too(make_queue, caplog):

@@ -514,16 +514,49 @@ async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of,
 
 
 @memory_only
-@pytest.mark.parametrize("declared", [float, float | None])
 @pytest.mark.parametrize(
-    ("number", "arrives"), [(3, 3.0), (2**53 + 1, 2**53 + 1), (10**400, 10**400)], ids=["3", "odd", "huge"]
+    ("declared", "number", "arrives"),
+    [
+        (float, 2**53, 2.0**53),
+        (float, 2**53 + 1, 2.0**53),
+        (float | None, 2**53 + 1, 2.0**53),
+        (int | float, 2**53 + 1, 2**53 + 1),
+    ],
 )
-async def test_an_integer_is_not_rounded_for_a_float(result_of, declared, number, arrives):
-    """S22.13: as an output, and given directly."""
-    make, read = making(int, number), reading(declared)
+async def test_an_integer_that_is_rounded_for_a_float_is_warned_of(
+    result_of, caplog, declared, number, arrives
+):
+    """S22.17."""
+    make = making(int, number)
 
-    assert await result_of(read.bind(make.bind().output), make) == repr(arrives)
-    assert await result_of(read.bind(number)) == repr(arrives)
+    assert await result_of(reading(declared).bind(make.bind().output), make) == repr(arrives)
+    assert caplog.text.count("a large integer is rounded") == (arrives != number)
+
+
+@memory_only
+async def test_the_annotation_that_is_suggested_for_a_defaultdict_works(result_of, caplog):
+    """S22.17."""
+    counts = defaultdict(int, a=1)
+    await result_of(making(Any, counts).bind())
+
+    assert caplog.text.endswith("defaultdict[str, int]\n")
+    assert await result_of(making(defaultdict[str, int], counts).bind()) == counts
+
+
+@memory_only
+async def test_a_dict_with_a_subclass_output_gets_the_typed_dict_that_keeps_its_keys(result_of):
+    """S22.16."""
+
+    class Short(TypedDict):
+        order: Order
+
+    class Long(Short):
+        note: str
+
+    sale = making(Discounted, SALE)
+    call = reading(Short | Long).bind({"order": sale.bind().output, "note": "a"})
+
+    assert await result_of(call, sale) == repr({"order": SALE, "note": "a"})
 
 
 @memory_only
