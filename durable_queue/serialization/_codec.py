@@ -213,7 +213,7 @@ class ClassCodec(Generic[_T]):
                 text = json_text.encode(value, checked=True)
                 if type(value) is not dict:
                     raise mismatch("an object", value)
-                # What reading would warn of is refused below.
+                # A value that loses something is refused below, and needs no warning as well.
                 again, _ = hold_back_warnings(
                     read_with_facts, self._structure, json_text.decode(text), self.task_class, facts
                 )

@@ -100,31 +100,24 @@ def writer_by_class(converter: cattrs.Converter) -> Writer:
     return chosen_writer(lambda value: converter.get_unstructure_hook(value.__class__))
 
 
-def rounded(converter: cattrs.Converter, number: int) -> float:
-    """Return an integer as a float, and warn if that changes it."""
-    if float(number) != number:
-        warn_once(
-            converter,
-            "a large integer is rounded because it is read as a float; declare int | float to keep it",
-        )
-    return float(number)
-
-
 def check_dropped(
     converter: cattrs.Converter,
     kind: Any,
     stored: Collection[str],
     fields: Collection[str],
     derived: Collection[str] = (),
+    *,
+    ignores_extras: bool = False,
 ) -> None:
     """Warn if a JSON object with the keys `stored` has been read as a type that does not declare them all.
 
-    `fields` are the names that the type reads, and `derived` those that it computes itself.
+    `fields` are the names that the type reads, and `derived` those that it computes itself. A type that is meant to
+    ignore other keys gets the warning only if it also lacks a field, as after a rename.
     """
     if all(name in fields or name in derived for name in stored):
         return
     missing = next((name for name in fields if name not in stored), None)
-    if missing is None and _may_get_extra_keys(converter, kind):
+    if missing is None and (ignores_extras or _may_get_extra_keys(converter, kind)):
         return
     # The dropped name is not logged, because it may be the key of a dict of the application.
     text = f"a stored value loses a field that {type_name(kind)} does not declare; if the field matters, declare it"

@@ -60,7 +60,6 @@ from durable_queue.serialization._collection_hooks import (
     check_dropped,
     chosen_writer,
     mismatch,
-    rounded,
     writer_by_class,
 )
 from durable_queue.serialization._losses import hidden_state_test
@@ -78,6 +77,7 @@ from durable_queue.serialization._union_hooks import (
     union_writer,
     write_enum,
 )
+from durable_queue.serialization._warnings import float_or_warn
 from durable_queue.tasks import format_instant
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -240,7 +240,7 @@ def _scalar_reader(plain: type, converter: Converter) -> Read:
         if isinstance(kind, type) and issubclass(kind, Enum):
             return read_enum(value, kind)
         if plain is float and type(value) is int:
-            return rounded(converter, value)
+            return float_or_warn(converter, value)
         if type(value) is not plain:
             raise mismatch(JSON_NAMES[plain], value)
         return kind(value)

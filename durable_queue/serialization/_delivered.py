@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 
-@attrs.frozen
+@attrs.define
 class Delivered:
     """The parts of values that the application may pass on although it has not declared them.
 

@@ -50,7 +50,7 @@ class _Layout:
         hints: the types of the fields that the converter reads and writes.
         left_to_pydantic: the names of the other fields.
         has_fields_set: whether its instances remember which fields were set.
-        expects_extras: whether the class itself says what to do with a field that it does not declare.
+        ignores_extras: whether the class is configured to drop the fields that it does not declare.
         computed: the names of its computed fields.
         is_opaque: whether the class has a form of its own as a whole, so that all is left to pydantic.
         places: for each field, the keys that lead to it in pydantic's input.
@@ -63,7 +63,7 @@ class _Layout:
         self.has_fields_set = is_model(origin) and not self.is_root
         config = origin.model_config if is_model(origin) else getattr(origin, "__pydantic_config__", {})
         self.keeps_extras = is_model(origin) and config.get("extra") == "allow"
-        self.expects_extras = self.keeps_extras or config.get("extra") == "ignore"
+        self.ignores_extras = config.get("extra") == "ignore"
         decorators = origin.__pydantic_decorators__
         self.computed = decorators.computed_fields.keys()
         self.is_opaque = bool(
@@ -172,8 +172,10 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
                 holder = holder.setdefault(key, {})
             holder[last] = field
         instance = layout.validate(data)
-        if value.keys() != layout.places.keys() and not layout.expects_extras:
-            check_dropped(converter, kind, value, layout.places, layout.computed)
+        if value.keys() != layout.places.keys() and not layout.keeps_extras:
+            check_dropped(
+                converter, kind, value, layout.places, layout.computed, ignores_extras=layout.ignores_extras
+            )
         return instance
 
     return read

@@ -36,13 +36,12 @@ from durable_queue.serialization._collection_hooks import (
     Writer,
     chosen_writer,
     mismatch,
-    rounded,
     size_with,
 )
 from durable_queue.serialization._passing_on import is_passed_on
 from durable_queue.serialization._pydantic import is_model, is_root_model, is_validated
 from durable_queue.serialization._round_trip import are_equal
-from durable_queue.serialization._warnings import hold_back_warnings, warn_once
+from durable_queue.serialization._warnings import float_or_warn, hold_back_warnings, warn_once
 
 _Literals: TypeAlias = dict[tuple[type, Any], Any]
 
@@ -122,7 +121,7 @@ def _scalars_first(members: Sequence[Any], converter: cattrs.Converter) -> Read:
         if plain in SCALARS and (plain, value) in allowed:
             return allowed[plain, value]
         if plain is int and float_only:
-            return rounded(converter, value)
+            return float_or_warn(converter, value)
         if hook is None:
             names = [name for kind, name in JSON_NAMES.items() if kind in scalars]
             raise mismatch(" or ".join([*names, *(["a literal value"] if allowed else [])]), value)

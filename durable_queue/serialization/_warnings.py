@@ -36,3 +36,13 @@ def hold_back_warnings(read: Callable[..., Any], *arguments: Any) -> tuple[Any, 
         return read(*arguments), warnings
     finally:
         _held_back.reset(token)
+
+
+def float_or_warn(converter: cattrs.Converter, number: int) -> float:
+    """Return an integer as a float, and warn if that changes it."""
+    if float(number) != number:
+        warn_once(
+            converter,
+            "a large integer is rounded because it is read as a float; declare int | float to keep it",
+        )
+    return float(number)

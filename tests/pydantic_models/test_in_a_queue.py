@@ -90,3 +90,19 @@ async def test_a_model_that_drops_a_key_warns_unless_it_is_told_to(caplog, key, 
         assert await queue.result(await queue.enqueue(greet.bind(load.bind().output))) == "ann"
 
     assert caplog.text.count("loses a field") == warnings
+
+
+async def test_a_model_that_ignores_extra_keys_still_warns_of_a_rename(caplog):
+    """S22.17."""
+
+    class Item(BaseModel, extra="ignore"):
+        count: int = 1
+
+    @task
+    def load() -> dict[str, int]:
+        return {"qty": 5}
+
+    async with DurableQueue(MemoryQueueStorage(), tasks=[load]) as queue:
+        assert await queue.result(await queue.enqueue(load.bind()), as_type=Item) == Item()
+
+    assert "renamed to 'count'" in caplog.text

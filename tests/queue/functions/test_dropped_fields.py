@@ -91,7 +91,7 @@ async def test_a_field_that_may_have_been_renamed_is_named(result_of, caplog, de
 
 
 @pytest.mark.parametrize("declared", [Row, Item, Counted, Named[str] | Row | None, dict[str, Any]])
-async def test_a_type_that_keeps_every_field_gets_no_warning(result_of, caplog, declared):
+async def test_a_type_that_declares_every_field_gets_no_warning(result_of, caplog, declared):
     """S22.17: in a union, only the member that is chosen counts."""
     assert await logged_for(result_of, caplog, {"name": "a", "count": 2}, declared) == []
 

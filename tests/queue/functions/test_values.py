@@ -318,7 +318,7 @@ async def test_passing_on_does_not_fail_for_what_a_subclass_adds(
 
     assert await result_of(forward.bind(make.bind().output), make) == arrives
     assert caplog.text.count("is stored without its") == warnings
-    assert bool(caplog.messages) == bool(warnings)
+    assert all("is stored without its" in each or "loses a field" in each for each in caplog.messages)
 
 
 @memory_only
@@ -510,7 +510,9 @@ async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of,
 
     assert reads.__name__ in await result_of(reading(reads).bind(make.bind().output), make)
     said = f"'read' may get an output of type {type(value).__name__} where it declares {reads.__name__}"
-    assert said in caplog.messages[0]
+    warning, *others = caplog.messages
+    assert said in warning
+    assert ["loses a field" in each for each in others] == [True] * isinstance(value, LongCode)
 
 
 @memory_only
