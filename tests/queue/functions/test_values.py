@@ -301,7 +301,7 @@ async def test_a_function_may_pass_on_a_subclass_that_it_has_received(result_of)
         (Tagged[Path], Tagged(Path("a"), "new"), Box[Path], Tagged(Path("a"), "new"), 0),
         (Tagged[list[Path]], Tagged([Path("a")], "new"), Box[list[Path]], Tagged([Path("a")], "new"), 0),
         (Labelled[int, Path], Labelled(1, Path("a")), Box[int], Box(1), 1),
-        (dict[LongCode, int], {LongCode(1, 2): 3}, dict[Code, int], {Code(1): 3}, 1),
+        (dict[LongCode, int], {LongCode(1, 2): 3}, dict[Code, int], {Code(1): 3}, 2),
         (FileRow, {"id": 1, "name": "a", "path": Path("a")}, Row, {"id": 1, "name": "a"}, 1),
     ],
 )
@@ -317,8 +317,8 @@ async def test_passing_on_does_not_fail_for_what_a_subclass_adds(
     make = making(returns, value)
 
     assert await result_of(forward.bind(make.bind().output), make) == arrives
-    assert caplog.text.count("is stored without its") == warnings
-    assert all("is stored without its" in each or "loses a field" in each for each in caplog.messages)
+    assert len(caplog.messages) == warnings
+    assert caplog.text.count("is stored without its") == min(warnings, 1)
 
 
 @memory_only
