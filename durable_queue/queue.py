@@ -887,9 +887,9 @@ class DurableQueue:
     # Change stored tasks
 
     async def cancel(self, task_id: str, *, force: bool = False) -> bool:
-        """Cancel a task that has not started, or ask a running one to stop; a terminal one is left alone.
+        """Cancel a task and the unfinished tasks of its tree; running ones are asked to stop.
 
-        The unfinished descendants of a parent are cancelled too, even if it has ended, except those with a key.
+        The tree is reached even if the task itself has ended. A task that something outside still needs goes on.
 
         Args:
             task_id: the id of the task.
@@ -906,10 +906,12 @@ class DurableQueue:
         return await self._call(operations.Cancel(task_id, bool(force)))
 
     async def cancel_group(self, group: str) -> int:
-        """Cancel every active member of a group; dependents outside follow their policy.
+        """Cancel the members of a group and their trees; dependents outside follow their policy.
+
+        A member that has only inherited the group goes on while something outside needs it.
 
         Returns:
-            How many members were active.
+            How many members it has cancelled or asked to stop.
 
         Raises:
             QueueInUseError: another queue consumes the storage and cannot be asked.
@@ -928,8 +930,8 @@ class DurableQueue:
     ) -> str:
         """Reopen a failed or cancelled task under the same id, with its attempts reset.
 
-        The next attempt of a task that is postponed or scheduled for a retry starts at once. A parent is reopened as
-        with `causes`: what it needs and has not completed runs again, and its own handler does not.
+        The next attempt of a task that is postponed or scheduled for a retry starts at once. The inputs and children
+        that the task needs and that have not completed are reopened with it. A parent's handler is not called again.
 
         Args:
             task_id: the id of the task.
@@ -1018,18 +1020,23 @@ class DurableQueue:
         await self.retry(task_id or "", dependents=dependents)
         return ReplayResult(replayed=1)
 
-    async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:
-        """Keep a task, or the active members of a group, from starting until `release`; durable.
+    async def hold(
+        self, task_id: str | None = None, *, group: str | None = None, interrupt: bool = False
+    ) -> int:
+        """Keep a task and its tree from starting until `release`, also after a restart.
 
-        A held task keeps its place and its status, still expires and can be cancelled. A running one continues; if
-        it fails, its next attempt is held.
+        A held task keeps its place and its status, still expires and can be cancelled. What it returns or spawns is
+        held with it. A task that something outside still needs is not held.
 
         Args:
             task_id: the id of the task.
-            group: instead of an id, the name of a group; tasks that join it later are not held.
+            group: instead of an id, the name of a group: its members and their trees. Tasks that are enqueued into it
+                later are not held.
+            interrupt: whether to stop running handlers too, as the end of a stop's grace does. Their tasks are requeued
+                without using an attempt. By default they go on, and only their next attempt is held.
 
         Returns:
-            How many were not held before.
+            How many tasks were not held before.
 
         Raises:
             TaskNotFoundError: the id is not stored.
@@ -1037,17 +1044,19 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
         check_id_or_group(task_id, group)
-        return await self._call(operations.Hold(task_id, group))
+        return await self._call(operations.Hold(task_id, group, bool(interrupt)))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
-        """Release a held task, or the held members of a group; they keep their place in the order.
+        """Release a task and all that is held with it, even if the task has ended. They keep their place in the order.
+
+        A task below it that was held by its own id stays held.
 
         Args:
             task_id: the id of the task.
-            group: instead of an id, the name of a group.
+            group: instead of an id, the name of a group: all its members, and what is held with them.
 
         Returns:
-            How many were held.
+            How many tasks were released.
 
         Raises:
             TaskNotFoundError: the id is not stored.

@@ -15,7 +15,7 @@ import attrs
 from durable_queue._compat.records import guess_kind, unpickle
 from durable_queue._util import envelope, json_text
 from durable_queue._util.json_text import JsonText, Reader, Unordered, as_object, stored_text, text_list
-from durable_queue._util.templates import is_template
+from durable_queue._util.templates import is_template, output_ids
 from durable_queue.clock import EPOCH, check_instant
 from durable_queue.errors import CorruptRecordError, FailureKind, PayloadError
 from durable_queue.retry import RetryPolicy
@@ -278,7 +278,8 @@ class StoredTask:
             compared.
         tolerated: the dependencies whose outputs are arguments with a default, from `Call.output_or`.
         children: None unless its handler has returned outputs; the handler is then not called again.
-        cancelled_with_parent: whether it was cancelled, or asked to stop, only because an ancestor was.
+        cancelled_with_parent: whether it was cancelled, or asked to stop, only with an owner or through a group that
+            it has inherited.
         metadata_text: the metadata as canonical JSON text; None without any.
         call_form: how the arguments of a task function were passed, in order: an empty string for a positional
             parameter, the name for a keyword, and ``**name`` for a keyword that went to that parameter. None for a task
@@ -286,6 +287,15 @@ class StoredTask:
         payload_facts: an opaque text with what JSON cannot say about the payload, such as the unset fields of a
             pydantic model; usually None. A storage may drop it. Not compared.
         result_facts: the same about the result.
+        is_input: whether it was stored only because an enqueued or spawned task takes its output. A storage may drop
+            this field and those below, and they are not compared.
+        inherits_group: whether it got its group from the task that it was stored for, and not by name.
+        turn: the dependencies that the queue has added, so that it does not start too early.
+        outlasts: for a task with a `deduplication_key` that is about to end, the active tasks of its tree. It keeps the
+            key until they have ended.
+        held_with_owner: whether it is held only with an owner or a spawner, or through a group that it has inherited.
+        held_spawns: the tasks that it has spawned while it was held. They are released with it.
+        runs_once: whether its function had `rerun_interrupted=False` when it was enqueued.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -337,6 +347,13 @@ class StoredTask:
     call_form: tuple[str, ...] | None = attrs.field(default=None, eq=False)
     payload_facts: str | None = attrs.field(default=None, eq=False)
     result_facts: str | None = attrs.field(default=None, eq=False)
+    is_input: bool = attrs.field(default=False, eq=False)
+    inherits_group: bool = attrs.field(default=False, eq=False)
+    turn: frozenset[str] = attrs.field(default=frozenset(), eq=False)
+    outlasts: frozenset[str] = attrs.field(default=frozenset(), eq=False)
+    held_with_owner: bool = attrs.field(default=False, eq=False)
+    held_spawns: frozenset[str] = attrs.field(default=frozenset(), eq=False)
+    runs_once: bool = attrs.field(default=False, eq=False)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
@@ -408,16 +425,33 @@ class StoredTask:
         return bool(self.depends_on) and is_template(self.payload_text)
 
     @property
+    def output_ids(self) -> frozenset[str]:
+        """The ids of the tasks whose outputs it takes: its inputs, and the children that it has returned."""
+        inputs = frozenset(output_ids(self.payload_text) if self.depends_on else ())
+        return inputs if self.children is None else self.children.ids | inputs
+
+    @property
+    def is_owned(self) -> bool:
+        """Whether it belongs to the tasks that take its output: it is an input or a child, and has no key."""
+        has_key = self.key is not None or self.deduplication_key is not None
+        return (self.is_input or self.parent_id is not None) and not has_key
+
+    @property
     def own_dependencies(self) -> tuple[str, ...]:
         """The dependencies that it was enqueued with; a parent has its children too."""
         return self.depends_on if self.children is None else self.depends_on[: self.children.own_dependencies]
 
     def waits_for(self, dependency: str) -> bool:
         """Whether it has to wait while one of its dependencies is active: a parent waits only for its children."""
+        if self.outlasts:
+            return dependency in self.outlasts
         return self.children is None or dependency in self.children.ids
 
     def tolerates(self, dependency: str) -> bool:
         """Whether it can still complete after one of its dependencies has failed, was cancelled or has expired."""
+        if self.outlasts:
+            # Its verdict comes when its tree has ended, so one more failure changes nothing.
+            return True
         if self.children is not None:
             return dependency in self.children.tolerated or dependency not in self.children.ids
         return self.on_dependency_failure is DependencyFailurePolicy.RUN or dependency in self.tolerated
@@ -600,6 +634,8 @@ def _nested(convert: Callable[[Any], Any]) -> Callable[..., Any]:
     return partial(Reader.converted, convert=convert)
 
 
+_read_ids = _nested(lambda ids: frozenset(text_list(ids)))
+
 _OPTIONAL = (
     _Field("attempts", "attempts", 0, Reader.integer),
     _Field("retry_policy", "retryPolicy", _NO_RETRY, _nested(policy_from_json), policy_to_json),
@@ -636,12 +672,19 @@ _OPTIONAL = (
     _Field("key", "key", None, Reader.text),
     _Field("limit_key", "limitKey", None, Reader.text),
     _Field("parent_id", "parentId", None, Reader.text),
-    _Field("tolerated", "tolerated", frozenset(), _nested(lambda ids: frozenset(text_list(ids))), sorted),
+    _Field("tolerated", "tolerated", frozenset(), _read_ids, sorted),
     _Field("children", "children", None, _nested(Children.from_json), Children.to_json),
     _Field("cancelled_with_parent", "cancelledWithParent", False, Reader.boolean),
     _Field("call_form", "callForm", None, _nested(text_list), list),
     _Field("payload_facts", "payloadFacts", None, Reader.text),
     _Field("result_facts", "resultFacts", None, Reader.text),
+    _Field("is_input", "isInput", False, Reader.boolean),
+    _Field("inherits_group", "inheritsGroup", False, Reader.boolean),
+    _Field("turn", "turn", frozenset(), _read_ids, sorted),
+    _Field("outlasts", "outlasts", frozenset(), _read_ids, sorted),
+    _Field("held_with_owner", "heldWithOwner", False, Reader.boolean),
+    _Field("held_spawns", "heldSpawns", frozenset(), _read_ids, sorted),
+    _Field("runs_once", "runsOnce", False, Reader.boolean),
 )
 _optional_values = attrgetter(*(field.name for field in _OPTIONAL))
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from operator import attrgetter
+from typing import Any
 
 import attrs
 import pytest
@@ -238,6 +239,27 @@ class RecordsArea(ContractBase):
         if set(found) == {(None, None, None)}:
             pytest.skip(
                 "this adapter drops these fields, so calls lose their keywords, subclasses and unset fields"
+            )
+        assert found == [facts_of(task) for task in writes for _ in range(2)]
+
+    @pytest.mark.asyncio
+    async def test_the_facts_of_a_tree_come_back(self, open_storage: OpenStorage) -> None:
+        """C2.12: the fields from `is_input` to `runs_once` are stored by every write, or else dropped."""
+        facts: dict[str, Any] = {
+            **dict.fromkeys(["is_input", "inherits_group", "held_with_owner", "runs_once"], True),
+            **dict.fromkeys(["turn", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
+        }
+        plain = make_task("t", depends_on=["ü", "a"])
+        writes = [attrs.evolve(plain, **facts), *(attrs.evolve(plain, **{n: facts[n]}) for n in facts), plain]
+        facts_of = attrgetter(*facts)
+        found = []
+        async with open_storage() as storage:
+            for task in writes:
+                await (storage.save if task is writes[0] else storage.update)(task)
+                found += [facts_of(await storage.get("t")), *map(facts_of, await storage.get_all())]
+        if set(found) == {facts_of(plain)}:
+            pytest.skip(
+                "this adapter drops these fields, so cancel and hold do not reach the inputs of a task"
             )
         assert found == [facts_of(task) for task in writes for _ in range(2)]
 

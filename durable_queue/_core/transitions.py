@@ -324,6 +324,13 @@ def thaw(task: StoredTask) -> Any:
     copy.call_form = task.call_form
     copy.payload_facts = task.payload_facts
     copy.result_facts = task.result_facts
+    copy.is_input = task.is_input
+    copy.inherits_group = task.inherits_group
+    copy.turn = task.turn
+    copy.outlasts = task.outlasts
+    copy.held_with_owner = task.held_with_owner
+    copy.held_spawns = task.held_spawns
+    copy.runs_once = task.runs_once
     return copy
 
 

@@ -197,6 +197,7 @@ class Drafting:
         assert isinstance(task, Call)
         assert task_type.signature is not None
         record.call_form, task.is_used = task.form, True
+        record.runs_once = not task_type.rerun_interrupted
         if not has_outputs(task.arguments):
             record.payload_text, facts = codec.write(task.arguments)
             record.payload_facts = facts_text(facts)

@@ -265,7 +265,7 @@ class _Writer:
             if task.tolerated or needs_outputs(task):
                 tolerant = list(filter(task.tolerates, task.depends_on))
                 self._database.execute(sql.MARK_TOLERANT, (row, as_json(tolerant)))
-                if over := [id_ for id_ in task.own_dependencies if not task.waits_for(id_)]:
+                if over := [id_ for id_ in task.depends_on if not task.waits_for(id_)]:
                     self._database.execute(sql.MARK_OVER, (row, as_json(over)))
             for dependency in filter(None, map(self._cache.get, task.depends_on)):
                 dependency.has_edges = True

@@ -65,6 +65,18 @@ _encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 # The records of one write share a few instants.
 _micros: Final = lru_cache(maxsize=16)(to_micros)
 
+_RARE_RELATIONS: Final[dict[str, tuple[str, type]]] = {
+    "isInput": ("is_input", bool),
+    "inheritsGroup": ("inherits_group", bool),
+    "turn": ("turn", frozenset),
+    "outlasts": ("outlasts", frozenset),
+    "runsOnce": ("runs_once", bool),
+}
+_RARE_DETAILS: Final[dict[str, tuple[str, type]]] = {
+    "heldWithOwner": ("held_with_owner", bool),
+    "heldSpawns": ("held_spawns", frozenset),
+}
+
 fixed_fields: Final = attrgetter(
     "type",
     "priority",
@@ -82,6 +94,11 @@ fixed_fields: Final = attrgetter(
     "metadata_text",
     "call_form",
     "payload_facts",
+    "is_input",
+    "inherits_group",
+    "turn",
+    "outlasts",
+    "runs_once",
     "depends_on",
 )
 """Returns the fields behind `fixed_columns`, to compare them without encoding."""
@@ -134,11 +151,27 @@ def _relations_of(task: StoredTask) -> str | int:
         relations["metadata"] = task.metadata_text
     if task.payload_facts is not None:
         relations["payloadFacts"] = task.payload_facts
+    relations |= _tree_relations(task)
     if task.call_form is not None:
         if not relations:
             return _call_form_text(task.call_form)
         relations["callForm"] = task.call_form
     return _encode_json(relations) if relations else NO_TEXT
+
+
+def _tree_relations(task: StoredTask) -> dict[str, Any]:
+    relations: dict[str, Any] = {}
+    if task.is_input:
+        relations["isInput"] = True
+    if task.inherits_group:
+        relations["inheritsGroup"] = True
+    if task.turn:
+        relations["turn"] = sorted(task.turn)
+    if task.outlasts:
+        relations["outlasts"] = sorted(task.outlasts)
+    if task.runs_once:
+        relations["runsOnce"] = True
+    return relations
 
 
 # Most tasks of a function have no relation but the form of their call, and a program has few forms.
@@ -208,6 +241,10 @@ def _details_of(task: StoredTask) -> str | None:
         details["skipped"] = True
     if task.cancelled_with_parent:
         details["cancelledWithParent"] = True
+    if task.held_with_owner:
+        details["heldWithOwner"] = True
+    if task.held_spawns:
+        details["heldSpawns"] = sorted(task.held_spawns)
     if task.attempts_reset:
         details["attemptsReset"] = True
     if task.schedule is not None:
@@ -388,7 +425,7 @@ class _Object:
     def relations(self) -> dict[str, Any]:
         """Return the fields that `_relations_of` has written."""
         metadata = self.take("metadata", str)
-        return {
+        return self._rare(_RARE_RELATIONS) | {
             "metadata": None if metadata is None else _body(metadata),
             "key": self.take("key", str),
             "parent_id": self.take("parentId", str),
@@ -400,7 +437,7 @@ class _Object:
 
     def details(self) -> dict[str, Any]:
         """Return the fields that `_details_of` has written."""
-        return {
+        return self._rare(_RARE_DETAILS) | {
             "idempotency_key": self.take("idempotencyKey", str),
             "last_failure": self.converted("lastFailure", TaskFailure.from_json),
             "cancel_requested": self.take("cancelRequested", bool, default=False),
@@ -415,6 +452,14 @@ class _Object:
             "schedule": self.converted("schedule", ScheduleRule.from_json),
             "result_facts": self.take("resultFacts", str),
         }
+
+    def _rare(self, fields: dict[str, tuple[str, type]]) -> dict[str, Any]:
+        """Return those of some flags and sets of ids that are present."""
+        found: dict[str, Any] = {}
+        for key in fields.keys() & self._data.keys():
+            name, kind = fields[key]
+            found[name] = self.take(key, bool, False) if kind is bool else frozenset(self.strings(key) or ())
+        return found
 
     def take(self, key: str, kind: type, default: Any = None) -> Any:
         value = self._data.get(key, default)

@@ -39,6 +39,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
         *("startedAt", "attemptsReset", "name"),
         *("key", "limitKey", "parentId", "tolerated", "children", "cancelledWithParent", "metadata"),
         *("callForm", "payloadFacts", "resultFacts"),
+        *("isInput", "inheritsGroup", "turn", "outlasts", "heldWithOwner", "heldSpawns", "runsOnce"),
     }
 
 
@@ -61,6 +62,13 @@ def test_the_full_record_has_no_default():
         "call_form",
         "payload_facts",
         "result_facts",
+        "is_input",
+        "inherits_group",
+        "turn",
+        "outlasts",
+        "held_with_owner",
+        "held_spawns",
+        "runs_once",
     ]
 
 

@@ -30,6 +30,8 @@ FULL = full_task(
     cancelled_with_parent=True,
     metadata={"ü": "\0"},
     call_form=("", "ü", "**options"),
+    **dict.fromkeys(["is_input", "inherits_group", "held_with_owner", "runs_once"], True),
+    **dict.fromkeys(["turn", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
     payload_facts='{".ü":{"unset":["a"]}}',
     result_facts='{"makers":["load"]}',
     last_failure=_FAILURE,

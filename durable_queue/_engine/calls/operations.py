@@ -189,6 +189,7 @@ class Hold(Operation[int]):
 
     task_id: str | None
     group: str | None
+    interrupt: bool = False
 
     async def decide(self, tx: Transaction) -> int:
         return await operations.hold(tx, self.task_id, self.group)
