@@ -1,0 +1,114 @@
+"""The tree of a task, and the one walk through it (S23.7).
+
+A task owns its inputs and its children, except those that have a key or were themselves enqueued. Its tree is all that
+it owns, at any depth. An edge of the tree is an output: `StoredTask.output_ids` names the tasks whose outputs a task
+takes, and `StoredTask.is_owned` says whether such a task belongs to its takers.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from operator import attrgetter
+from typing import NamedTuple
+
+from durable_queue._core.outputs import Records
+from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
+from durable_queue._ordering import order_key
+from durable_queue.tasks import StoredTask
+
+
+async def walk(
+    records: Records,
+    roots: Collection[StoredTask],
+    follows: Callable[[StoredTask], bool] = attrgetter("is_owned"),
+    edges: Callable[[StoredTask], Iterable[str]] = attrgetter("output_ids"),
+) -> AsyncIterator[StoredTask]:
+    """Yield each task below some roots once, level by level; by default their trees.
+
+    Args:
+        records: where the tasks are read. A deleted or unreadable task ends the walk there.
+        roots: where the walk begins; they are not yielded.
+        follows: whether a task at the end of an edge belongs to the walk.
+        edges: the ids that are right below a task.
+    """
+    seen = {root.id for root in roots}
+    left: deque[str] = deque()
+
+    def go_below(task: StoredTask) -> None:
+        # Ids grow in the order of storing, so sorted ones read the fewest pages.
+        if new := sorted(id_ for id_ in edges(task) if id_ not in seen):
+            seen.update(new)
+            left.extend(new)
+
+    for root in roots:
+        go_below(root)
+    while left:
+        batch = [left.popleft() for _ in range(min(len(left), READ_BATCH))]
+        for task in filter(follows, (await records.get_many(batch)).values()):
+            go_below(task)
+            yield task
+        await checkpoint()
+
+
+def needs(task: StoredTask, dependency: str) -> bool:
+    """Whether a task depends on the outcome of a dependency, and does not merely wait until that has ended."""
+    with_default = task.tolerated if task.children is None else task.children.tolerated
+    is_output = dependency in with_default and dependency not in task.turn
+    return not task.outlasts and (is_output or not task.tolerates(dependency))
+
+
+class Reach(NamedTuple):
+    """The tasks that a cancel or a hold applies to, ended ones included.
+
+    Attributes:
+        tasks: the chosen ones first, then the others in order.
+        with_owner: the ids of those that are reached only with an owner, or through a group that they have inherited.
+        has_spared: whether a task was left out because something outside needs it.
+    """
+
+    tasks: list[StoredTask]
+    with_owner: set[str]
+    has_spared: bool = False
+
+
+async def reach(
+    tx: Transaction,
+    chosen: Sequence[StoredTask],
+    *,
+    is_group: bool = False,
+    goes_on: Callable[[StoredTask], bool] = lambda _: True,
+) -> Reach:
+    """Return some tasks and their trees, without what a task outside still needs.
+
+    Args:
+        tx: where the tasks are read.
+        chosen: one task, or the members of a group.
+        is_group: whether they are members. One that has only inherited the group may then be left out too.
+        goes_on: whether a waiting task outside counts.
+    """
+    below = sorted([task async for task in walk(tx, chosen)], key=order_key)
+    tasks = {task.id: task for task in (*chosen, *below)}
+    named = {task.id for task in chosen if not (is_group and task.inherits_group)}
+    with_owner = tasks.keys() - named
+    if is_group and (owned := {id_ for id_ in named if tasks[id_].is_owned}):
+        with_owner.update(*(owned & task.output_ids for task in tasks.values()))
+    active = [id_ for id_ in with_owner if not tasks[id_].status.is_terminal]
+    waiting = await tx.waiting_dependents(active) if active else ()
+    needed: set[str] = set()
+    left = [task for task in waiting if task.id not in tasks and goes_on(task)]
+    while left:
+        taker = left.pop()
+        for task in filter(None, map(tasks.get, taker.depends_on)):
+            if task.id not in needed and not task.status.is_terminal and _is_needed_by(taker, task):
+                needed.add(task.id)
+                left += () if task.id in named else (task,)
+    spared = needed - named
+    return Reach(
+        [task for task in tasks.values() if task.id not in spared], with_owner - needed, bool(spared)
+    )
+
+
+def _is_needed_by(taker: StoredTask, task: StoredTask) -> bool:
+    is_successor = task.deduplication_key is not None and task.deduplication_key == taker.deduplication_key
+    return needs(taker, task.id) and not is_successor
