@@ -200,6 +200,7 @@ class BlockingQueue:
             The ids of tasks that were interrupted.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
+        self.asynchronous._lifecycle.notice_ctrl_c()  # noqa: SLF001 - only this thread sees its KeyboardInterrupt
         queue, thread = self.asynchronous, self._thread
         if thread is None or not thread.is_open:
             return []
@@ -221,6 +222,7 @@ class BlockingQueue:
             Exception: the storage could not be closed.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
+        self.asynchronous._lifecycle.notice_ctrl_c()  # noqa: SLF001 - as in `stop`
         with self._lock:
             if self._thread is not None:
                 # Completes an opening that was interrupted. If it fails, there is nothing to close.

@@ -8,7 +8,7 @@ from typing import TypeAlias
 import attrs
 
 from durable_queue._util.json_text import JsonText
-from durable_queue.tasks import TaskFailure
+from durable_queue.tasks import StoredTask, TaskFailure
 
 
 @attrs.define(kw_only=True)
@@ -38,6 +38,7 @@ class Failed:
         delay: the wait that `retry_delay` chose; None for the policy's.
         cancels: whether the handler raised TaskCancelledError.
         duration: how long the attempt took; None where it was not measured.
+        interruption: if a signal may have caused the failure, the rule by which the task runs again.
     """
 
     failure: TaskFailure
@@ -45,6 +46,7 @@ class Failed:
     delay: timedelta | None = None
     cancels: bool = False
     duration: timedelta | None = None
+    interruption: Interrupted | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -105,6 +107,10 @@ class Interrupted:
 
     uses_attempt: bool = True
     most: int | None = 3
+
+    def allows_another(self, task: StoredTask) -> bool:
+        """Whether a task may be interrupted once more."""
+        return self.most is None or task.interruptions < self.most
 
 
 Outcome: TypeAlias = Completed | Failed | HandedOff | Postponed | Requeued | Parked | GateClosed | Interrupted

@@ -14,6 +14,7 @@ from datetime import timedelta
 from types import FrameType
 from typing import Any, Self, overload
 
+from durable_queue._engine.attempts.interruptions import asyncio_runner_of
 from durable_queue._util.checks import check_optional_delay
 from durable_queue._util.fork import Process
 from durable_queue.blocking import BlockingQueue
@@ -36,6 +37,7 @@ class SignalReceiver:
         grace: as for `DurableQueue.stop`.
         clock: measures the grace; the system's by default.
         before_exit: called from the signal handler before it ends the process.
+        on_signal: called from the signal handler at each signal.
 
     Attributes:
         signals: those received so far, in order.
@@ -48,10 +50,12 @@ class SignalReceiver:
         *,
         clock: QueueClock | None = None,
         before_exit: Callable[[], object] = lambda: None,
+        on_signal: Callable[[], object] = lambda: None,
     ) -> None:
         self.signals: list[signal.Signals] = []
         self.was_forwarded = False
         self.before_exit = before_exit
+        self._on_signal = on_signal
         self._grace = grace
         self._grace_ends = math.inf
         self._clock = clock or SystemQueueClock()
@@ -105,6 +109,7 @@ class SignalReceiver:
         if self._grace is not None:
             self._grace_ends = min(self._grace_ends, self._clock.monotonic() + self._grace.total_seconds())
         self.signals.append(number)
+        self._on_signal()
         if self._loop is not None:
             # The loop may be closed.
             with suppress(RuntimeError):
@@ -191,8 +196,7 @@ _dispatcher = _Dispatcher()
 
 def _is_of_program(handler: Any) -> bool:
     """Whether a signal handler is neither Python's own nor that of `asyncio.run`."""
-    owner = getattr(getattr(handler, "func", None), "__self__", None)
-    return callable(handler) and handler not in _DEFAULT_HANDLERS and not isinstance(owner, asyncio.Runner)
+    return callable(handler) and handler not in _DEFAULT_HANDLERS and asyncio_runner_of(handler) is None
 
 
 def exit_status(number: signal.Signals) -> int:
@@ -206,7 +210,12 @@ class _Stopping:
     def __init__(self, queue: DurableQueue, grace: Duration | None) -> None:
         self._queue = queue
         self._clock = queue._clock  # noqa: SLF001
-        self._receiver = SignalReceiver(check_optional_delay(grace, "grace"), clock=self._clock)
+        self._receiver = SignalReceiver(
+            check_optional_delay(grace, "grace"),
+            clock=self._clock,
+            # At once, because a handler whose subprocess got the same signal may fail before the stop has begun.
+            on_signal=queue._worker.interruptions.notice_signal,  # noqa: SLF001
+        )
         self._stopping: asyncio.Task[None] | None = None
 
     @property

@@ -101,6 +101,8 @@ def _after_failure(task: StoredTask, outcome: Failed, at: datetime, jitter: floa
     """Decide on a retry and its delay: that of the type's `retry_delay`, else that of the task's policy (S5.2)."""
     if task.cancel_requested or outcome.cancels:
         return transitions.cancel(task, at, outcome.failure)
+    if outcome.interruption is not None and outcome.interruption.allows_another(task):
+        return _requeue(transitions.count_interruption(task), at, outcome.failure, None)
     if not outcome.may_retry or task.attempts >= task.retry_policy.max_attempts:
         return transitions.fail(task, outcome.failure, at)
     delay = outcome.delay

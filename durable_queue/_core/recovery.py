@@ -26,7 +26,7 @@ async def recover_batch(
     tx: Transaction,
     after: StoredTask | None,
     *,
-    rule_for: Callable[[str], Interrupted],
+    rule_for: Callable[[StoredTask], Interrupted],
     random_fraction: Callable[[], float],
     keep_failures: int = 0,
 ) -> tuple[Page, list[TaskStatus]]:
@@ -35,7 +35,7 @@ async def recover_batch(
     Args:
         tx: takes the records and events.
         after: the last record of the previous batch.
-        rule_for: how an interruption counts for a type name.
+        rule_for: how an interruption counts for a task.
         random_fraction: the source of jitter.
         keep_failures: how many failures a record keeps.
 
@@ -54,7 +54,7 @@ async def recover_batch(
     statuses = []
     ended = []
     for task in interrupted:
-        outcome = marked.get(task.id) or rule_for(task.type)
+        outcome = marked.get(task.id) or rule_for(task)
         record = conclude(tx, task, outcome, at=tx.now, jitter=random_fraction(), keep_failures=keep_failures)
         statuses.append(record.status)
         if record.status.is_terminal:

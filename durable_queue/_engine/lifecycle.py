@@ -5,23 +5,23 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
-from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
-from durable_queue._core.recovery import note_stopped, recover_batch
-from durable_queue._core.transaction import Page, Transaction, checkpoint
+from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
 from durable_queue._engine.attempts.runner import RemoteProcess
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.waits import Waits
+from durable_queue._engine.exits import excuse, prepare_exit
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.listener import ConsumerListener
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.recovering import recover_all
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._engine.status import Status
@@ -30,7 +30,7 @@ from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RecoveryReport, RunState
 from durable_queue.storage import QueueStorage
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import TaskStatus
 
 logger = logging.getLogger("durable_queue")
 
@@ -80,6 +80,7 @@ class Lifecycle:
         self._is_grace_over = False
         # Handlers that a stop could not end. While one runs, the consumer lock is kept (S7.12).
         self._abandoned: list[Attempt] = []
+        worker.prepare_exit = partial(prepare_exit, worker, writer, notifier)
         self._listener = ConsumerListener(
             writer,
             worker,
@@ -125,6 +126,7 @@ class Lifecycle:
             state = "being started already" if self._is_starting else self._status.state.value
             raise QueueStateError(f"the queue is {state}; only an idle queue can be started")
         self._writer.context = contextvars.copy_context()
+        self._worker.interruptions.is_signalled = False
         try:
             await self._consume_or_stand_by(paused=paused)
         except Exception as error:
@@ -194,36 +196,8 @@ class Lifecycle:
             self._notifier.check_conditions()
 
     async def _recover(self) -> None:
-        worker = self._worker
         at, began = self._clock.now(), self._clock.monotonic()
-        statuses: Counter[TaskStatus] = Counter()
-
-        async def recover(tx: Transaction, after: StoredTask | None) -> tuple[Page, list[TaskStatus]]:
-            recovered = await recover_batch(
-                tx,
-                after=after,
-                rule_for=worker.registry.interruption_of,
-                random_fraction=worker.draw_jitter,
-                keep_failures=worker.keep_failures,
-            )
-            # The running tasks may be those of the next consumer.
-            self._check_lock()
-            return recovered
-
-        after = None
-        worker.outages.clear()
-        while True:
-            (tasks, after), became = await self._writer.submit(partial(recover, after=after))
-            statuses.update(became)
-            for task in tasks:
-                worker.timers.add_deadline(task)
-                worker.outages.check_watched(
-                    task,
-                    worker.runners.by_type.get(task.type),
-                    is_registered=task.type in worker.registry.types,
-                )
-            if after is None:
-                break
+        statuses = await recover_all(self._worker, self._writer, self._check_lock)
         await self._faults.report_unreadable(self._storage)
         self._status.recovery = RecoveryReport(
             at=at,
@@ -251,6 +225,7 @@ class Lifecycle:
     async def stop(self, grace: timedelta | None) -> list[str]:
         """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks (S7.5)."""
         interrupted, self._is_stop_asked = [], True
+        self.notice_ctrl_c()
         if self._is_in_use:
             self.bind()
             self._end_standby()
@@ -275,6 +250,10 @@ class Lifecycle:
             self._dispatcher.stop()
             self.loop = None
         return interrupted
+
+    def notice_ctrl_c(self) -> None:
+        """Note whether the caller, in any thread, is about to stop the queue because of Ctrl+C."""
+        self._worker.interruptions.notice_ctrl_c()
 
     def _end_standby(self) -> None:
         if self._status.state is RunState.STANDBY:
@@ -339,12 +318,7 @@ class Lifecycle:
             )
         self._abandoned = worker.running
         left = self._abandon_work()
-        # An attempt past its timeout may hang each time, so it has to count towards `max_interruptions`.
-        if ids := [attempt.task.id for attempt in self._abandoned if not attempt.is_late]:
-            with suppress(Exception):
-                await within(
-                    self._clock, CLEANUP_GRACE, self._writer.submit(partial(note_stopped, ids=ids)), ""
-                )
+        await excuse(self._abandoned, self._writer, self._clock)
         return left
 
     def _is_all_written(self) -> bool:
@@ -363,6 +337,7 @@ class Lifecycle:
 
     async def close(self, grace: timedelta | None) -> None:
         """Stop, then end the event streams and the waits (S7.6)."""
+        self.notice_ctrl_c()
         if self._is_in_use:
             self.bind()
         if self._closing is None:

@@ -207,14 +207,14 @@ class Registry:
         found = self.types.get(name)
         return found is not None and found.handler is not None
 
-    def interruption_of(self, name: str) -> Interrupted:
-        """Return how an interruption counts for a type name (S7.10)."""
-        found = self.types.get(name)
-        reruns = (
-            self._rerun_interrupted
-            if found is None or found.rerun_interrupted is None
-            else found.rerun_interrupted
-        )
+    def interruption_of(self, task: StoredTask) -> Interrupted:
+        """Return how an interruption counts for a task (S7.10)."""
+        found, reruns = self.types.get(task.type), self._rerun_interrupted
+        if found is not None and found.rerun_interrupted is not None:
+            reruns = found.rerun_interrupted
+        elif found is None and task.call_form is not None:
+            # Its function may be registered after the start, so the record has to tell.
+            reruns = not task.runs_once
         return Interrupted(uses_attempt=not reruns, most=self._max_interruptions)
 
 

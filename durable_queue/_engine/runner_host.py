@@ -10,6 +10,7 @@ from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import (
     failed_outcome,
     handler_outcome,
+    original_of,
     outcome_without_failure,
     own_kind,
 )
@@ -97,7 +98,8 @@ class EngineHost:
     ) -> Outcome:
         at = self.clock.now()
         if in_handler:
-            return handler_outcome(task, task_type, error, self._worker.limiter, at=at, duration=None)
+            outcome = handler_outcome(task, task_type, error, self._worker.limiter, at=at, duration=None)
+            return self._worker.interruptions.judge(task, outcome, original_of(error))
         return outcome_without_failure(task, error) or failed_outcome(
             task, task_type, error, at=at, kind=own_kind(error), may_retry=False
         )

@@ -1,17 +1,17 @@
-"""The log lines about tasks that have failed."""
+"""The log lines about single tasks."""
 
 from __future__ import annotations
 
 import logging
 
 from durable_queue._core.failures import has_contents, traceback_of
-from durable_queue.outcomes import Interrupted
+from durable_queue._engine.registry import Registry
 from durable_queue.tasks import StoredTask, kind_of
 
 logger = logging.getLogger("durable_queue")
 
 
-def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted, *, is_confidential: bool) -> None:
+def log_failed(task: StoredTask, raised_at: str | None, registry: Registry, *, is_confidential: bool) -> None:
     """Log a task's final failure, without the error's text, which may contain application data (S1.8).
 
     The log record has the attributes `task_id` and `task_type` for filtering.
@@ -19,7 +19,7 @@ def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted, *, is
     Args:
         task: its record.
         raised_at: the file and line of the error, where they are known.
-        rule: how an interruption counts for its type.
+        registry: knows how an interruption counts for it.
         is_confidential: whether the queue encrypts. The path in a PayloadError, which has keys of dicts, is left out.
     """
     # The failure of a leaf ends every task above it; the leaf and the root say all.
@@ -32,7 +32,17 @@ def log_failed(task: StoredTask, raised_at: str | None, rule: Interrupted, *, is
         task.id,
         task.type,
         attempt,
-        _failure_summary(task, raised_at, rule, is_confidential=is_confidential),
+        _failure_summary(task, raised_at, registry, is_confidential=is_confidential),
+        extra={"task_id": task.id, "task_type": task.type},
+    )
+
+
+def log_not_interrupted(task: StoredTask) -> None:
+    """Log that a hold cannot interrupt a task on a cluster."""
+    logger.warning(
+        "task %r of type %r is held but not interrupted: its call on the cluster goes on; cancel would end it",
+        task.id,
+        task.type,
         extra={"task_id": task.id, "task_type": task.type},
     )
 
@@ -52,19 +62,23 @@ def log_traceback(task: StoredTask) -> None:
 
 
 def _failure_summary(
-    task: StoredTask, raised_at: str | None, rule: Interrupted, *, is_confidential: bool
+    task: StoredTask, raised_at: str | None, registry: Registry, *, is_confidential: bool
 ) -> str:
     failure = task.last_failure
     if failure is None:
         return "for no known reason"
     kind = kind_of(failure)
     if kind == "interrupted":
+        rule = registry.interruption_of(task)
         if rule.most is not None and task.interruptions > rule.most:
             return (
                 f"TaskInterruptedError: {failure.error}; "
                 f"with a higher max_interruptions than {rule.most}, or None, it runs again"
             )
-        return f"TaskInterruptedError: {failure.error}; with rerun_interrupted=True such a task runs again"
+        late = "" if task.type in registry.types else ", if its type is registered before the queue starts"
+        return (
+            f"TaskInterruptedError: {failure.error}; with rerun_interrupted=True such a task runs again{late}"
+        )
     if kind == "payload" and not is_confidential:
         return f"{failure.error_type}: {failure.error}"
     if kind == "unknown_type":

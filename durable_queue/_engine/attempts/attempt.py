@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
 from enum import Enum
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from durable_queue._core.children import NewTasks
 from durable_queue._core.failures import no_handler
@@ -25,6 +25,7 @@ from durable_queue._engine.attempts.errors import (
     outcome_without_failure,
     own_kind,
 )
+from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import LocalBackend, Services
 from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
@@ -42,7 +43,7 @@ from durable_queue.errors import (
     TaskTimeoutError,
     UnknownTaskTypeError,
 )
-from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed, Requeued
+from durable_queue.outcomes import Completed, Failed, HandedOff, Outcome, Postponed, Requeued
 from durable_queue.tasks import StoredTask
 
 Report: TypeAlias = Callable[[Transaction], Outcome]
@@ -58,6 +59,17 @@ class Stopped(Enum):
     TIMEOUT = "timeout"
     FORCE = "force"
     GRACE = "grace"
+    HOLD = "hold"
+
+
+class Owner(Protocol):
+    """What an attempt needs of its worker."""
+
+    interruptions: Interruptions
+    prepare_exit: Callable[[Attempt], Awaitable[bool]]
+
+    def attempt_ended(self, attempt: Attempt) -> None:
+        """Take the outcome of an attempt."""
 
 
 class _CancelMessage(str):  # noqa: SLOT000 - it has to take weak references
@@ -101,9 +113,9 @@ class Attempt:
         task_type: TaskType | None,
         runner: Runner | None,
         services: Services,
-        on_end: Callable[[Attempt], None],
+        owner: Owner,
     ) -> None:
-        self._on_end = on_end
+        self._owner = owner
         self.task = task
         self._backend = LocalBackend(task, services)
         self._type = task_type
@@ -138,6 +150,17 @@ class Attempt:
         """Whether it is handed off, or will be unless its handler raises."""
         return self.hand_off is not None and (self.outcome is None or isinstance(self.outcome, HandedOff))
 
+    @property
+    def is_requeued_by_stop(self) -> bool:
+        """Whether the stop of the queue, or the signal behind that, has cut it short."""
+        outcome = self.outcome
+        if isinstance(outcome, Failed):
+            is_requeued = outcome.interruption is not None and outcome.interruption.allows_another(self.task)
+            return is_requeued and self._owner.interruptions.is_signalled
+        return (
+            isinstance(outcome, Requeued) and outcome.has_started and Stopped.HOLD not in self._stop_reasons
+        )
+
     async def _main(self) -> None:
         """Run the attempt and end it in the same turn; `_on_main_done` ends one that is cancelled or exits."""
         backend, process = self._backend, Process.current
@@ -152,6 +175,11 @@ class Attempt:
             self.outcome = outcome
         except BaseException as error:
             process.exit_child(error)
+            if isinstance(error, SystemExit):
+                backend.has_ended = True
+                if not await self._owner.prepare_exit(self):
+                    self._end(None)
+                    return
             if not isinstance(error, Exception):
                 raise
             self._end(error.error if isinstance(error, ThreadedExit) else error)
@@ -177,8 +205,7 @@ class Attempt:
         self._in_handler = True
         value = await self._invoke(task_type, task_type.handler, instance)
         backend.has_returned = True
-        if value is None and task_type.is_plain and backend.requested is None:
-            backend.check_finished()
+        self._check_finished(value)
         self._in_handler = False
         if backend.requested is None and not (backend.spawned or backend.taken) and type(value) in SCALARS:
             return task_type.completed(value, self._elapsed())
@@ -222,7 +249,14 @@ class Attempt:
         return value
 
     async def _await_to_end(self, call: Callable[[], Awaitable[Any]]) -> Any:
-        return await self._resolve(await call())
+        return self._check_finished(await self._resolve(await call()))
+
+    def _check_finished(self, value: Any) -> Any:
+        """Return a handler's value, or raise if it has given up (S5.10); the coroutine of a class never has (S5.11)."""
+        is_checked = self._type is not None and (self._type.is_plain or self._type.signature is not None)
+        if value is None and is_checked and self._backend.requested is None:
+            self._backend.check_finished()
+        return value
 
     def _call_to_end(self, call: Callable[[], Any]) -> Any:
         """Call a plain handler, and stay in its thread, and so inside its middleware, until its value is known."""
@@ -234,9 +268,7 @@ class Attempt:
                 )
             except concurrent.futures.CancelledError:
                 raise asyncio.CancelledError from None
-        if value is None and backend.requested is None:
-            backend.check_finished()
-        return value
+        return self._check_finished(value)
 
     async def _resolve_for_thread(self, value: Awaitable[Any]) -> Any:
         self.is_in_thread, self._awaiting = False, asyncio.current_task()
@@ -295,7 +327,7 @@ class Attempt:
                 self.outcome = self._outcome_of(error)
         finally:
             # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
-            self._on_end(self)
+            self._owner.attempt_ended(self)
 
     async def _await_unless_stopped(self, value: Awaitable[Any]) -> Any:
         if self._stopped is not None:
@@ -332,7 +364,7 @@ class Attempt:
             self.raised_at = place_of(error, task_type.handler)
         if other := outcome_without_failure(self.task, error):
             return other
-        if self._stopped is Stopped.GRACE:
+        if self._stopped in (Stopped.GRACE, Stopped.HOLD):
             return Requeued()
         if self._stopped is Stopped.TIMEOUT and self._in_handler and not isinstance(error, TaskTimeoutError):
             timeout = timeout_error(self._backend.exceeded).with_traceback(error.__traceback__)
@@ -341,9 +373,9 @@ class Attempt:
             error = timeout
         at, duration = self._clock.now(), self._elapsed()
         if self._in_handler and task_type is not None:
-            return handler_outcome(
-                self.task, task_type, error, self._services.limiter, at=at, duration=duration
-            )
+            limiter = self._services.limiter
+            outcome = handler_outcome(self.task, task_type, error, limiter, at=at, duration=duration)
+            return self._owner.interruptions.judge(self.task, outcome, original_of(error))
         kind = own_kind(error)
         # A bad payload, an unencodable result or a missing handler: a retry would fail the same way.
         return failed_outcome(
@@ -355,6 +387,11 @@ class Attempt:
         self._backend.request_cancel()
         if force:
             self.stop(Stopped.FORCE)
+
+    def interrupt(self) -> None:
+        """Stop the handler for a hold, unless its work is done or is somebody else's by now."""
+        if self.is_running and not (self._backend.has_returned or self.hands_off):
+            self.stop(Stopped.HOLD)
 
     def stop(self, why: Stopped) -> None:
         """Cancel the handler's coroutine, once for each reason; a thread cannot be stopped and sees the flag (S5.7).
@@ -377,6 +414,9 @@ class Attempt:
         if self.is_in_thread:
             self._backend.stop_steps()
         else:
+            if self._runner is None and self._type is not None and self._type.signature is not None:
+                # A task function that returns after this has swallowed the CancelledError.
+                self._backend.has_seen_request = True
             message = _CancelMessage()
             self._cancellation = weakref.ref(message)
             (self._awaiting or self._main_task).cancel(message)

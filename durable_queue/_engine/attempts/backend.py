@@ -114,7 +114,7 @@ class Backend(ABC):
         return True
 
     def check_finished(self) -> None:
-        """Raise if a plain handler that has returned None has given up (S5.10)."""
+        """Raise if a task function or a plain handler that has returned None has given up (S5.10)."""
         if self.has_seen_request and not self.has_marked:
             raise TaskCancelledError("the handler returned without a result after cancellation was requested")
 

@@ -108,7 +108,7 @@ class TaskContext:
     def cancellation_requested(self) -> bool:
         """Whether the task was asked to stop; a long-running handler should check this regularly.
 
-        A plain function that has seen True here and then returns None is treated as if it had called
+        A task function or a plain handler that has seen True here and then returns None is treated as if it had called
         `raise_if_cancelled`.
         """
         return self._backend.see_request()

@@ -6,7 +6,7 @@ The writer drives it: `take_batch`, `decide`, and after the write `observe` and 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 
@@ -16,6 +16,7 @@ from durable_queue._core.dependencies import settle
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
+from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.attempts.runner import Runners
@@ -33,7 +34,7 @@ from durable_queue._engine.loop.named_calls import NamedCalls
 from durable_queue._engine.loop.outages import Outages
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.task_log import log_failed, log_traceback
+from durable_queue._engine.task_log import log_failed, log_not_interrupted, log_traceback
 from durable_queue._ordering import is_eligible, is_expired
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
@@ -41,7 +42,6 @@ from durable_queue.adaptive import AdaptiveConcurrency
 from durable_queue.capabilities import Capability
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.events import TaskFailed, TaskRetryScheduled
-from durable_queue.outcomes import Requeued
 from durable_queue.storage import ForwardingStorage, QueueStorage
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
 
@@ -63,6 +63,8 @@ class Worker:
         is_started: whether the queue is started.
         is_claiming: false while it is paused or stopping.
         is_grace_over: whether a claim that is written now is requeued at once.
+        is_exiting: whether a handler's SystemExit is about to leave the event loop.
+        prepare_exit: awaited before that; the lifecycle sets it.
         requeued: ids of the attempts that a stop has interrupted so far.
         raised_elsewhere: by task id, the place of an error whose outcome a runner is storing.
         logs_tracebacks: whether each failed attempt is logged with its text and traceback.
@@ -73,6 +75,8 @@ class Worker:
         runners: where the handlers of some types run.
         keyed: the ready tasks of the types that have a limit for each key.
     """
+
+    prepare_exit: Callable[[Attempt], Awaitable[bool]]
 
     def __init__(
         self,
@@ -92,7 +96,7 @@ class Worker:
         self.storage = reads = NamedCalls(storage)
         self.runners = Runners()
         self.attempts: dict[str, Attempt] = {}
-        self.is_started = self.is_claiming = self.is_grace_over = False
+        self.is_started = self.is_claiming = self.is_grace_over = self.is_exiting = False
         self.requeued: list[str] = []
         self.raised_elsewhere: dict[str, str | None] = {}
         self.refresh_at = 0.0
@@ -100,6 +104,7 @@ class Worker:
         self.drafter = drafter
         self.encrypting = encrypting
         self.registry = registry = drafter.registry
+        self.interruptions = Interruptions(registry.interruption_of)
         self.keep_failures = keep_failures
         self.logs_tracebacks = logs_tracebacks
         self.slots, max_slots = (slots, slots) if isinstance(slots, int) else (slots.min, slots.max)
@@ -187,7 +192,7 @@ class Worker:
         return len(self.attempts) + len(self.failed.claims)
 
     def _claimable(self, being_freed: int = 0, single: Batch | None = None) -> int:
-        if not self.is_claiming or self._suspension is not None:
+        if not self.is_claiming or self.is_exiting or self._suspension is not None:
             return 0
         if not self.failed.waiting:
             return self.slots - len(self.attempts) + being_freed
@@ -297,8 +302,7 @@ class Worker:
                 attempt.task = task
             elif event is TaskFailed:
                 raised_at = attempt.raised_at if attempt else self.raised_elsewhere.get(task_id)
-                rule = self.registry.interruption_of(task.type)
-                log_failed(task, raised_at, rule, is_confidential=self.encrypting.layer is not None)
+                log_failed(task, raised_at, self.registry, is_confidential=self.encrypting.layer is not None)
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
         if self._hooks.observer is not None:
@@ -320,7 +324,7 @@ class Worker:
             self.failed.written(batch)
         for attempt in batch.attempts:
             self.attempts.pop(attempt.task.id, None)
-            if isinstance(attempt.outcome, Requeued) and attempt.outcome.has_started:
+            if attempt.is_requeued_by_stop:
                 self.requeued.append(attempt.task.id)
             attempt.on_written()
         if batch.attempts:
@@ -333,11 +337,11 @@ class Worker:
                 self.registry.types.get(task.type),
                 self.runners.by_type.get(task.type),
                 self._services,
-                self._attempt_ended,
+                self,
             )
             if self.tuner is not None:
                 self.tuner.started(len(self.attempts))
-            if self.is_grace_over:
+            if self.is_grace_over or self.is_exiting:
                 attempt.stop(Stopped.GRACE)
 
     @property
@@ -354,7 +358,8 @@ class Worker:
         if any(attempt.is_in_thread for task in claimed if (attempt := self.attempts.get(task.id))):
             await self.threads.catch_up()
 
-    def _attempt_ended(self, attempt: Attempt) -> None:
+    def attempt_ended(self, attempt: Attempt) -> None:
+        """Take the outcome of an attempt for the next write."""
         if self.attempts.get(attempt.task.id) is not attempt:
             # A stop has given it up, so its outcome is dropped (S7.12).
             pass
@@ -460,6 +465,15 @@ class Worker:
         for attempt in filter(None, map(self.attempts.get, ids)):
             if attempt.task.cancel_requested:
                 attempt.request_cancellation(force=force)
+
+    def interrupt(self, ids: Iterable[str]) -> None:
+        """Stop the running handlers of these tasks, which are requeued without using an attempt."""
+        for task_id in ids:
+            if attempt := self.attempts.get(task_id):
+                attempt.interrupt()
+            # Dask does not tell when a dropped call has ended, so a released task could run beside itself.
+            if task := self.limiter.hand_offs.get(task_id):
+                log_not_interrupted(task)
 
     def limits(self, ending: Iterable[Attempt] = ()) -> ClaimLimits:
         """Return the limits for the claims of a transaction that also writes the outcomes of some attempts."""

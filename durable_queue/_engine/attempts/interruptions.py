@@ -1,0 +1,81 @@
+"""Tells the failures that Ctrl+C or a service manager may have caused from those of a task itself.
+
+A terminal and systemd signal a handler's subprocesses too. The handler then fails, usually before any grace has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from collections.abc import Callable
+from subprocess import CalledProcessError
+from typing import Any
+
+import attrs
+
+from durable_queue.errors import TaskTimeoutError
+from durable_queue.outcomes import Failed, Interrupted, Outcome
+from durable_queue.tasks import StoredTask
+
+_SIGNAL_STATUSES = (-2, -15, 130, 143, 0xC000013A)
+"""How a program ends by SIGINT or SIGTERM: as Python reports it, as a shell does, and Ctrl+C on Windows."""
+
+
+@attrs.define
+class Interruptions:
+    """Judges the failures of one queue's handlers.
+
+    Attributes:
+        rule_for: how an interruption counts for a task.
+        is_signalled: whether a signal or KeyboardInterrupt stops the queue; any thread may set it.
+    """
+
+    rule_for: Callable[[StoredTask], Interrupted]
+    is_signalled: bool = False
+
+    def notice_signal(self) -> None:
+        """Note that a signal is about to stop the queue."""
+        self.is_signalled = True
+
+    def notice_ctrl_c(self) -> None:
+        """Note whether the caller, who stops the queue, is reacting to Ctrl+C."""
+        handled = _linked(sys.exception(), "__context__")
+        # `asyncio.run` turns Ctrl+C into a cancellation, which only its count tells from any other.
+        count = getattr(asyncio_runner_of(signal.getsignal(signal.SIGINT)), "_interrupt_count", 0)
+        if count or any(isinstance(error, KeyboardInterrupt) for error in handled):
+            self.notice_signal()
+
+    def judge(self, task: StoredTask, outcome: Outcome, error: BaseException) -> Outcome:
+        """Return the outcome of a handler's error, marked as an interruption if a signal may be behind it."""
+        # A handler past its timeout may have ended its subprocess itself.
+        if not isinstance(outcome, Failed) or isinstance(error, TaskTimeoutError):
+            return outcome
+        rule = self.rule_for(task)
+        if rule.uses_attempt or not (
+            self.is_signalled or any(map(_tells_of_signal, _linked(error, "__cause__")))
+        ):
+            return outcome
+        return attrs.evolve(outcome, interruption=rule)
+
+
+def asyncio_runner_of(handler: Any) -> asyncio.Runner | None:
+    """Return the runner of `asyncio.run` if this signal handler is its own."""
+    owner = getattr(getattr(handler, "func", None), "__self__", None)
+    return owner if isinstance(owner, asyncio.Runner) else None
+
+
+def _tells_of_signal(error: BaseException) -> bool:
+    # A subclass need not set the attribute.
+    return isinstance(error, CalledProcessError) and getattr(error, "returncode", None) in _SIGNAL_STATUSES
+
+
+def _linked(error: BaseException | None, link: str) -> list[BaseException]:
+    """Return an error with all that it leads to, through an attribute and through groups."""
+    found: dict[int, BaseException] = {}
+    left = [error]
+    while left:
+        if (one := left.pop()) is not None and id(one) not in found:
+            found[id(one)] = one
+            left += [getattr(one, link), *(one.exceptions if isinstance(one, BaseExceptionGroup) else ())]
+    return list(found.values())
