@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Any, Unpack
 
-from durable_queue._engine.drafting import Node, options_of
+import attrs
+
+from durable_queue._engine.drafting import Node
 from durable_queue._options import EnqueueOptions, NodeOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue.calls import Call
@@ -45,7 +47,7 @@ class TaskGraph:
             raise ValueError(f"names that start with {AUTOMATIC!r} are the automatic ones; choose another")
         if name in self._nodes:
             raise ValueError(f"the graph has a node named {name!r} already")
-        self._nodes[name] = Node(name, task, options_of(task, known))
+        self._nodes[name] = Node.of(name, task, known)
         return name
 
     def __len__(self) -> int:
@@ -68,14 +70,14 @@ def graph_nodes(graph: TaskGraph, key: str | None, group: str | None) -> Sequenc
     if group is not None:
         check_name(group, "group")
         nodes = [
-            Node(node.name, node.task, node.options | {"group": group})
+            attrs.evolve(node, options=node.options | {"group": group})
             if node.options.get("group") is None
             else node
             for node in nodes
         ]
     if key is not None:
         check_name(key, "key")
-        nodes = [Node(node.name, node.task, node.options, _keyed_id(key, node)) for node in nodes]
+        nodes = [attrs.evolve(node, id=_keyed_id(key, node)) for node in nodes]
     return nodes
 
 

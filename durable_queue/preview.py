@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Collection, Mapping
 from datetime import datetime
 from typing import TypeVar
 
-from durable_queue._core import operations
+from durable_queue._core import cancelling, holding, operations
 from durable_queue._core.reopening import reopen
 from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_id_or_group, check_name, instant_before
@@ -34,12 +34,12 @@ class Preview:
 
     async def cancel(self, task_id: str) -> bool:
         """See `DurableQueue.cancel`."""
-        answer, _ = await self._try(operations.cancel(self._tx, check_name(task_id, "task_id")))
+        answer, _ = await self._try(cancelling.cancel(self._tx, check_name(task_id, "task_id")))
         return answer
 
     async def cancel_group(self, group: str) -> int:
         """See `DurableQueue.cancel_group`."""
-        return await self._try(operations.cancel_group(self._tx, check_name(group, "group")))
+        return await self._try(cancelling.cancel_group(self._tx, check_name(group, "group")))
 
     async def retry(
         self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
@@ -53,12 +53,13 @@ class Preview:
     async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """See `DurableQueue.hold`."""
         check_id_or_group(task_id, group)
-        return await self._try(operations.hold(self._tx, task_id, group))
+        count, _ = await self._try(holding.hold(self._tx, task_id, group))
+        return count
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """See `DurableQueue.release`."""
         check_id_or_group(task_id, group)
-        return await self._try(operations.release(self._tx, task_id, group))
+        return await self._try(holding.release(self._tx, task_id, group))
 
     async def purge(
         self,

@@ -12,8 +12,10 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast
 
 from durable_queue._compat.adapters import with_defaults
-from durable_queue._core.admission import Overdue, admit
+from durable_queue._core.admission import admit
+from durable_queue._core.keys import Access
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.trees import walk
 from durable_queue._engine.calls.enqueue import FIRST, chained_nodes, ids_of, listed_nodes, one_node
 from durable_queue._engine.calls.register import RegisterOptions as RegisterOptions
 from durable_queue._engine.calls.register import declared_options
@@ -170,7 +172,7 @@ class Submission(Generic[T]):
     ) -> tuple[list[StoredTask], Preconditions | None, T]:
         if not self._drafts:
             return [], None, self._answer({})
-        # `admit` reads nothing else of a storage while it passes expired holders over.
+        # `admit` reads nothing else of a storage while it only inserts.
         reader = cast(TransactionReader, with_defaults(lookups, TransactionReader))
         tx = Transaction(cast(QueueStorage, reader), self._now, conflicting)
         ids = await admit(
@@ -178,14 +180,15 @@ class Submission(Generic[T]):
             self._drafts,
             self._created_at,
             ids_may_repeat=self._ids_may_repeat,
-            # Only the consumer may cancel an expired holder of a key.
-            overdue=Overdue.PASS_OVER,
+            access=Access.INSERT_ONLY,
         )
         for draft in self._drafts:
             holder = ids.get(draft.name) if draft.record.deduplication_key else None
             if holder and not draft.deduplicate_running and holder not in tx.new:
                 # The caller counts on a run that sees what its transaction has changed (S2.10).
-                tx.reads.expect_status(holder, ACTIVE_STATUSES - {TaskStatus.RUNNING})
+                below = [one.id async for one in walk(tx, (await tx.get_many([holder])).values())]
+                for task_id in holder, *below:
+                    tx.reads.expect_status(task_id, ACTIVE_STATUSES - {TaskStatus.RUNNING})
         tasks = [task for task in tx.records.values() if task is not None]
         if self._cipher is not None:
             tasks = await _encrypted(tasks, self._cipher, reader)

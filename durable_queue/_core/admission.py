@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
-from enum import Enum
 
 import attrs
 
@@ -14,15 +13,17 @@ from durable_queue._core.dependencies import (
     Verdict,
     check_acyclic,
     end_blocked,
-    end_expired,
     evaluate,
+    outlast,
     read_states,
-    settle,
     state_of,
 )
+from durable_queue._core.keys import Access, find_holder, will_do_the_work
+from durable_queue._core.reopening import revive, stopped_among
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
-from durable_queue._ordering import dependencies_first, is_expired
+from durable_queue._core.turns import NO_TURN, Turn, held_back, turns_of_inputs
+from durable_queue._ordering import dependencies_first
 from durable_queue._util.templates import renamed
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError, TaskStateError
 from durable_queue.events import TaskEnqueued
@@ -45,6 +46,7 @@ class Draft:
         is_keyed: whether its id is made from the key of its graph.
         is_input: whether it is stored only together with a task that takes its output.
         outputs: the names of the drafts whose outputs it takes.
+        turn: what holds back its inputs too.
     """
 
     name: str
@@ -53,6 +55,7 @@ class Draft:
     is_keyed: bool = False
     is_input: bool = False
     outputs: Sequence[str] = ()
+    turn: Turn = NO_TURN
 
 
 NO_CHILDREN = (
@@ -66,29 +69,15 @@ NO_METADATA = (
 )
 
 
-class Overdue(Enum):
-    """What to do about a task that still holds a key beyond its `expires_at`."""
-
-    SETTLE = 1
-    """Cancel it in the same transaction; only the consumer may change stored tasks."""
-    REFUSE = 2
-    """Raise `OverdueHolderError`: the caller may be able to take the consumer lock."""
-    PASS_OVER = 3
-    """Treat the key as free; the live consumer will cancel the holder."""
-
-
-class OverdueHolderError(Exception):
-    """An expired task holds a key. Internal: it never reaches the application."""
-
-
 async def admit(
     tx: Transaction,
     drafts: Sequence[Draft],
     created_at: datetime,
     *,
     ids_may_repeat: bool = False,
-    overdue: Overdue = Overdue.SETTLE,
+    access: Access = Access.CONSUMER,
     outputs: Collection[str] = (),
+    spawner: StoredTask | None = None,
 ) -> dict[str, str]:
     """Put new tasks into the transaction; return for each name its id, or that of its key's holder (S2.11).
 
@@ -99,13 +88,14 @@ async def admit(
         drafts: in order, with unique names.
         created_at: the creation time of all records.
         ids_may_repeat: whether the ids come from the application's generator.
-        overdue: what to do about a holder of a key that is past its `expires_at`.
+        access: what to do about an expired holder of a key, and about a stopped task whose output is taken.
         outputs: the names of drafts whose outputs the caller takes.
+        spawner: the task whose handler has made the drafts.
 
     Raises:
         DependencyCycleError: the drafts depend on each other in a cycle.
         NotImplementedError: a draft tolerates a failure or has metadata, which the storage cannot keep.
-        OverdueHolderError: see `overdue`.
+        NeedsLockError: see `access`.
         TaskAlreadyExistsError: an id is taken.
         TaskNotFoundError: a dependency is neither a draft nor stored.
         TaskStateError: a task of another type holds the deduplication key of an output.
@@ -116,7 +106,7 @@ async def admit(
             return ids
         _expect_unused(tx, ids.values())
     keyed = {draft.record.id for draft in drafts if draft.record.key is not None}
-    holders = _Holders(tx, overdue, await _stored_among(tx, keyed) if keyed else keyed)
+    holders = _Holders(tx, access, spawner, await read_states(tx, keyed) if keyed else {})
     first_sequence = await tx.take_sequences(len(drafts))
     id_of: dict[str, str] = {}
     records: dict[str, StoredTask] = {}
@@ -152,8 +142,14 @@ async def admit(
         )
     if ids_may_repeat:
         await _check_ids_unused(tx, [record.id for record in records.values()])
+    if wanted and (holders.states or keyed):
+        await holders.revive({id_of[name] for name in wanted})
     if has_edges:
-        await _put_graph(tx, records, id_of, holders.states, {draft.name for draft in left if draft.outputs})
+        stored = [draft for draft in left if draft.name in records]
+        _give_turns(tx, stored, records, id_of, holders.predecessors)
+        await _put_graph(
+            tx, records, id_of, holders.states, {draft.name for draft in stored if draft.outputs}
+        )
     else:
         for record in records.values():
             tx.put(record, TaskEnqueued)
@@ -164,14 +160,23 @@ class _Holders:
     """Who holds the keys of the drafts of one call, of either kind.
 
     Attributes:
-        states: those of the stored tasks that hold deduplication keys.
+        states: those of the stored tasks that hold deduplication keys, or that the consumer has yet to resume.
+        predecessors: by the name of a draft, the id of the holder that it follows.
         mistyped: the names of the drafts whose key is held by a task of another type.
     """
 
-    def __init__(self, tx: Transaction, overdue: Overdue, stored_ids: set[str]) -> None:
+    def __init__(
+        self,
+        tx: Transaction,
+        access: Access,
+        spawner: StoredTask | None,
+        keyed: Mapping[str, DependencyState],
+    ) -> None:
         self.states: dict[str, DependencyState] = {}
+        self.predecessors: dict[str, str] = {}
         self.mistyped: set[str] = set()
-        self._tx, self._overdue, self._ids = tx, overdue, stored_ids
+        self._tx, self._access, self._spawner, self._keyed = tx, access, spawner, keyed
+        self._ids = {id_ for id_, state in keyed.items() if state.status is not None or not state.is_readable}
         self._by_key: dict[str, StoredTask] = {}
 
     async def take(self, draft: Draft, record: StoredTask) -> StoredTask | str:
@@ -183,32 +188,71 @@ class _Holders:
             self._ids.add(record.id)
             _expect_unused(self._tx, [record.id])
             return record
-        if key not in self._by_key and (stored := await find_holder(self._tx, key, self._overdue)):
+        if key not in self._by_key and (stored := await find_holder(self._tx, key, self._access)):
             self.states[stored.id] = state_of(stored.id, stored)
-            if draft.deduplicate_running or not await _has_begun(self._tx, stored):
+            if await will_do_the_work(
+                self._tx, stored, deduplicate_running=draft.deduplicate_running, spawner=self._spawner
+            ):
                 self._by_key[key] = stored
             else:
+                self.predecessors[draft.name] = stored.id
                 record = changed(record, depends_on=(*record.depends_on, stored.id))
         holder = self._by_key.setdefault(key, record)
         if holder.type != record.type:
             self.mistyped.add(draft.name)
         return record if holder is record else holder.id
 
+    async def revive(self, outputs: Collection[str]) -> None:
+        """Let the stored tasks among some outputs go on, if they were stopped only with another task (S22.21)."""
+        is_held = self._spawner is not None and self._spawner.held
+        states = {id_: state for id_, state in {**self._keyed, **self.states}.items() if id_ in outputs}
+        if not (ids := stopped_among(states, lifts_holds=not is_held)):
+            return
+        if self._access.may_change():
+            await revive(self._tx, ids, lifts_holds=not is_held)
+        else:
+            # The takers are stored as waiting, so the consumer will come to them.
+            self.states |= dict.fromkeys(ids, DependencyState(TaskStatus.WAITING, ""))
+
+
+def _give_turns(
+    tx: Transaction,
+    drafts: Sequence[Draft],
+    records: dict[str, StoredTask],
+    id_of: Mapping[str, str],
+    predecessors: Mapping[str, str],
+) -> None:
+    """Replace the records of the inputs by ones that wait for the turns of their users."""
+    turns = {
+        draft.name: draft.turn._replace(after=tuple({id_of.get(one, one): 0 for one in draft.turn.after}))
+        for draft in drafts
+        if draft.turn is not NO_TURN
+    }
+    if tx.keeps_children:
+        for name, holder in predecessors.items():
+            turns[name] = turns.get(name, NO_TURN)._replace(behind=(holder,))
+    if not turns or not (inputs := {draft.name for draft in drafts if draft.is_input}):
+        return
+    name_of = {record.id: name for name, record in records.items()}
+
+    def new_among(names: Iterable[str]) -> list[str]:
+        return [name_of[id_] for one in names if (id_ := id_of.get(one, one)) in name_of]
+
+    by_turn = sorted(records, key=lambda name: turns.get(name, NO_TURN).sort_key())
+    order = dependencies_first({name: new_among(records[name].depends_on) for name in by_turn})
+    inputs_of = {draft.name: [one for one in new_among(draft.outputs) if one in inputs] for draft in drafts}
+    roots = [name for name in order if name not in inputs]
+    for name, turn in turns_of_inputs(roots, turns, inputs_of).items():
+        # A task that it needs by itself stays a dependency of its own.
+        own = {id_of.get(one, one) for one in records[name].depends_on}
+        after, behind = (tuple(id_ for id_ in ids if id_ not in own) for ids in (turn.after, turn.behind))
+        records[name] = held_back(records[name], Turn(turn.at, after, behind))
+
 
 def _expect_unused(tx: Transaction, ids: Iterable[str]) -> None:
     for task_id in ids:
         if task_id not in tx.records:
             tx.reads.expect_status(task_id, _NOT_STORED)
-
-
-async def _stored_among(tx: Transaction, ids: Collection[str]) -> set[str]:
-    states = await read_states(tx, ids)
-    return {id_ for id_, state in states.items() if state.status is not None or not state.is_readable}
-
-
-async def _has_begun(tx: Transaction, task: StoredTask) -> bool:
-    """Whether a task has done work that it will not redo, and so counts as running for its key (S2.10, S20.5)."""
-    return task.status is TaskStatus.RUNNING or task.children is not None or bool(await tx.step_names(task))
 
 
 async def _put_graph(
@@ -253,7 +297,7 @@ async def _put_graph(
         if verdict is Verdict.RELEASE and record.status is not TaskStatus.PENDING:
             record = changed(record, status=TaskStatus.PENDING)
         tx.put(record, TaskEnqueued)
-        if isinstance(verdict, Blocked):
+        if isinstance(verdict, Blocked) and not (name in with_outputs and await outlast(tx, record)):
             record = end_blocked(tx, record, verdict)
         states[record.id] = state_of(record.id, record)
         if index % CHECKPOINT_EVERY == 0:
@@ -276,19 +320,3 @@ async def _check_ids_unused(tx: Transaction, ids: Sequence[str]) -> None:
         if task_id in taken:
             raise TaskAlreadyExistsError(task_id)
         taken.add(task_id)
-
-
-async def find_holder(tx: Transaction, key: str, overdue: Overdue = Overdue.SETTLE) -> StoredTask | None:
-    """Return the active task that holds a deduplication key: the last that has taken it.
-
-    One that is past its `expires_at` holds it no longer; `overdue` says what becomes of it.
-    """
-    holders = await tx.key_holders(key)
-    for holder in reversed(holders):
-        if not is_expired(holder, tx.now):
-            return holder
-        if overdue is Overdue.REFUSE:
-            raise OverdueHolderError
-        if overdue is Overdue.SETTLE:
-            await settle(tx, [end_expired(tx, holder)])
-    return None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -13,7 +13,8 @@ from durable_queue._core.admission import NO_CHILDREN, Draft, admit
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import check_acyclic, evaluate_waiting
 from durable_queue._core.failures import failure_of
-from durable_queue._core.transaction import Transaction, checkpoint
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.templates import renamed
 from durable_queue.errors import (
@@ -83,55 +84,39 @@ async def conclude_with(
     if new is not None and not task.cancel_requested:
         mark = len(tx.journal)
         try:
-            parent = await _add(tx, task, new, at)
+            record = await _add(tx, task, new, at)
         except _REFUSALS as error:
             tx.undo(mark)
             failure = failure_of(error.with_traceback(None), at=at, attempt=task.attempts, kind="payload")
             outcome = Failed(failure=failure, may_retry=False)
         else:
-            if parent is not None:
+            if record.children is not None:
                 # A child with a key may have ended long ago.
-                return next(iter(await evaluate_waiting(tx, [tx.put(parent)])), parent)
+                return next(iter(await evaluate_waiting(tx, [tx.put(record)])), record)
+            task = record
     return conclude(tx, task, outcome, at=at, jitter=jitter, keep_failures=keep_failures)
 
 
-async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -> StoredTask | None:
-    """Put the new tasks; return the record of their parent, or None if it waits for none."""
+async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -> StoredTask:
+    """Put the new tasks, and return the record of the task that adds them; it is waiting if it has become a parent."""
     if not tx.keeps_children:
         raise NotImplementedError(NO_CHILDREN)
+    drafts = new.drafts
+    if task.held:
+        drafts = [
+            attrs.evolve(one, record=changed(one.record, held=True, held_with_owner=True)) for one in drafts
+        ]
     id_of = await admit(
-        tx, new.drafts, new.created_at, ids_may_repeat=new.ids_may_repeat, outputs=new.outputs
+        tx, drafts, new.created_at, ids_may_repeat=new.ids_may_repeat, outputs=new.outputs, spawner=task
     )
+    if task.held:
+        spawned = [one.record.id for one in drafts if not (one.is_input or one.record.parent_id)]
+        task = changed(task, held_spawns=task.held_spawns | tx.new.intersection(spawned))
     if new.template is None:
-        return None
+        return task
     ids = [id_of[name] for name in new.outputs]
     await check_acyclic(tx, task.id, ids)
     needed = {id_of[name] for name, is_tolerated in new.outputs.items() if not is_tolerated}
     return transitions.wait_for_children(
         task, renamed(new.template, id_of), ids, frozenset(ids) - needed, at, result_facts=new.result_facts
     )
-
-
-def is_shared(task: StoredTask) -> bool:
-    """Whether a task has a key, so that it may be the child of several parents."""
-    return task.key is not None or task.deduplication_key is not None
-
-
-async def descendants_of(tx: Transaction, parents: Collection[StoredTask]) -> list[StoredTask]:
-    """Return the descendants of some parents, without shared tasks, their descendants and their inputs."""
-    roots = {parent.id for parent in parents}
-    found: dict[str, StoredTask] = {}
-    family = set(roots)
-    wanted = {id_ for parent in parents if parent.children is not None for id_ in parent.children.ids}
-    while wanted:
-        # One that is met before its parent is read again when that has joined the family.
-        level = [task for task in (await tx.get_many(wanted)).values() if task.parent_id in family]
-        found |= {task.id: task for task in level}
-        family.update(task.id for task in level if not is_shared(task))
-        wanted = {id_ for task in level for id_ in task.depends_on if id_ not in found}
-        await checkpoint()
-    spared = [task.id for task in found.values() if is_shared(task)]
-    while spared:
-        if (task := found.pop(spared.pop(), None)) is not None:
-            spared += (transitions.forget_children(task) if task.id in roots else task).depends_on
-    return list(found.values())

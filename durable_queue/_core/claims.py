@@ -11,6 +11,7 @@ from durable_queue._compat.adapters import capabilities_of
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
+from durable_queue._core.keys import Successors
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.capabilities import Capability
@@ -73,6 +74,7 @@ async def claim_next(
     limits: StartLimits | None = None,
     keyed: KeyedTasks | None = None,
     without: Collection[str] = (),
+    successors: Successors | None = None,
 ) -> list[StoredTask]:
     """Claim the next tasks that may start, and return their running records.
 
@@ -84,6 +86,7 @@ async def claim_next(
         limits: None when nothing is limited.
         keyed: None when no type has a limit for each key.
         without: ids that must not be claimed.
+        successors: the keys whose next holders have to wait.
     """
     claimed: list[StoredTask] = []
     skipped = set(without)
@@ -101,6 +104,9 @@ async def claim_next(
                 keyed.keep_only(types)
             types = {name for name in types - given_up if limits is None or not limits.is_closed(name)}
             ready = await _next_of_types(tx, cache, count, skipped, types, keyed=keyed)
+        # After the read, because another process may have inserted a successor just before it.
+        if ready and successors and await successors.hold_back(tx):
+            break
         expired = []
         skipped_before = len(skipped)
         for task in ready:

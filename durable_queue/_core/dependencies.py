@@ -15,6 +15,8 @@ from durable_queue._core import transitions
 from durable_queue._core.failures import dependency_failure, is_dependency_failure
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transaction, checkpoint
+from durable_queue._core.transitions import changed
+from durable_queue._core.trees import needs, walk
 from durable_queue._ordering import is_expired, order_key
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
@@ -32,7 +34,8 @@ class DependencyState:
         cause: for one that did not complete, the id of the root cause.
         key: its deduplication key.
         is_readable: whether its record could be read; an unreadable task counts as active.
-        can_resume: whether it was cancelled with an ancestor, or is stopping for that reason.
+        can_resume: whether it was cancelled only with an owner or an inherited group, or is stopping for that reason.
+        is_held_with_owner: whether it is active, and held only for such a reason.
     """
 
     status: TaskStatus | None
@@ -40,6 +43,7 @@ class DependencyState:
     key: str | None = None
     is_readable: bool = True
     can_resume: bool = False
+    is_held_with_owner: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -86,15 +90,14 @@ def state_of(task_id: str, task: StoredTask | None) -> DependencyState:
     """Return the state of a dependency from its record, or of a missing one."""
     if task is None:
         return DependencyState(None, task_id)
-    if task.cancelled_with_parent:
-        is_stopping = task.status is TaskStatus.RUNNING and task.cancel_requested
-        return DependencyState(
-            task.status, task_id, can_resume=is_stopping or task.status is TaskStatus.CANCELLED
-        )
-    failure = task.last_failure
+    failure, status, cause = task.last_failure, task.status, task_id
     if failure is not None and failure.cause_task_id is not None and is_dependency_failure(failure):
-        return DependencyState(task.status, failure.cause_task_id, task.deduplication_key)
-    return DependencyState(task.status, task_id, task.deduplication_key)
+        cause = failure.cause_task_id
+    can_resume = task.cancelled_with_parent and (
+        status is TaskStatus.CANCELLED or (status is TaskStatus.RUNNING and task.cancel_requested)
+    )
+    is_held = task.held_with_owner and not status.is_terminal
+    return DependencyState(status, cause, task.deduplication_key, True, can_resume, is_held)
 
 
 async def read_states(tx: Transaction, ids: Collection[str]) -> dict[str, DependencyState]:
@@ -156,9 +159,35 @@ def end_blocked(tx: Transaction, task: StoredTask, verdict: Blocked) -> StoredTa
     failure = dependency_failure(
         task, blocking=verdict.by, status=verdict.state.status, cause=verdict.state.cause, at=tx.now
     )
+    if verdict.by in task.turn:
+        # The turn of its user has not come, so an input has no outcome of its own.
+        return tx.finish(transitions.cancel(changed(task, cancelled_with_parent=True), tx.now, failure))
     if task.on_dependency_failure is DependencyFailurePolicy.FAIL or task.children is not None:
         return tx.finish(transitions.fail(task, failure, tx.now))
     return tx.finish(transitions.cancel(task, tx.now, failure))
+
+
+async def outlast(tx: Transaction, task: StoredTask) -> bool:
+    """Keep a task with a deduplication key waiting while its tree is active, and return whether it does (S23.4).
+
+    Otherwise a failure would free the key, and the next holder would work beside the rest of this tree.
+    """
+    if task.deduplication_key is None or not tx.keeps_children:
+        return False
+    if active := [one.id async for one in walk(tx, [task]) if not one.status.is_terminal]:
+        tx.put(changed(transitions.behind(task, active), outlasts=frozenset(active)))
+    return bool(active)
+
+
+async def _after_outlasting(tx: Transaction, tasks: Iterable[StoredTask]) -> list[StoredTask]:
+    """Return those of some waiting tasks that can be judged: all but those that outlast a task which is active."""
+    ready = []
+    for task in tasks:
+        if not task.outlasts:
+            ready.append(task)
+        elif not any(state.is_active for state in (await read_states(tx, task.outlasts)).values()):
+            ready.append(tx.put(changed(task, outlasts=frozenset())))
+    return ready
 
 
 def end_expired(tx: Transaction, task: StoredTask) -> StoredTask:
@@ -198,7 +227,7 @@ def _failed_among(tasks: Iterable[StoredTask]) -> list[str]:
 
 async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> list[StoredTask]:
     """Apply the verdicts on waiting tasks, without cascading; return those that became terminal."""
-    tasks = sorted(waiting, key=order_key)
+    tasks = sorted(await _after_outlasting(tx, waiting), key=order_key)
     ended: list[StoredTask] = []
     stored: dict[str, DependencyState] = {}
     for batch in _slices(tasks):
@@ -217,14 +246,21 @@ async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> li
             }
             excuse_deleted(task, states)
             verdict = evaluate(task, states)
+            if verdict is Verdict.WAIT or (_may_leave_work(task, states) and await outlast(tx, task)):
+                continue
             if isinstance(verdict, Blocked):
                 ended.append(end_blocked(tx, task, verdict))
-            elif verdict is Verdict.RELEASE and task.children is not None:
+            elif task.children is not None:
                 ended += await complete_parent(tx, task)
-            elif verdict is Verdict.RELEASE:
+            else:
                 tx.put(transitions.unblock(task, tx.now))
         await checkpoint()
     return ended
+
+
+def _may_leave_work(task: StoredTask, states: Mapping[str, DependencyState]) -> bool:
+    """Whether a task has a deduplication key, and a part of its tree may go on although a failure has decided it."""
+    return task.deduplication_key is not None and any(state.did_not_complete for state in states.values())
 
 
 def _slices(tasks: Sequence[StoredTask]) -> Iterable[list[StoredTask]]:
@@ -265,8 +301,14 @@ def _find_blocker(task: StoredTask, states: Mapping[str, DependencyState]) -> Bl
 
 
 def blocks(task: StoredTask, dependency: str, state: DependencyState) -> bool:
-    """Whether a dependency keeps a task from completing. A default stands in for a failure, never for a deletion."""
-    with_default = task.tolerated if task.children is None else task.children.tolerated
-    return state.did_not_complete and (
-        not task.tolerates(dependency) or (state.status is None and dependency in with_default)
+    """Whether a dependency keeps a task from completing.
+
+    A default stands in for a failure. It never stands in for a task that was deleted, or stopped without an outcome.
+    """
+    if not state.did_not_complete:
+        return False
+    return (
+        needs(task, dependency)
+        if state.status is None or state.can_resume
+        else not task.tolerates(dependency)
     )

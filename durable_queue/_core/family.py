@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from durable_queue._core.children import is_shared
 from durable_queue._core.outputs import Records
 from durable_queue._core.transaction import READ_BATCH, checkpoint
 from durable_queue._ordering import order_key
@@ -49,7 +48,7 @@ async def family_of(records: Records, parent: StoredTask, most: int = MAX_CHILDR
         cost += max(len(batch), QUERY_COST)
         for task in (await records.get_many(batch)).values():
             is_own = task.parent_id == parent.id
-            if is_own or is_shared(task) or task.id in returned:
+            if is_own or task.key or task.deduplication_key or task.id in returned:
                 statuses[task.status] += 1
             if is_own:
                 inputs = [id_ for id_ in task.own_dependencies if id_ not in seen]

@@ -1,20 +1,16 @@
-"""The application's changes to stored tasks: cancel, hold, delete, and hand-off reports."""
+"""The application's changes to stored tasks: delete, purge, and hand-off reports."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Sequence
+from collections.abc import Collection, Iterable
 from datetime import datetime
 
-from durable_queue._core import transitions
-from durable_queue._core.children import descendants_of
 from durable_queue._core.dependencies import (
     evaluate_waiting,
     settle,
 )
 from durable_queue._core.outputs import needed_outputs
-from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
-from durable_queue._core.transitions import changed
-from durable_queue._ordering import order_key
+from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_kind
 from durable_queue.errors import CorruptRecordError, HandOffError, TaskStateError
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -24,117 +20,6 @@ REOPENABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED})
 PURGE_BATCH = 100
 
 _BATCHES_PER_JOIN = 20
-
-
-async def cancel(tx: Transaction, task_id: str) -> tuple[bool, list[str]]:
-    """Cancel a task and its descendants, or ask them to stop.
-
-    Returns:
-        False if the task itself has completed or failed, and the ids of them all.
-
-    Raises:
-        TaskNotFoundError: the id is not stored.
-    """
-    task = await tx.require(task_id)
-    tree = await _cancel_with_descendants(tx, [task])
-    return task.status not in (TaskStatus.COMPLETED, TaskStatus.FAILED), [one.id for one in tree]
-
-
-async def cancel_group(tx: Transaction, group: str) -> int:
-    """Cancel the members of a group and their descendants, and return how many members were active."""
-    members = await tx.group(group)
-    await _cancel_with_descendants(tx, members)
-    return sum(not task.status.is_terminal for task in members)
-
-
-async def _cancel_with_descendants(tx: Transaction, tasks: Sequence[StoredTask]) -> Sequence[StoredTask]:
-    """Cancel some tasks and their descendants (S23.7), and return them all as they were."""
-    parents = [task for task in tasks if task.children is not None]
-    descendants = {task.id: task for task in await descendants_of(tx, parents)} if parents else {}
-    tree = list(({task.id: task for task in tasks} | descendants).values())
-    tree[len(tasks) :] = sorted(tree[len(tasks) :], key=order_key)
-    await cancel_all(tx, tree, with_parent=descendants)
-    return tree
-
-
-async def cancel_all(
-    tx: Transaction, tasks: Sequence[StoredTask], *, with_parent: Container[str] = ()
-) -> None:
-    """Cancel those of these tasks that are active, or ask them to stop, and settle what depends on them.
-
-    Args:
-        tx: takes the changes.
-        tasks: in the order of their events.
-        with_parent: the ids of those that a retry of an ancestor is to resume.
-    """
-    ended: list[StoredTask] = []
-    for index, stored in enumerate(tasks, 1):
-        if not (stored.status.is_terminal or (stored.cancel_requested and stored.id in with_parent)):
-            task = changed(stored, cancelled_with_parent=stored.id in with_parent)
-            if task.status is not TaskStatus.RUNNING or task.hand_off_reference is not None:
-                ended.append(tx.finish(transitions.cancel(task, tx.now)))
-            elif stored.cancelled_with_parent or not stored.cancel_requested:
-                tx.put(transitions.request_cancel(task, tx.now))
-        if index % CHECKPOINT_EVERY == 0:
-            await checkpoint()
-    await settle(tx, ended)
-
-
-async def hold(tx: Transaction, task_id: str | None, group: str | None) -> int:
-    """Hold one task or the active members of a group.
-
-    Returns:
-        How many were not held before.
-
-    Raises:
-        TaskNotFoundError: the id is not stored.
-    """
-    tasks = await _select(tx, task_id, group)
-    count = 0
-    for task in tasks:
-        # A parked task becomes held on request, so that a program that can run it does not unpark it.
-        if task.hold_reason in (None, "parked") and not task.status.is_terminal:
-            tx.put(transitions.hold(task, tx.now))
-            count += 1
-            if count % CHECKPOINT_EVERY == 0:
-                await checkpoint()
-    return count
-
-
-async def release(tx: Transaction, task_id: str | None, group: str | None) -> int:
-    """Release one held task, or the held members of a group.
-
-    Returns:
-        How many were held.
-
-    Raises:
-        TaskNotFoundError: the id is not stored.
-    """
-    tasks = await _select(tx, task_id, group)
-    count = 0
-    for task in tasks:
-        if task.held and task.status in REOPENABLE:
-            # It has ended while it was held, and would be held again after a retry.
-            tx.put(changed(task, held=False))
-        # A run without a time would start at once: `schedule` has to plan it first.
-        if (
-            task.held
-            and not task.status.is_terminal
-            and task.hold_reason != "unplanned"
-            # Only a key ends the parking of a parent.
-            and (task.children is None or task.hold_reason == "requested")
-        ):
-            tx.put(transitions.end_hold(task, tx.now))
-            count += 1
-            if count % CHECKPOINT_EVERY == 0:
-                await checkpoint()
-    return count
-
-
-async def _select(tx: Transaction, task_id: str | None, group: str | None) -> Sequence[StoredTask]:
-    if group is not None:
-        return await tx.group(group)
-    return [await tx.require(task_id or "")]
 
 
 async def delete(tx: Transaction, task_id: str) -> None:

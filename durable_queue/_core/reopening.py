@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 
 from durable_queue._core import transitions
-from durable_queue._core.admission import find_holder
-from durable_queue._core.children import descendants_of
+from durable_queue._core.cancelling import cancel_trees, is_stopping, stopping_below
 from durable_queue._core.dependencies import (
     EDGES_PER_SLICE,
     Blocked,
@@ -20,10 +19,13 @@ from durable_queue._core.dependencies import (
     read_states,
     settle,
     state_for,
+    state_of,
 )
 from durable_queue._core.failures import is_dependency_failure, reason_of, status_of
-from durable_queue._core.operations import REOPENABLE, cancel_all
-from durable_queue._core.outputs import complete_parent
+from durable_queue._core.holding import release_trees
+from durable_queue._core.keys import find_holder
+from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, order_key
@@ -50,7 +52,7 @@ async def reopen(
     """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
 
     With `causes`, also the dependencies that block it, at any depth, and the dependents of them all (S6.8). A parent
-    implies that (S23.6); with `fresh` it loses its children first.
+    implies that, and with `fresh` it loses its children first. The inputs of a task are reopened with it (S23.6).
 
     Raises:
         TaskNotFoundError: the id is not stored.
@@ -69,14 +71,15 @@ async def reopen(
     causes = causes or task.children is not None
     if fresh and task.children is not None:
         task = await _drop_children(tx, task)
-    if causes:
+    if causes or _is_blocked_by_inputs(task, await _states_of(tx, task)):
         needed = await _with_causes(tx, [changed(task, retry_policy=retry_policy or task.retry_policy)])
-        cascaded = await _cascaded_from(tx, needed, without=needed)
+        ids = [id_ for id_ in needed if causes or dependents or id_ != task_id]
+        cascaded = await _cascaded_from(tx, ids, without=needed)
         # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
         if task_id in await _reopen_unblocked(tx, needed | cascaded, is_strict=True):
             return task_id
     states = await _states_of(tx, task)
-    if isinstance(verdict := evaluate(task, states), Blocked):
+    if verdict := _obstacle(task, states):
         state = "missing" if verdict.state.status is None else verdict.state.status.value
         first = await _first_to_retry(tx, task)
         advice = (
@@ -94,6 +97,28 @@ async def reopen(
     return task_id
 
 
+def _stopped_outputs(task: StoredTask, states: Mapping[str, DependencyState]) -> list[str]:
+    """Return the ids of the outputs that a task still has to read, and that were cancelled without an outcome."""
+    stopped = [id_ for id_, state in states.items() if state.can_resume]
+    return stopped and list(filter(needed_outputs(task).__contains__, stopped))
+
+
+def _blockers(task: StoredTask, states: Mapping[str, DependencyState]) -> list[str]:
+    """Return the ids of the dependencies that keep a task from being reopened; stopped outputs come back with it."""
+    stopped = set(_stopped_outputs(task, states))
+    return [id_ for id_, state in states.items() if id_ not in stopped and blocks(task, id_, state)]
+
+
+def _obstacle(task: StoredTask, states: Mapping[str, DependencyState]) -> Blocked | None:
+    return next((Blocked(id_, states[id_]) for id_ in _blockers(task, states)), None)
+
+
+def _is_blocked_by_inputs(task: StoredTask, states: Mapping[str, DependencyState]) -> bool:
+    """Whether a task is blocked, and only by stored tasks whose outputs it takes."""
+    ids = _blockers(task, states)
+    return bool(ids) and task.output_ids.issuperset(ids) and all(states[id_].status for id_ in ids)
+
+
 def _way_out(task: StoredTask) -> str:
     """Return what to do about a task that needs a deleted one."""
     if task.children is not None:
@@ -109,12 +134,14 @@ def _way_out(task: StoredTask) -> str:
 
 async def _drop_children(tx: Transaction, parent: StoredTask) -> StoredTask:
     """Cancel and detach the children that a parent has alone, reopen the keyed ones that it needs, and return it."""
-    own = await descendants_of(tx, [parent])
     keyed = await _failed_keyed_children(tx, parent)
-    record = tx.put(transitions.forget_children(parent))
-    await cancel_all(tx, sorted(own, key=order_key))
-    for child in (await tx.get_many([task.id for task in own if task.parent_id == parent.id])).values():
-        tx.put(changed(child, parent_id=None))
+    old = await tx.get_many(await cancel_trees(tx, [parent]))
+    # The handler would return the same calls while the old ones still run.
+    stopping = await stopping_below(tx, parent)
+    record = tx.put(transitions.behind(transitions.forget_children(parent), stopping))
+    for child in old.values():
+        if child.parent_id == parent.id:
+            tx.put(changed(child, parent_id=None))
     # The handler will ask for the same keys, and would fail at once.
     await _reopen_unblocked(tx, await _with_causes(tx, keyed), is_strict=False)
     return record
@@ -140,11 +167,11 @@ async def _with_causes(
         if not dependent.depends_on:
             continue
         states = await _states_of(tx, dependent)
+        # The user of an input has the same turn, and decides whether those tasks are retried.
         ids = [
             id_
             for id_, state in states.items()
-            if id_ not in found
-            and (blocks(dependent, id_, state) or (state.can_resume and not state.is_active))
+            if id_ not in found and id_ not in dependent.turn and blocks(dependent, id_, state)
         ]
         blockers = await tx.get_many(ids)
         if is_strict and (missing := [id_ for id_ in ids if id_ not in blockers]):
@@ -211,12 +238,13 @@ async def retries_for(tx: Transaction, task: StoredTask, most: int) -> list[str]
 
 
 async def _first_to_retry(tx: Transaction, task: StoredTask | None) -> StoredTask | None:
-    """Follow the dependencies that block a task to a parent or one that nothing blocks; None if one is deleted."""
+    """Follow the dependencies that block a task to one that its own retry reopens; None if one is deleted."""
     seen = set()
     while task is not None and task.children is None and task.id not in seen:
         # A key that is used again after a deletion can close a ring of failed tasks.
         seen.add(task.id)
-        if not isinstance(verdict := evaluate(task, await _states_of(tx, task)), Blocked):
+        states = await _states_of(tx, task)
+        if not (verdict := _obstacle(task, states)) or _is_blocked_by_inputs(task, states):
             break
         task = await tx.get(verdict.by)
     return task
@@ -239,7 +267,7 @@ async def reopen_group(
         How many members were reopened, and the running ones that were asked to stop. If any, nothing is changed.
     """
     members = await tx.group(group)
-    if ending := [task.id for task in members if task.status is TaskStatus.RUNNING and task.cancel_requested]:
+    if ending := [task.id for task in members if is_stopping(task)]:
         return 0, ending
     chosen = {
         task.id: changed(task, retry_policy=retry_policy or task.retry_policy)
@@ -282,7 +310,7 @@ async def _reopen_unblocked(tx: Transaction, tasks: Mapping[str, StoredTask], *,
     order = dependencies_first({task.id: task.depends_on for task in tasks.values()})
     for index, task in enumerate(map(tasks.__getitem__, order), 1):
         states = await _states_of(tx, task)
-        if not isinstance(evaluate(task, states), Blocked):
+        if not _obstacle(task, states):
             try:
                 # An earlier one may have resumed it.
                 if (tx.records.get(task.id) or task).status in REOPENABLE:
@@ -328,10 +356,14 @@ async def _reopen_one(
             raise TaskStateError(
                 f"task {task.id!r} cannot be retried: the active task {holder.id!r} holds its deduplication key"
             )
-    if stopped := [id_ for id_, state in states.items() if state.can_resume]:
+    if stopped := _stopped_outputs(task, states):
         await _resume(tx, stopped)
         states = await _states_of(tx, task)
-    verdict = evaluate(task, states)
+    if isinstance(verdict := evaluate(task, states), Blocked):
+        raise TaskStateError(
+            f"task {task.id!r} cannot be retried: it needs {verdict.by!r}, which cannot be resumed; "
+            f"the retry of {verdict.by!r} says why"
+        )
     waits = verdict is not Verdict.RELEASE or task.children is not None
     task = tx.put(
         transitions.reopen(task, TaskStatus.WAITING if waits else TaskStatus.PENDING, tx.now, policy)
@@ -341,11 +373,47 @@ async def _reopen_one(
         await settle(tx, await complete_parent(tx, task))
 
 
-async def _resume(tx: Transaction, ids: Sequence[str]) -> None:
-    """Undo the cancellation of descendants. Otherwise a default would stand in for work that has never failed."""
+async def _resume(tx: Transaction, ids: Collection[str]) -> None:
+    """Undo the cancellation of tasks that have no outcome. Otherwise a default would stand in for work never done."""
     tasks = (await tx.get_many(ids)).values()
-    for task in tasks:
-        if task.status is TaskStatus.RUNNING:
-            tx.put(transitions.withdraw_cancel(task, tx.now))
+    for task in filter(is_stopping, tasks):
+        tx.put(transitions.withdraw_cancel(task, tx.now))
     cancelled = [task for task in tasks if task.status is TaskStatus.CANCELLED]
-    await _reopen_unblocked(tx, await _with_causes(tx, cancelled, is_strict=False), is_strict=False)
+    found = await _with_causes(tx, cancelled, is_strict=False)
+    await _reopen_unblocked(
+        tx, {id_: await _without_lost_turn(tx, one) for id_, one in found.items()}, is_strict=False
+    )
+
+
+async def _without_lost_turn(tx: Transaction, task: StoredTask) -> StoredTask:
+    """Return an input without the turn of its first user if that will not come, since another user needs it now."""
+    if not task.turn or task.children is not None:
+        return task
+    lost = {id_ for id_, state in (await read_states(tx, task.turn)).items() if blocks(task, id_, state)}
+    return changed(
+        task, depends_on=tuple(id_ for id_ in task.depends_on if id_ not in lost), turn=task.turn - lost
+    )
+
+
+def stopped_among(states: Mapping[str, DependencyState], *, lifts_holds: bool) -> list[str]:
+    """Return the ids of the tasks that `revive` has to change before a new task can get their outputs."""
+    return [
+        id_ for id_, state in states.items() if state.can_resume or (lifts_holds and state.is_held_with_owner)
+    ]
+
+
+async def revive(tx: Transaction, ids: Collection[str], *, lifts_holds: bool) -> None:
+    """Resume or release tasks that were stopped only with another one, because a new task needs them (S22.21)."""
+    await _resume(tx, [task.id for task in (await tx.get_many(ids)).values() if task.cancelled_with_parent])
+    if lifts_holds:
+        await release_trees(tx, [task for task in (await tx.get_many(ids)).values() if task.held_with_owner])
+
+
+async def revive_for(tx: Transaction, inserted: Collection[str]) -> None:
+    """Do for the waiting tasks that another queue has inserted what an enqueue of the consumer does at once."""
+    for task in (await tx.get_many(inserted)).values():
+        if task.status is TaskStatus.WAITING and task.takes_outputs and not task.held:
+            inputs = await tx.get_many(sorted(task.output_ids))
+            states = {id_: state_of(id_, one) for id_, one in inputs.items() if not one.is_owned}
+            if ids := stopped_among(states, lifts_holds=True):
+                await revive(tx, ids, lifts_holds=True)

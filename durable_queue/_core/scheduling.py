@@ -27,7 +27,7 @@ GROUP = "#schedules"
 _CALL = ("payload_text", "payload_facts", "call_form")
 """The fields that say what a function receives. Equal records may differ in them."""
 
-_CONTENT = (*_CALL, "type", "payload_version", "retry_policy", "priority", "limit_key")
+_CONTENT = (*_CALL, "type", "payload_version", "retry_policy", "priority", "limit_key", "runs_once")
 """The fields that a run copies from the task of its factory."""
 
 TaskFactory: TypeAlias = Callable[[datetime], StoredTask]

@@ -79,6 +79,7 @@ class Transaction:
         used_runs: the planned runs that it starts or ends, until `scheduling.plan_next_runs` replaces them.
         requests: the requests that the transaction answers or advances, by id.
         forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
+        stopping: pairs of a deduplication key that a cancel has freed, and a task that still runs for it.
     """
 
     __slots__ = (
@@ -94,6 +95,7 @@ class Transaction:
         "now",
         "records",
         "requests",
+        "stopping",
         "storage",
         "used_runs",
     )
@@ -113,6 +115,7 @@ class Transaction:
         self.used_runs: list[tuple[ScheduleRule, StoredTask]] = []
         self.requests: dict[str, Request] = {}
         self.forgotten: tuple[str, ...] = ()
+        self.stopping: list[tuple[str, str]] = []
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
         self.by_dependency: dict[str, list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
@@ -192,7 +195,7 @@ class Transaction:
         """Drop the changes of tasks since the journal had this length: those of a call that has raised."""
         if len(self.journal) > mark:
             kept = self.only(self.journal[:mark])
-            kept.requests, kept.forgotten = self.requests, self.forgotten
+            kept.requests, kept.forgotten, kept.stopping = self.requests, self.forgotten, self.stopping
             kept._reads = self._reads  # noqa: SLF001 - the same class
             for name in self.__slots__:
                 setattr(self, name, getattr(kept, name))
@@ -333,10 +336,11 @@ class Transaction:
         """Return the active tasks with a deduplication key in order, but one that follows another after that one."""
         first = await self.storage.find_active_by_deduplication_key(key)
         stored = [] if first is None else [first]
-        if first is not None and (
-            first.attempts or first.children is not None or await self.step_names(first)
-        ):
-            stored += await self.storage.get_waiting_dependents_of([first.id])
+        # The list grows meanwhile. Only a task that has begun, or whose inputs may have, can have a successor.
+        for task in stored:
+            if task.attempts or task.started_at or task.children is not None or task.takes_outputs:
+                waiting = await self.storage.get_waiting_dependents_of([task.id])
+                stored += [one for one in waiting if one.deduplication_key == key]
         if first is not None and is_expired(first, self.now):
             stored += await self._hidden_holders(key)
         if self._conflicting:

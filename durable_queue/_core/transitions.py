@@ -6,7 +6,7 @@ against `MOVES`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -41,6 +41,7 @@ MOVES: dict[str, tuple[frozenset[TaskStatus], frozenset[TaskStatus]]] = {
     "wait_for_children": (frozenset({RUNNING}), frozenset({WAITING})),
     "fill_in": (frozenset({WAITING}), frozenset({COMPLETED})),
     "unblock": (frozenset({WAITING}), frozenset({PENDING})),
+    "defer": (frozenset({PENDING, WAITING}), frozenset({WAITING})),
     "requeue": (frozenset({RUNNING}), frozenset({PENDING})),
     "reopen": (frozenset({FAILED, CANCELLED}), frozenset({PENDING, WAITING})),
 }
@@ -100,12 +101,13 @@ def postpone(task: StoredTask, due: datetime, now: datetime) -> StoredTask:
 def cancel(task: StoredTask, now: datetime, failure: TaskFailure | None = None) -> StoredTask:
     """Cancel a task; the default failure says that it was requested."""
     last_failure = failure or cancelled_failure(task, at=now)
-    return _move("cancel", _unparked(task), CANCELLED, now, last_failure=last_failure)
+    return _move("cancel", _unparked(task), CANCELLED, now, last_failure=last_failure, outlasts=frozenset())
 
 
 def expire(task: StoredTask, now: datetime) -> StoredTask:
     """Cancel a task that has not started in time."""
-    return _move("expire", _unparked(task), CANCELLED, now, last_failure=expired_failure(task, at=now))
+    failure = expired_failure(task, at=now)
+    return _move("expire", _unparked(task), CANCELLED, now, last_failure=failure, outlasts=frozenset())
 
 
 def request_cancel(task: StoredTask, now: datetime) -> StoredTask:
@@ -160,7 +162,16 @@ def fill_in(
 
 def forget_children(task: StoredTask) -> StoredTask:
     """Undo `wait_for_children`, without changing the status."""
-    return changed(task, children=None, depends_on=task.own_dependencies, result_text=None, result_facts=None)
+    own = task.own_dependencies
+    return changed(
+        task,
+        children=None,
+        depends_on=own,
+        tolerated=task.tolerated.intersection(own),
+        turn=task.turn.intersection(own),
+        result_text=None,
+        result_facts=None,
+    )
 
 
 def bring_forward(task: StoredTask, now: datetime, retry_policy: RetryPolicy | None = None) -> StoredTask:
@@ -172,6 +183,24 @@ def bring_forward(task: StoredTask, now: datetime, retry_policy: RetryPolicy | N
 def unblock(task: StoredTask, now: datetime) -> StoredTask:
     """Make a waiting task pending; a `run_at` that it has still counts."""
     return _move("unblock", task, PENDING, now)
+
+
+def behind(task: StoredTask, ids: Iterable[str]) -> StoredTask:
+    """Make a task wait until some others have ended, however they end; its status does not change."""
+    known = set(task.depends_on)
+    if not (added := [id_ for id_ in ids if id_ not in known]):
+        return task
+    return changed(
+        task,
+        depends_on=(*task.depends_on, *added),
+        tolerated=task.tolerated.union(added),
+        turn=task.turn.union(added),
+    )
+
+
+def defer(task: StoredTask, ids: Iterable[str], now: datetime) -> StoredTask:
+    """Put a task that has not started behind some active ones."""
+    return _move("defer", behind(task, ids), WAITING, now)
 
 
 def requeue(
@@ -186,18 +215,18 @@ def count_interruption(task: StoredTask) -> StoredTask:
     return changed(task, interruptions=task.interruptions + 1)
 
 
-def hold(task: StoredTask, now: datetime) -> StoredTask:
+def hold(task: StoredTask, now: datetime, *, with_owner: bool = False) -> StoredTask:
     """Keep a task from starting; it keeps its place and its status (S14.7)."""
-    return _with_hold(task, now, held=True)
+    return _with_hold(task, now, held=True, held_with_owner=with_owner)
 
 
 def end_hold(task: StoredTask, now: datetime) -> StoredTask:
     """Let a held task start again."""
-    return _with_hold(task, now, held=False)
+    return _with_hold(task, now, held=False, held_with_owner=False, held_spawns=frozenset())
 
 
-def _with_hold(task: StoredTask, now: datetime, *, held: bool) -> StoredTask:
-    record = changed(_unparked(task), held=held, updated_at=now)
+def _with_hold(task: StoredTask, now: datetime, **changes: Any) -> StoredTask:
+    record = changed(_unparked(task), updated_at=now, **changes)
     # A parent is never claimed, so nothing would park it again.
     return park(record, task.last_failure, now) if task.last_failure and is_parked_parent(task) else record
 

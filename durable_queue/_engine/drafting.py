@@ -14,6 +14,7 @@ import attrs
 from durable_queue._core.admission import Draft
 from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
+from durable_queue._core.turns import NO_TURN, Turn
 from durable_queue._engine.arguments import arguments_of
 from durable_queue._engine.hooks import Enqueueing, Hooks
 from durable_queue._engine.registry import Registry
@@ -45,6 +46,8 @@ class Node:
         id: set in a graph with a key.
         parent_id: set for a child.
         is_input: whether it is there only because another task takes its output.
+        inherits_group: whether its group is that of the task which it is stored for.
+        given: the options that were given beside the task, and not by `Call.options`.
     """
 
     name: str = attrs.field(repr=False)
@@ -53,6 +56,38 @@ class Node:
     id: str | None = None
     parent_id: str | None = None
     is_input: bool = False
+    inherits_group: bool = False
+    given: Mapping[str, Any] | None = attrs.field(default=None, repr=False)
+
+    @classmethod
+    def of(
+        cls, name: str, task: object, given: dict[str, Any], inherited: dict[str, Any] | None = None
+    ) -> Node:
+        """Return the node of a task that is enqueued, or spawned by a task that passes some options on."""
+        own = options_of(task, given)
+        if not inherited:
+            return cls(name, task, own, None, None, False, False, given)
+        return cls(
+            name,
+            task,
+            merged_options(inherited, own),
+            None,
+            None,
+            False,
+            _inherits_group(own, inherited),
+            given,
+        )
+
+    def turn(self, record: StoredTask) -> Turn:
+        """Return what holds back the inputs of its record too (S22.20)."""
+        given = self.given or {}
+        has_time = given.get("run_at") is not None or given.get("delay") is not None
+        turn = Turn(record.next_attempt_at if has_time else None, tuple(given.get("depends_on", ())))
+        return NO_TURN if turn == NO_TURN else turn
+
+
+def _inherits_group(own: Mapping[str, Any], inherited: Mapping[str, Any]) -> bool:
+    return inherited.get("group") is not None and own.get("group") is None
 
 
 def options_of(task: object, given: dict[str, Any]) -> dict[str, Any]:
@@ -133,7 +168,8 @@ class Drafting:
         if call not in self._names:
             name = self._names[call] = f"{AUTOMATIC}output {len(self._nodes) + 1}"
             options = merged_options(inherited, call.enqueue_options) if call.enqueue_options else inherited
-            self._nodes.append(Node(name, call, options, None, parent_id, is_input))
+            inherits_group = bool(inherited) and _inherits_group(call.enqueue_options, inherited)
+            self._nodes.append(Node(name, call, options, None, parent_id, is_input, inherits_group))
         return self._names[call]
 
     async def collect(self, check: Callable[[], object] = lambda: None) -> list[Draft]:
@@ -167,7 +203,8 @@ class Drafting:
             else:
                 record.id = _own_id(id_generator)
             record.type, record.updated_at, record.parent_id = task_type.name, now, node.parent_id
-            record.payload_version = task_type.version
+            record.payload_version, record.inherits_group = task_type.version, node.inherits_group
+            record.is_input = node.is_input and node.parent_id is None
             record.retry_policy = options.get("retry_policy") or task_type.retry_policy or _BLANK.retry_policy
             try:
                 outputs = self._encode(node, task_type, record)
@@ -182,6 +219,7 @@ class Drafting:
                 node.id is not None,
                 node.is_input,
                 outputs,
+                node.turn(record) if outputs else NO_TURN,
             )
 
     def _encode(self, node: Node, task_type: TaskType, record: Any) -> Sequence[str]:

@@ -30,8 +30,8 @@ from durable_queue._command.operate.shell_jobs import (
     given_name,
 )
 from durable_queue._command.operate.store import CommandError, Store
-from durable_queue._core.children import descendants_of
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.trees import reach
 from durable_queue._display import describe_count
 
 _T = TypeVar("_T")
@@ -91,9 +91,9 @@ async def cancel(store: Store, options: Namespace, out: Output) -> int:
     tasks, preview = await _named(store, options), store.queue.preview()
     # The queue answers False for a parent that has ended, whatever it does to the descendants.
     tx = Transaction(store.records, datetime.now(UTC))
-    ended = [task for task in tasks if task.status.is_terminal and task.children is not None]
+    ended = [task for task in tasks if task.status.is_terminal and task.depends_on]
     below = {
-        task.id: [one.id for one in await descendants_of(tx, [task]) if not one.status.is_terminal]
+        task.id: [one.id for one in (await reach(tx, [task])).tasks if not one.status.is_terminal]
         for task in ended
     }
 

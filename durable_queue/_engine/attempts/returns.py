@@ -12,11 +12,10 @@ from durable_queue._core.children import Ending, NewTasks
 from durable_queue._core.scheduling import GROUP
 from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_options, options_of
+from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_options
 from durable_queue._engine.notices import output_is_unused
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
-from durable_queue._options import merged_options
 from durable_queue._util.checks import AUTOMATIC
 from durable_queue._util.templates import RESULT
 from durable_queue.calls import Call
@@ -91,7 +90,7 @@ async def _new_tasks(
     # All runs of all schedules have one group, which says nothing about this work.
     inherited = inherited_options(effect_key(task) if task.group == GROUP else task.group, task.priority)
     nodes = [
-        Node(f"{AUTOMATIC}{index}", spawned, merged_options(inherited, options_of(spawned, options)))
+        Node.of(f"{AUTOMATIC}{index}", spawned, options, inherited)
         for index, (spawned, options) in enumerate(returned.spawned, 1)
     ]
     now, template = drafter.clock.now(), None

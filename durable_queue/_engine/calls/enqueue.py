@@ -6,10 +6,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from durable_queue._core.admission import Overdue, OverdueHolderError, admit
+from durable_queue._core.admission import admit
+from durable_queue._core.keys import Access, NeedsLockError
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.drafting import Drafter, Drafting, Node, options_of
+from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._options import EnqueueOptions, SharedOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_plain
@@ -25,15 +26,13 @@ _OF_SCHEDULES = frozenset({"retry_policy", "priority"})
 
 def one_node(task: object, options: Mapping[str, Any]) -> list[Node]:
     """Return the nodes of `enqueue`."""
-    return [Node(FIRST, task, options_of(task, known_options(options, EnqueueOptions) if options else {}))]
+    return [Node.of(FIRST, task, known_options(options, EnqueueOptions) if options else {})]
 
 
 def listed_nodes(tasks: Iterable[object], options: Mapping[str, Any]) -> list[Node]:
     """Return the nodes of `enqueue_all`."""
     shared = known_options(options, SharedOptions)
-    return [
-        Node(f"{AUTOMATIC}{index}", task, options_of(task, shared)) for index, task in enumerate(tasks, 1)
-    ]
+    return [Node.of(f"{AUTOMATIC}{index}", task, shared) for index, task in enumerate(tasks, 1)]
 
 
 def chained_nodes(tasks: Iterable[object], options: Mapping[str, Any]) -> list[Node]:
@@ -42,7 +41,7 @@ def chained_nodes(tasks: Iterable[object], options: Mapping[str, Any]) -> list[N
     nodes: list[Node] = []
     for index, task in enumerate(tasks, 1):
         own = shared | {"depends_on": (nodes[-1].name,), "run_at": None, "delay": None} if nodes else shared
-        nodes.append(Node(f"{AUTOMATIC}{index}", task, options_of(task, own)))
+        nodes.append(Node.of(f"{AUTOMATIC}{index}", task, own))
     return nodes
 
 
@@ -82,7 +81,7 @@ async def _store(
     drafts = await Drafting(drafter, nodes, now, metadata).collect(check_open)
     if not drafts:
         return {}
-    created_at, overdue = drafter.created_at(now), Overdue.REFUSE
+    created_at, access = drafter.created_at(now), Access.MAY_LOCK
 
     async def decide(tx: Transaction) -> dict[str, str]:
         id_of = await admit(
@@ -90,7 +89,7 @@ async def _store(
             drafts,
             created_at,
             ids_may_repeat=drafter.id_generator is not None,
-            overdue=Overdue.SETTLE if writer.has_consumer else overdue,
+            access=Access.CONSUMER if writer.has_consumer else access,
         )
         return ids_of(nodes, id_of)
 
@@ -101,9 +100,9 @@ async def _store(
             raise
         # Another process has used the key since the lookup, and the storage checks no preconditions.
         return await writer.submit(decide)
-    except OverdueHolderError:
-        # An expired task holds the key, and only the consumer may cancel it.
-        overdue = Overdue.PASS_OVER
+    except NeedsLockError:
+        # If a consumer has the lock, it changes the stored task when it comes to it.
+        access = Access.INSERT_ONLY
     try:
         return await writer.change(decide)
     except QueueInUseError:

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Generic, Literal, TypeVar
 
 import attrs
 
-from durable_queue._core import explaining, operations, reopening, scheduling
+from durable_queue._core import cancelling, explaining, holding, operations, reopening, scheduling
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.calls.handoffs import HandOffs
@@ -97,7 +97,7 @@ class Cancel(Operation[bool]):
         cancelled: list[str] = []
 
         async def decide(tx: Transaction) -> bool:
-            answer, cancelled[:] = await operations.cancel(tx, self.task_id)
+            answer, cancelled[:] = await cancelling.cancel(tx, self.task_id)
             return answer
 
         return await caller.change(
@@ -112,7 +112,7 @@ class CancelGroup(Operation[int]):
     group: str
 
     async def decide(self, tx: Transaction) -> int:
-        return await operations.cancel_group(tx, self.group)
+        return await cancelling.cancel_group(tx, self.group)
 
     def written(self, worker: Worker) -> None:
         worker.notify_cancelled(worker.attempts)
@@ -191,8 +191,16 @@ class Hold(Operation[int]):
     group: str | None
     interrupt: bool = False
 
-    async def decide(self, tx: Transaction) -> int:
-        return await operations.hold(tx, self.task_id, self.group)
+    async def run(self, engine: Engine, caller: Caller) -> int:
+        running: list[str] = []
+
+        async def decide(tx: Transaction) -> int:
+            count, running[:] = await holding.hold(tx, self.task_id, self.group)
+            return count
+
+        return await caller.change(
+            decide, (lambda _: engine.worker.interrupt(running)) if self.interrupt else None
+        )
 
 
 @attrs.define(repr=False, eq=False)
@@ -203,7 +211,7 @@ class Release(Operation[int]):
     group: str | None
 
     async def decide(self, tx: Transaction) -> int:
-        return await operations.release(tx, self.task_id, self.group)
+        return await holding.release(tx, self.task_id, self.group)
 
 
 @attrs.define(repr=False, eq=False)

@@ -10,6 +10,7 @@ from datetime import datetime
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
 from durable_queue._core.recovery import replan_batch, review
+from durable_queue._core.reopening import revive_for
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
@@ -101,7 +102,10 @@ class Housekeeping:
             late.append(heapq.heappop(timers.deadlines))
         if self.to_review or self._is_replanning:
             timers.needs_housekeeping = True
-        ended = await review(tx, ids, registry.can_run) if ids else []
+        ended = []
+        if ids:
+            await revive_for(tx, ids)
+            ended = await review(tx, ids, registry.can_run)
         if late:
             ended += await self._fail_late(tx, [task_id for _, task_id in late])
         return ended + [end_expired(tx, task) for task in await timers.find_expired(tx)]

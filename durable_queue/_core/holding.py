@@ -1,0 +1,88 @@
+"""Hold and release a task or a group, with their trees (S14.7).
+
+A task has a hold of its own, or is held with another task. `StoredTask.held_with_owner` tells the two apart. Releasing
+a task lifts only holds of the second kind below it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from durable_queue._core import transitions
+from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
+from durable_queue._core.transitions import changed
+from durable_queue._core.trees import reach, walk
+from durable_queue.tasks import StoredTask, TaskStatus
+
+
+async def hold(tx: Transaction, task_id: str | None, group: str | None) -> tuple[int, list[str]]:
+    """Hold one task or the members of a group, and their trees.
+
+    Returns:
+        How many were not held before, and the ids of all that are running.
+
+    Raises:
+        TaskNotFoundError: the id is not stored.
+    """
+    chosen = await _select(tx, task_id, group)
+    found = await reach(tx, chosen, is_group=group is not None, goes_on=lambda task: not is_held(task))
+    count = 0
+    for index, task in enumerate(found.tasks, 1):
+        with_owner = task.id in found.with_owner
+        if task.status.is_terminal:
+            continue
+        # A parked task becomes held on request, so that a program that can run it does not unpark it.
+        if task.hold_reason in (None, "parked"):
+            tx.put(transitions.hold(task, tx.now, with_owner=with_owner))
+            count += 1
+        elif task.held_with_owner and not with_owner:
+            tx.put(changed(task, held_with_owner=False))
+        if index % CHECKPOINT_EVERY == 0:
+            await checkpoint()
+    return count, [task.id for task in found.tasks if task.status is TaskStatus.RUNNING]
+
+
+async def release(tx: Transaction, task_id: str | None, group: str | None) -> int:
+    """Release one task or the members of a group, and what is held with them.
+
+    Returns:
+        How many active tasks were held.
+
+    Raises:
+        TaskNotFoundError: the id is not stored.
+    """
+    return await release_trees(tx, await _select(tx, task_id, group))
+
+
+async def release_trees(tx: Transaction, chosen: Sequence[StoredTask]) -> int:
+    """Release some tasks and what is held with them, and return how many active tasks were held."""
+    below = walk(tx, chosen, _is_released_with_owner, lambda task: task.output_ids | task.held_spawns)
+    held = [task for task in chosen if task.held] + [task async for task in below if task.held]
+    count = 0
+    for index, task in enumerate(held, 1):
+        if task.status.is_terminal:
+            # It has ended while it was held, and would be held again after a retry.
+            if task.status is not TaskStatus.COMPLETED or task.held_spawns:
+                tx.put(changed(task, held=False, held_with_owner=False, held_spawns=frozenset()))
+        # A run without a time would start at once, and only a key ends the parking of a parent.
+        elif is_held(task) or (task.hold_reason == "parked" and task.children is None):
+            tx.put(transitions.end_hold(task, tx.now))
+            count += 1
+        if index % CHECKPOINT_EVERY == 0:
+            await checkpoint()
+    return count
+
+
+def is_held(task: StoredTask) -> bool:
+    """Whether a task is held on request, and not because it cannot run."""
+    return task.hold_reason == "requested"
+
+
+def _is_released_with_owner(task: StoredTask) -> bool:
+    return task.held_with_owner or (task.is_owned and not is_held(task))
+
+
+async def _select(tx: Transaction, task_id: str | None, group: str | None) -> Sequence[StoredTask]:
+    if group is not None:
+        return await tx.group(group)
+    return [await tx.require(task_id or "")]

@@ -1,0 +1,115 @@
+"""Who holds a deduplication key, and whether a new task is deduplicated or follows the holder (S2.3, S2.10)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import Enum
+
+from durable_queue._core import transitions
+from durable_queue._core.cancelling import is_stopping
+from durable_queue._core.dependencies import end_expired, settle
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.trees import walk
+from durable_queue._ordering import is_expired
+from durable_queue.tasks import StoredTask, TaskStatus
+
+
+class Access(Enum):
+    """What an enqueue does about a stored task that has to change first. Only the consumer may change it."""
+
+    CONSUMER = 1
+    """Change it in the same transaction."""
+    MAY_LOCK = 2
+    """Raise `NeedsLockError`, because the caller may be able to take the consumer lock."""
+    INSERT_ONLY = 3
+    """Go on as if it had changed, and leave the change to the consumer."""
+
+    def may_change(self) -> bool:
+        """Return whether this transaction makes such a change, or raise `NeedsLockError`."""
+        if self is Access.MAY_LOCK:
+            raise NeedsLockError
+        return self is Access.CONSUMER
+
+
+class NeedsLockError(Exception):
+    """An enqueue has to change a stored task. Internal: it never reaches the application."""
+
+
+async def find_holder(tx: Transaction, key: str, access: Access = Access.CONSUMER) -> StoredTask | None:
+    """Return the active task that holds a deduplication key: the last that has taken it.
+
+    One that is past its `expires_at` holds it no longer, and is cancelled if `access` allows that.
+    """
+    for holder in reversed(await tx.key_holders(key)):
+        if not is_expired(holder, tx.now):
+            return holder
+        if access.may_change():
+            await settle(tx, [end_expired(tx, holder)])
+    return None
+
+
+async def will_do_the_work(
+    tx: Transaction, holder: StoredTask, *, deduplicate_running: bool, spawner: StoredTask | None
+) -> bool:
+    """Whether the holder of a key can stand for a new task. Otherwise the new task follows it.
+
+    Args:
+        tx: where the holder's tree is read.
+        holder: an active task.
+        deduplicate_running: whether work that has begun counts.
+        spawner: the task whose handler asks for the new one. The holder has done its work if that is a part of it.
+    """
+
+    async def is_past(task: StoredTask) -> bool:
+        is_spawner = spawner is not None and task.id == spawner.id
+        return is_spawner or (not deduplicate_running and await _has_begun(tx, task))
+
+    if holder.cancel_requested or holder.outlasts or await is_past(holder):
+        return False
+    if not deduplicate_running or (spawner is not None and spawner.is_owned):
+        async for task in walk(tx, [holder]):
+            if await is_past(task):
+                return False
+    return True
+
+
+async def _has_begun(tx: Transaction, task: StoredTask) -> bool:
+    """Whether a task has done work that it will not redo (S20.5)."""
+    is_under_way = task.status is TaskStatus.RUNNING or task.children is not None
+    return is_under_way or task.status.is_terminal or bool(await tx.step_names(task))
+
+
+class Successors:
+    """Keeps the next holder of a key behind the handlers that still work for a cancelled one (S2.15).
+
+    A cancelled task holds no key, so an enqueue cannot find these handlers. The consumer remembers them, and need not
+    store them, because they end with its process.
+    """
+
+    def __init__(self) -> None:
+        self._stopping: dict[str, set[str]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._stopping)
+
+    def add(self, stopping: Iterable[tuple[str, str]]) -> None:
+        """Remember some pairs of a key and the id of a task that works for it."""
+        for key, task_id in stopping:
+            self._stopping.setdefault(key, set()).add(task_id)
+
+    def keep_only(self, running: Iterable[str]) -> None:
+        """Forget the handlers that have ended."""
+        ids = set(running)
+        self._stopping = {key: left for key, known in self._stopping.items() if (left := known & ids)}
+
+    async def hold_back(self, tx: Transaction) -> bool:
+        """Make the holders of these keys and their trees wait for the handlers; return whether a task has changed."""
+        mark = len(tx.journal)
+        for key, known in list(self._stopping.items()):
+            ids = sorted(task.id for task in (await tx.get_many(known)).values() if is_stopping(task))
+            for holder in await tx.key_holders(key) if ids else ():
+                if holder.children is None and not holder.turn.issuperset(ids):
+                    for task in [holder, *[one async for one in walk(tx, [holder])]]:
+                        if task.status in (TaskStatus.PENDING, TaskStatus.WAITING):
+                            tx.put(transitions.defer(task, ids, tx.now))
+        return len(tx.journal) > mark
