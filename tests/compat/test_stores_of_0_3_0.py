@@ -1,71 +1,18 @@
 """Unfinished trees of task functions go from the real release 0.3.0 to this one, and back."""
 
-import json
-import os
-import secrets
-import shutil
-import subprocess
-import sys
-from pathlib import Path
-
 import pytest
 
-import durable_queue
 from durable_queue.encryption import new_key
-from tests.sqlite.earlier_program import archive_of
+from tests.compat.releases import THIS_RELEASE, run_program
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "encrypted"]),
 ]
 
-THIS_RELEASE = Path(durable_queue.__file__).parents[1]
-
-
-@pytest.fixture(scope="module")
-def earlier_release(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("release")
-    shutil.unpack_archive(archive_of("d02c466", folder), folder)
-    return folder
-
-
-@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)])
-def new_store(request, tmp_path):
-    """A function that returns the address of a new store, which is empty or a copy of another."""
-    server = request.getfixturevalue("postgres") if request.param == "postgres" else None
-    databases = {}
-
-    def new_file(copy_of=None):
-        folder = tmp_path / secrets.token_hex(4)
-        if copy_of:
-            shutil.copytree(Path(copy_of).parent, folder)
-        folder.mkdir(exist_ok=True)
-        return str(folder / "queue.db")
-
-    def new_database(copy_of=None):
-        name = f"store_{secrets.token_hex(4)}"
-        server.execute(f"CREATE DATABASE {name} TEMPLATE {databases.get(copy_of, 'template1')}")
-        databases[address := server.dsn_of(database=name)] = name
-        return address
-
-    yield new_database if server else new_file
-    for name in databases.values():
-        server.execute(f"DROP DATABASE {name} WITH (FORCE)")
-
 
 def run(release, store, keys, *commands):
-    """Run commands of trees_program.py with a release, and return their answers by name."""
-    done = subprocess.run(
-        [sys.executable, Path(__file__).with_name("trees_program.py"), store, ",".join(keys), *commands],
-        env={**os.environ, "PYTHONPATH": str(release)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    library, *answers = map(json.loads, done.stdout.splitlines())
-    assert Path(library).parents[1] == release
-    return dict(zip(commands, answers, strict=True))
+    return run_program("trees_program.py", release, store, keys, *commands)
 
 
 def statuses(records):
