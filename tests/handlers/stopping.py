@@ -1,0 +1,23 @@
+"""Task functions that meet a stop, in a module that another process imports quickly."""
+
+import time
+from pathlib import Path
+from subprocess import CalledProcessError
+
+from durable_queue import TaskContext, task
+
+
+@task
+def run_tool(status: int, form: str) -> None:
+    error = CalledProcessError(status, ["tool"], output=b"")
+    if form == "cause":
+        raise RuntimeError("the tool has failed") from error
+    raise ExceptionGroup("tools", [ValueError(), error]) if form == "group" else error
+
+
+@task
+def fail_when(path: str) -> None:
+    TaskContext.current().report_progress(0)
+    while not Path(path).exists():
+        time.sleep(0.01)
+    raise ValueError("its tool has gone")

@@ -1,0 +1,87 @@
+"""Being stopped is not an outcome, wherever the handler runs."""
+
+from pathlib import Path
+
+import pytest
+
+from durable_queue import RunState
+from tests.handlers import cases, functions, stopping
+from tests.handlers.conftest import only_in
+from tests.queue.common import assert_task
+from tests.waiting import eventually, until
+
+QUEUE_OPTIONS = {"max_interruptions": 2}
+
+
+def hold_and_interrupt(place, task_id):
+    async def interrupt():
+        place.queue.asynchronous._worker.interrupt([task_id])
+
+    place.queue.hold(task_id)
+    place.queue.call(interrupt())
+
+
+@pytest.mark.parametrize(
+    ("status", "form", "reruns", "interruptions"),
+    [
+        *((status, "alone", True, 2) for status in (-2, -15, 130, 143, 0xC000013A)),
+        (-2, "cause", True, 2),
+        (-15, "group", True, 2),
+        (1, "alone", True, 0),
+        (-9, "alone", True, 0),
+        (-2, "alone", False, 0),
+    ],
+)
+def test_a_subprocess_that_a_signal_has_ended_is_an_interruption(place, status, form, reruns, interruptions):
+    """S7.10: beyond `max_interruptions` the handler's own error counts."""
+    handler = functions.as_coroutine(stopping.run_tool) if place.name == "coroutine" else stopping.run_tool
+    place.queue.register(handler, run_in=place.run_in, replace=True, rerun_interrupted=reruns)
+
+    task = place.wait(place.queue.enqueue(stopping.run_tool.bind(status, form), group="test"))
+
+    name = {"alone": "CalledProcessError", "cause": "RuntimeError", "group": "ExceptionGroup"}[form]
+    assert_task(task, "failed", attempts=1, interruptions=interruptions, error_type=name)
+
+
+@only_in("thread", "process")
+def test_any_failure_during_a_stop_for_ctrl_c_is_an_interruption(place, tmp_path):
+    """S7.10."""
+    queue, gone = place.queue, tmp_path / "gone"
+    queue.register(stopping.fail_when, run_in=place.run_in, replace=True)
+    task_id = queue.enqueue(stopping.fail_when.bind(str(gone)), group="test")
+    until(lambda: queue.progress_of(task_id))
+
+    async def end_tool():
+        await eventually(lambda: queue.run_state is RunState.STOPPING)
+        Path.touch(gone)
+
+    queue.begin(end_tool())
+    try:
+        raise KeyboardInterrupt
+    except KeyboardInterrupt:
+        assert queue.stop() == [task_id]
+
+    assert_task(queue.get_task(task_id), "pending", attempts=0, interruptions=1, error="its tool has gone")
+
+
+@only_in("coroutine", "thread", "process")
+def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
+    """S14.7."""
+    task_id = place.begin(cases.until_asked, "")
+
+    hold_and_interrupt(place, task_id)
+
+    task = until(lambda: place.queue.get_task(task_id), lambda task: task.status.value != "running")
+    assert_task(task, "pending", attempts=0, interruptions=0, held=True, last_failure=None)
+    assert place.queue.stop() == []
+
+
+@only_in("dask")
+def test_a_call_on_a_cluster_goes_on_with_a_warning(place, caplog):
+    """S14.7."""
+    task_id = place.begin(cases.until_asked, "")
+
+    hold_and_interrupt(place, task_id)
+
+    assert "is held but not interrupted" in caplog.text
+    assert_task(place.queue.get_task(task_id), "running", held=True)
