@@ -21,7 +21,7 @@ from durable_queue._core.dependencies import (
 from durable_queue._core.keys import Access, find_holder, will_do_the_work
 from durable_queue._core.reopening import revive, stopped_among
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
-from durable_queue._core.transitions import changed, freeze, thaw
+from durable_queue._core.transitions import behind, changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, held_back, turns_of_inputs
 from durable_queue._ordering import dependencies_first
 from durable_queue._util.templates import renamed
@@ -196,7 +196,11 @@ class _Holders:
                 self._by_key[key] = stored
             else:
                 self.predecessors[draft.name] = stored.id
-                record = changed(record, depends_on=(*record.depends_on, stored.id))
+                if self._tx.keeps_children:
+                    record = behind(record, [stored.id])
+                else:
+                    # The equal keys alone then say that this edge only orders the two.
+                    record = changed(record, depends_on=(*record.depends_on, stored.id))
         holder = self._by_key.setdefault(key, record)
         if holder.type != record.type:
             self.mistyped.add(draft.name)
@@ -245,8 +249,8 @@ def _give_turns(
     for name, turn in turns_of_inputs(roots, turns, inputs_of).items():
         # A task that it needs by itself stays a dependency of its own.
         own = {id_of.get(one, one) for one in records[name].depends_on}
-        after, behind = (tuple(id_ for id_ in ids if id_ not in own) for ids in (turn.after, turn.behind))
-        records[name] = held_back(records[name], Turn(turn.at, after, behind))
+        others = [tuple(id_ for id_ in ids if id_ not in own) for ids in (turn.after, turn.behind)]
+        records[name] = held_back(records[name], Turn(turn.at, *others))
 
 
 def _expect_unused(tx: Transaction, ids: Iterable[str]) -> None:

@@ -44,7 +44,7 @@ async def cancel_trees(tx: Transaction, chosen: Sequence[StoredTask], *, is_grou
             break
         # The task outside that needed one of them may have fallen with the others.
         chosen = [tx.records.get(task.id) or task for task in chosen]
-    if any(task.status is TaskStatus.RUNNING for task in reached.values()):
+    if tx.keeps_children and any(task.status is TaskStatus.RUNNING for task in reached.values()):
         await _note_stopping(tx, [task for task in chosen if task.id in reached])
     return list(reached)
 

@@ -108,8 +108,14 @@ class Successors:
         for key, known in list(self._stopping.items()):
             ids = sorted(task.id for task in (await tx.get_many(known)).values() if is_stopping(task))
             for holder in await tx.key_holders(key) if ids else ():
-                if holder.children is None and not holder.turn.issuperset(ids):
+                if _can_be_deferred(holder, ids):
                     for task in [holder, *[one async for one in walk(tx, [holder])]]:
-                        if task.status in (TaskStatus.PENDING, TaskStatus.WAITING):
+                        if _can_be_deferred(task, ids):
                             tx.put(transitions.defer(task, ids, tx.now))
         return len(tx.journal) > mark
+
+
+def _can_be_deferred(task: StoredTask, ids: Iterable[str]) -> bool:
+    """Whether a task has yet to start, and does not wait for all of some others."""
+    is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
+    return is_unstarted and not set(task.depends_on).issuperset(ids)

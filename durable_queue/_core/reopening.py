@@ -352,7 +352,7 @@ async def _reopen_one(
     """Reopen a task that the states of its dependencies do not block."""
     if task.deduplication_key is not None:
         holder = await find_holder(tx, task.deduplication_key)
-        if holder is not None and not (holder.id in task.depends_on and _may_follow(task)):
+        if holder and holder.id not in task.turn and not (holder.id in task.depends_on and _may_follow(task)):
             raise TaskStateError(
                 f"task {task.id!r} cannot be retried: the active task {holder.id!r} holds its deduplication key"
             )

@@ -71,5 +71,5 @@ def held_back(task: StoredTask, turn: Turn) -> StoredTask:
     """Return the record of an input that waits for a turn; it does not depend on the tasks of that turn yet."""
     if turn.at is not None:
         task = changed(task, next_attempt_at=max(turn.at, task.next_attempt_at or turn.at))
-    task = changed(task, depends_on=(*turn.after, *task.depends_on), turn=frozenset(turn.after))
+    task = changed(task, depends_on=(*turn.after, *task.depends_on), turn=task.turn.union(turn.after))
     return transitions.behind(task, turn.behind)

@@ -31,6 +31,7 @@ MOVES = {
     ),
     "fill_in": (lambda task: transitions.fill_in(task, None, NOW), {W}, DONE),
     "unblock": (lambda task: transitions.unblock(task, NOW), {W}, P),
+    "defer": (lambda task: transitions.defer(task, ["old"], NOW), {P, W}, W),
     "requeue": (lambda task: transitions.requeue(task, NOW), {R}, P),
     "reopen to pending": (lambda task: transitions.reopen(task, P, NOW), {FAILED, CANCELLED}, P),
     "reopen to waiting": (lambda task: transitions.reopen(task, W, NOW), {FAILED, CANCELLED}, W),

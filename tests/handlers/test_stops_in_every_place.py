@@ -13,14 +13,6 @@ from tests.waiting import eventually, until
 QUEUE_OPTIONS = {"max_interruptions": 2}
 
 
-def hold_and_interrupt(place, task_id):
-    async def interrupt():
-        place.queue.asynchronous._worker.interrupt([task_id])
-
-    place.queue.hold(task_id)
-    place.queue.call(interrupt())
-
-
 @pytest.mark.parametrize(
     ("status", "form", "reruns", "interruptions"),
     [
@@ -66,10 +58,10 @@ def test_any_failure_during_a_stop_for_ctrl_c_is_an_interruption(place, tmp_path
 
 @only_in("coroutine", "thread", "process")
 def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
-    """S14.7."""
+    """S14.11."""
     task_id = place.begin(cases.until_asked, "")
 
-    hold_and_interrupt(place, task_id)
+    place.queue.hold(task_id, interrupt=True)
 
     task = until(lambda: place.queue.get_task(task_id), lambda task: task.status.value != "running")
     assert_task(task, "pending", attempts=0, interruptions=0, held=True, last_failure=None)
@@ -78,10 +70,10 @@ def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
 
 @only_in("dask")
 def test_a_call_on_a_cluster_goes_on_with_a_warning(place, caplog):
-    """S14.7."""
+    """S14.11."""
     task_id = place.begin(cases.until_asked, "")
 
-    hold_and_interrupt(place, task_id)
+    place.queue.hold(task_id, interrupt=True)
 
     assert "is held but not interrupted" in caplog.text
     assert_task(place.queue.get_task(task_id), "running", held=True)

@@ -37,7 +37,15 @@ class Item:
         place: created_at, the sequence, the id (S3.1).
         is_from_elsewhere: whether the second queue has enqueued it.
         is_input: whether it was stored only because another task takes its output.
-        dependencies: those that it was stored with.
+        is_input_of_root: whether it is an input, and has never had a parent.
+        inherits_group: whether it got its group from its first user or from the task that added it.
+        dependencies: those that it was stored with, and those that the queue has added before it became a parent.
+        later: those that the queue has added since.
+        turn: the dependencies that the queue has added.
+        follows: the holder of its key that it was stored behind.
+        outlasts: the tasks of its tree that it waits for before it ends.
+        held_with_owner: whether its hold is not its own.
+        held_spawns: what it has spawned while it was held.
         tolerated: those of them whose failure gives a default.
         inputs: the outputs that it takes.
         argument: what the handler of its last attempt has got for them.
@@ -47,6 +55,7 @@ class Item:
         expires: when it is cancelled unless it has started.
         asked_to_stop: whether a running one was cancelled.
         with_parent: whether that, or its end, came from an ancestor; it stays when the request is withdrawn.
+        is_interrupted: whether a hold is stopping its handler; not stored.
         is_forced: whether its coroutine is being cancelled too; not stored.
         planned_at: when its retry was given its time; None for a postponement.
         brought_forward: how often `retry` has made it due, which is a write even if it was due already.
@@ -73,6 +82,14 @@ class Item:
     due: datetime | None
     expires: datetime | None
     is_input: bool = False
+    is_input_of_root: bool = False
+    inherits_group: bool = False
+    later: tuple[str, ...] = ()
+    turn: frozenset[str] = frozenset()
+    follows: str | None = None
+    outlasts: frozenset[str] = frozenset()
+    held_with_owner: bool = False
+    held_spawns: frozenset[str] = frozenset()
     tolerated: frozenset[str] = frozenset()
     inputs: tuple[Use, ...] = ()
     argument: Any = None
@@ -82,6 +99,7 @@ class Item:
     interruptions: int = 0
     asked_to_stop: bool = False
     with_parent: bool = False
+    is_interrupted: bool = attrs.field(default=False, eq=False)
     is_forced: bool = attrs.field(default=False, eq=False)
     planned_at: datetime | None = None
     ended_at: datetime | None = None
@@ -105,7 +123,7 @@ class Item:
     @property
     def depends_on(self) -> tuple[str, ...]:
         """Its dependencies, and then its children."""
-        return tuple(dict.fromkeys([*self.dependencies, *(use.task for use in self.children)]))
+        return tuple(dict.fromkeys([*self.dependencies, *(use.task for use in self.children), *self.later]))
 
     @property
     def outputs(self) -> set[str]:
@@ -120,9 +138,26 @@ class Item:
         return set() if self.node.policy == "run" else set(self.dependencies) - self.tolerated
 
     @property
-    def is_shared(self) -> bool:
-        """Whether it has a key of either kind."""
-        return bool(self.node.key or self.node.deduplication_key)
+    def taken(self) -> set[str]:
+        """The tasks whose outputs it takes: its inputs and its children."""
+        return {use.task for use in (*self.inputs, *self.children)}
+
+    @property
+    def is_owned(self) -> bool:
+        """Whether it belongs to those that take its output (S23.7)."""
+        return (self.is_input_of_root or bool(self.parent)) and not (
+            self.node.key or self.node.deduplication_key
+        )
+
+    def wait_behind(self, ids: Iterable[str]) -> None:
+        """Wait until some tasks have ended, however they end."""
+        added = tuple(one for one in ids if one not in self.depends_on)
+        self.turn |= set(added)
+        self.tolerated |= set(added)
+        if self.children:
+            self.later += added
+        else:
+            self.dependencies += added
 
     @property
     def is_active(self) -> bool:
@@ -172,6 +207,8 @@ class Oracle:
         self._captured = captured
         self._newest: dict[bool, datetime] = {}
         self._sequences: Mapping[str, int] = {}
+        self._stopping: set[tuple[str, str]] = set()
+        self._left_to_consumer: set[str] = set()
 
     def saved(self) -> dict[str, Item]:
         """Return the tasks as they are now, to compare with or to go back to."""
@@ -210,8 +247,17 @@ class Oracle:
     ) -> dict[str, str]:
         """S2.4, S2.6, S23.5: refuse rings, then missing dependencies; store all; return the id for each name."""
         nodes, parents = _with_inheritance(plan, by, self._captured)
+        held = by is not None and by.held
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
-        stands_for, names = self._fold(plan, first, may_settle=self._is_prompt or not elsewhere)
+        stands_for, names, follows = self._fold(plan, first, by, may_settle=self._is_prompt or not elsewhere)
+        used = [*plan.returned, *(use for name in names for use in nodes[name].inputs)]
+        stored = [
+            self.items[one]
+            for one in dict.fromkeys(stands_for[use.task] for use in used)
+            if one in self.items
+        ]
+        if not elsewhere:
+            self._revive(stored, lifts_holds=not held)
         new: dict[str, Item] = {}
         for name in names:
             node, task_id = nodes[name], plan.ids[name]
@@ -224,6 +270,11 @@ class Oracle:
                 place=(created, None, task_id),
                 is_from_elsewhere=elsewhere,
                 is_input=name not in first,
+                is_input_of_root=name not in first and parents[name] is None,
+                inherits_group=node.group is not None and plan.nodes[name].group is None,
+                follows=follows.get(name),
+                held=held,
+                held_with_owner=held,
                 dependencies=dependencies,
                 inputs=inputs,
                 tolerated=frozenset(dependencies).difference(named, _without_default(inputs)),
@@ -232,8 +283,15 @@ class Oracle:
                 due=None if node.delay is None else self.now + node.delay,
                 expires=None if node.expires_in is None else self.now + node.expires_in,
             )
+            if name in follows and self._keeps_children:
+                new[task_id].wait_behind([follows[name]])
+            elif name in follows:
+                new[task_id].dependencies = tuple(dict.fromkeys([*dependencies, follows[name]]))
         if _has_ring({item.id: item.depends_on for item in new.values()}):
             raise RefusedError("DependencyCycleError")
+        self._give_turns(new, stands_for, {plan.ids[name] for name in plan.asked})
+        for item in new.values():
+            item.status = "waiting" if item.depends_on else "pending"
         everything = self.items | new
         if any(other not in everything for item in new.values() for other in item.depends_on):
             raise RefusedError("TaskNotFoundError")
@@ -244,10 +302,89 @@ class Oracle:
             raise RefusedError("DependencyCycleError")
         self.items |= new
         self.events += [("TaskEnqueued", task_id) for task_id in new]
+        if held:
+            by.held_spawns |= {plan.ids[name] for name in plan.asked} & new.keys()
+        if elsewhere:
+            self._left_to_consumer = {item.id for item in stored if item.can_resume}
+            while self._judge(new):
+                pass
+            self._left_to_consumer = set()
+            for item in new.values():
+                if item.status == "waiting":
+                    self._revive([one for one in stored if one.id in item.taken], lifts_holds=True)
         return stands_for
 
-    def _fold(self, plan: Plan, first: list[str], *, may_settle: bool) -> tuple[dict[str, str], list[str]]:
-        """S2.3, S2.11, S22.6, S22.11: return the id that each name stands for, and the names of the new tasks."""
+    def _give_turns(
+        self, new: Mapping[str, Item], stands_for: Mapping[str, str], asked: Collection[str]
+    ) -> None:
+        """S22.20: each input waits for the turn of its first user."""
+
+        def own_turn(item: Item) -> tuple[datetime | None, tuple[str, ...], tuple[str, ...]]:
+            behind = (item.follows,) if item.follows and self._keeps_children else ()
+            if item.id in asked and item.node.is_turn_beside and item.inputs:
+                return (
+                    item.due,
+                    tuple(dict.fromkeys(stands_for.get(one, one) for one in item.node.depends_on)),
+                    behind,
+                )
+            return None, (), behind
+
+        turns = {item.id: own_turn(item) for item in new.values()}
+        order: list[Item] = []
+
+        def visit(item: Item) -> None:
+            for one in item.depends_on:
+                if one in new:
+                    visit(new[one])
+            if all(item is not other for other in order):
+                order.append(item)
+
+        def pass_down(
+            user: Item, at: datetime | None, after: tuple[str, ...], behind: tuple[str, ...]
+        ) -> None:
+            inputs = [new[one] for one in dict.fromkeys(use.task for use in user.inputs) if one in left]
+            left.difference_update(item.id for item in inputs)
+            for item in reversed(inputs):
+                added = tuple(one for one in after if one not in item.depends_on)
+                item.dependencies, item.turn = added + item.dependencies, item.turn | set(added)
+                item.due = max(filter(None, (at, item.due)), default=None)
+                item.wait_behind(behind)
+                pass_down(item, at, after, behind + turns[item.id][2])
+
+        for one in sorted(
+            new, key=lambda one: (bool(turns[one][1] or turns[one][2]), turns[one][0] or self.now)
+        ):
+            visit(new[one])
+        left = {item.id for item in new.values() if item.is_input}
+        for item in order:
+            if not item.is_input:
+                pass_down(item, *turns[item.id])
+
+    def _revive(self, outputs: Sequence[Item], *, lifts_holds: bool) -> None:
+        """S22.21."""
+        held = [item for item in outputs if item.held_with_owner and (item.is_active or item.can_resume)]
+        self._resume([item for item in outputs if item.can_resume])
+        if lifts_holds:
+            self._release_all(held)
+
+    def _will_do_the_work(self, holder: Item, node: Node, spawner: Item | None) -> bool:
+        """S2.10."""
+        tree = [holder, *self._below([holder])]
+        has_begun = any(
+            one.status == "running" or one.children or one.steps or not one.is_active for one in tree
+        )
+        return not (
+            holder.asked_to_stop
+            or holder.outlasts
+            or any(one is spawner for one in tree)
+            or (has_begun and not node.deduplicate_running)
+        )
+
+    def _fold(
+        self, plan: Plan, first: list[str], by: Item | None, *, may_settle: bool
+    ) -> tuple[dict[str, str], list[str], dict[str, str]]:
+        """S2.3, S2.11, S22.6, S22.11: return the id for each name, the new names, and whom some of these follow."""
+        follows: dict[str, str] = {}
         stands_for: dict[str, str] = {}
         holders: dict[str, str] = {}
         types = {item.id: item.node.type for item in self.items.values()}
@@ -255,8 +392,12 @@ class Oracle:
         for name in names:
             node, task_id = plan.nodes[name], plan.ids[name]
             if key := node.deduplication_key:
-                holders[key] = holders.get(key) or self._holder(key, may_settle=may_settle) or task_id
-                task_id = holders[key]
+                if key not in holders and (holder := self._holder(key, may_settle=may_settle)):
+                    if self._will_do_the_work(self.items[holder], node, by):
+                        holders[key] = holder
+                    else:
+                        follows[name] = holder
+                task_id = holders.setdefault(key, task_id)
             stands_for[name] = task_id
             if task_id not in types:
                 types[task_id] = node.type
@@ -269,7 +410,7 @@ class Oracle:
                     raise RefusedError("NotImplementedError")
         if any(types[stands_for[name]] != plan.nodes[name].type for name in used):
             raise RefusedError("TaskStateError")
-        return stands_for, new
+        return stands_for, new, follows
 
     def learn_sequences(self, sequences: Mapping[str, int]) -> None:
         """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""
@@ -324,47 +465,126 @@ class Oracle:
         """S6.1, S23.7."""
         item = self._known(task_id)
         is_in_time = item.status not in ("completed", "failed")
-        self._cancel([item], self._descendants(item), force=force)
+        self._cancel_trees([item], force=force)
         return is_in_time
 
     def cancel_group(self, group: str) -> int:
         """S6.2, S23.7."""
         members = self._chosen(None, group)
-        count = sum(item.is_active for item in members)
-        self._cancel(members, [one for item in members for one in self._descendants(item)], force=False)
+        active = {item.id for item in members if item.is_active}
+        return len(active & self._cancel_trees(members, is_group=True))
+
+    def _below(
+        self, roots: Sequence[Item], follows=lambda item: item.is_owned, edges=lambda item: item.taken
+    ):
+        """S23.7: the trees of some tasks, without these."""
+        found = {item.id: item for item in roots}
+        while more := {
+            one: self.items[one]
+            for item in found.values()
+            for one in edges(item)
+            if one in self.items and one not in found and follows(self.items[one])
+        }:
+            found |= more
+        return list(found.values())[len(roots) :]
+
+    def _reach(
+        self, chosen: Sequence[Item], *, is_group: bool, counts=lambda _: True
+    ) -> tuple[list[Item], set[str]]:
+        """S23.12: return what a cancel or a hold applies to, and the ids of those that it reaches only with another."""
+        tree = {item.id: item for item in (*chosen, *self._below(chosen))}
+        named = {item.id for item in chosen if not (is_group and item.inherits_group)}
+        below = {one for item in tree.values() for one in item.taken if one in tree and tree[one].is_owned}
+        going = [item for item in self.items.values() if item.status == "waiting" and item.id not in tree]
+        going, needed = list(filter(counts, going)), set()
+        for item in going:
+            for one in self._needs(item) & tree.keys() - needed:
+                if tree[one].is_active and one != item.follows:
+                    needed.add(one)
+                    going += [] if one in named else [tree[one]]
+        reached = [item for item in tree.values() if item.id in named or item.id not in needed]
+        return reached, ((tree.keys() - named) | (below if is_group else set())) - needed
+
+    def _cancel_trees(
+        self, chosen: Sequence[Item], *, is_group: bool = False, force: bool = False
+    ) -> set[str]:
+        """S23.7, S2.15: again and again, since a task outside may fall too."""
+        done: set[str] = set()
+        while True:
+            reached, with_owner = self._reach(chosen, is_group=is_group)
+            if not (new := [item for item in reached if item.id not in done]):
+                break
+            done |= {item.id for item in new}
+            self._cancel(new, with_owner, force=force)
+            while self._judge(self.items):
+                pass
+        for item in chosen:
+            if item.id in done and item.node.deduplication_key and self._keeps_children:
+                self._stopping |= {(item.node.deduplication_key, one) for one in self._stopping_below(item)}
+        return done
+
+    def _stopping_below(self, item: Item) -> list[str]:
+        return [one.id for one in self._below([item]) if one.holds_slot and one.asked_to_stop]
+
+    def _held_back(self) -> dict[str, set[str]]:
+        """S2.15: for each task that follows a cancelled holder of a key, the handlers that it has to wait for."""
+        self._stopping = {(key, one) for key, one in self._stopping if one in self.running}
+        found: dict[str, set[str]] = {}
+        for key, old in self._stopping:
+            for holder in self.items.values() if self.items[old].asked_to_stop else ():
+                if holder.node.deduplication_key == key and holder.status in ("pending", "waiting"):
+                    for item in () if holder.children else (holder, *self._below([holder])):
+                        found.setdefault(item.id, set()).add(old)
+        return found
+
+    def learn_dependencies(self, stored: Mapping[str, Sequence[str]]) -> None:
+        """S2.15: the queue may note at any time that a successor has to wait, and must do so before it would start."""
+        for task_id, old in self._held_back().items():
+            item = self.items[task_id]
+            if added := [one for one in stored.get(task_id, ()) if one in old and one not in item.depends_on]:
+                item.wait_behind(added)
+                item.status = "waiting" if item.is_active else item.status
+
+    def learn_outlasted(self, stored: Mapping[str, Sequence[str]]) -> None:
+        """S23.4: a task may also have outlasted a part of its tree that has ended in the same transaction."""
+        for item in self.items.values():
+            if item.node.deduplication_key:
+                ended = {one.id for one in self._below([item]) if not one.is_active}
+                item.wait_behind(one for one in stored.get(item.id, ()) if one in ended)
+
+    def hold(self, task_id: str | None, group: str | None, *, interrupt: bool = False) -> int:
+        """S14.7, S14.11."""
+        chosen = self._chosen(task_id, group)
+        reached, with_owner = self._reach(
+            chosen, is_group=group is not None, counts=lambda item: not item.held
+        )
+        count = 0
+        for item in reached:
+            if item.is_active:
+                item.held_with_owner = item.id in with_owner and (item.held_with_owner or not item.held)
+                if not item.held:
+                    item.held, item.written_at, count = True, self.now, count + 1
+                item.is_interrupted |= interrupt and item.holds_slot
         return count
-
-    def _descendants(self, parent: Item) -> list[Item]:
-        """S23.7: its children with their inputs, and theirs; not what has a key, nor what such a task needs."""
-        family, below = {parent.id}, {}
-        while more := [
-            item
-            for item in self.items.values()
-            if item.parent in family
-            and item.id not in below
-            # A deleted task no longer ties its children and inputs to the tree.
-            and any(item.id in other.depends_on for other in (parent, *below.values()))
-        ]:
-            below |= {item.id: item for item in more}
-            family |= {item.id for item in more if not item.is_shared}
-        left = [item.id for item in below.values() if item.is_shared]
-        while left:
-            if kept := below.pop(left.pop(), None):
-                left += kept.depends_on
-        return list(below.values()) if parent.children else []
-
-    def hold(self, task_id: str | None, group: str | None) -> int:
-        """S14.7."""
-        items = [item for item in self._chosen(task_id, group) if item.is_active and not item.held]
-        for item in items:
-            item.held, item.written_at = True, self.now
-        return len(items)
 
     def release(self, task_id: str | None, group: str | None) -> int:
         """S14.7."""
-        items = [item for item in self._chosen(task_id, group) if item.held and item.status != "completed"]
+        return self._release_all(self._chosen(task_id, group))
+
+    def _release_all(self, chosen: Sequence[Item]) -> int:
+        below = self._below(
+            chosen,
+            lambda item: item.held_with_owner or (item.is_owned and not item.held),
+            lambda item: item.taken | item.held_spawns,
+        )
+        items = [
+            item
+            for item in (*chosen, *below)
+            if item.held and (item.status != "completed" or item.held_spawns)
+        ]
         for item in items:
-            item.held, item.written_at = False, self.now
+            item.held, item.held_with_owner, item.held_spawns = False, False, frozenset()
+            item.written_at = self.now
         return sum(item.is_active for item in items)
 
     def retry(
@@ -383,12 +603,14 @@ class Oracle:
         causes = causes or bool(item.children)
         if fresh and item.children:
             self._start_afresh(item)
-        needed = self._with_causes(item) if causes else {task_id}
+        blockers = self._obstacles(item)
+        has_failed_inputs = bool(blockers) and blockers <= item.taken & self.items.keys()
+        needed = self._with_causes(item) if causes or has_failed_inputs else {task_id}
         left = set(needed)
-        while (dependents or causes) and (
+        while (
             fallen := {
                 other.id
-                for one in left
+                for one in (left if dependents or causes else left - {task_id})
                 for other in self._dependents(one)
                 if other.status in REOPENABLE and other.reason == "DependencyFailedError"
             }
@@ -402,37 +624,60 @@ class Oracle:
             left.remove(first.id)
             if first.status not in REOPENABLE:
                 continue
-            if self._verdict(first) != "blocked":
+            if not self._obstacles(first):
                 self._reopen(first)
-            elif first.id in needed:
+            elif (
+                first.id == task_id
+                or self._obstacles(first) - first.turn - self.items.keys()
+                and first.id in needed
+            ):
                 raise RefusedError("TaskStateError")
         return task_id
 
     def _with_causes(self, item: Item) -> set[str]:
-        blockers = [self.items[one] for one in self._blockers(item) if one in self.items]
-        stopped = [one for one in self._resumable(item) if not one.is_active]
-        return {item.id}.union(*map(self._with_causes, blockers + stopped))
+        blockers = [self.items[one] for one in self._blockers(item) - item.turn if one in self.items]
+        return {item.id}.union(*map(self._with_causes, blockers))
 
     def _resumable(self, item: Item) -> list[Item]:
-        return [
-            self.items[one] for one in item.depends_on if one in self.items and self.items[one].can_resume
-        ]
+        """S22.21."""
+        outputs = [self.items[one] for one in item.depends_on if one in item.outputs and one in self.items]
+        return [one for one in outputs if one.can_resume]
+
+    def _obstacles(self, item: Item) -> set[str]:
+        """S6.3: what keeps a task from being reopened."""
+        return self._blockers(item) - {one.id for one in self._resumable(item)}
+
+    def _resume(self, stopped: Sequence[Item]) -> None:
+        """S22.21."""
+        for one in stopped:
+            one.asked_to_stop &= not one.is_active
+        found = self._in_order(set().union(*(self._with_causes(one) for one in stopped if not one.is_active)))
+        before = {item.id: (item.dependencies, item.turn) for item in found}
+        for item in found:
+            lost = set() if item.children else self._blockers(item) & item.turn
+            item.dependencies = tuple(one for one in item.dependencies if one not in lost)
+            item.turn -= lost
+        self._reopen_if_possible(found)
+        for item in found:
+            if item.status in REOPENABLE:
+                item.dependencies, item.turn = before[item.id]
 
     def _start_afresh(self, parent: Item) -> None:
         """S23.6: its own children are cancelled and detached, and the failed keyed ones that it needs reopened."""
-        own = self._descendants(parent)
         keyed = [
             self.items[one] for one in self._with_causes(parent) - {parent.id} if self.items[one].node.key
         ]
-        parent.children = ()
-        self._cancel(own, force=False)
-        for item in own:
+        reached = self._cancel_trees([parent])
+        stopping = self._stopping_below(parent)
+        parent.children = parent.later = ()
+        parent.turn &= set(parent.dependencies)
+        parent.tolerated &= set(parent.dependencies)
+        parent.wait_behind(sorted(stopping))
+        for item in map(self.items.get, reached):
             if item.parent == parent.id:
                 item.parent = None
-        while self._judge(self.items):
-            pass
         needed = self._in_order(set().union(*map(self._with_causes, keyed)))
-        if any(self._blockers(item) - self.items.keys() for item in needed):
+        if any(self._blockers(item) - item.turn - self.items.keys() for item in needed):
             raise RefusedError("TaskStateError")
         self._reopen_if_possible(needed)
 
@@ -484,7 +729,7 @@ class Oracle:
             for other in item.depends_on:
                 if other in left:
                     come_back(left.pop(other))
-            if item.status in REOPENABLE and self._verdict(item) != "blocked":
+            if item.status in REOPENABLE and not self._obstacles(item):
                 with suppress(RefusedError):
                     self._reopen(item)
 
@@ -610,9 +855,12 @@ class Oracle:
     def dependency_results(self, task_id: str) -> dict[str, str | None] | str:
         """S5.8."""
         item = self.items[task_id]
-        if item.node.policy != "run" and None in map(self._state, item.depends_on):
+        own = [one for one in item.depends_on if one not in item.turn]
+        if item.node.policy != "run" and None in map(self._state, own):
             return "TaskNotFoundError"
-        return {one: self.items[one].result for one in item.depends_on if self._state(one) == "completed"}
+        return {
+            one: self.items[one].result for one in {*own, item.follows} if self._state(one) == "completed"
+        }
 
     def outdated(self, retention: timedelta) -> set[str]:
         """S6.5, S23.9: return what the queue may delete by itself."""
@@ -628,12 +876,14 @@ class Oracle:
     def put_back(self) -> None:
         """S7.11: a stop whose grace is over takes the running attempts back."""
         for task_id in self.running:
-            item = self.items[task_id]
-            self._was_resumed(item)
-            if item.asked_to_stop:
-                self._end(item, "cancelled", "TaskCancelledError")
-            else:
-                self._requeue(item)
+            self._take_back(self.items[task_id])
+
+    def _take_back(self, item: Item) -> None:
+        self._was_resumed(item)
+        if item.asked_to_stop:
+            self._end(item, "cancelled", "TaskCancelledError")
+        else:
+            self._requeue(item)
 
     @staticmethod
     def _requeue(item: Item) -> None:
@@ -675,6 +925,8 @@ class Oracle:
         for task_id in self.running:
             if self.items[task_id].is_forced:
                 self._end(self.items[task_id], "cancelled", "CancelledError")
+            elif self.items[task_id].is_interrupted:
+                self._take_back(self.items[task_id])
         while (
             self._expire(
                 [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
@@ -715,17 +967,35 @@ class Oracle:
         left = {item.id: item for item in self.items.values() if item.status == "waiting" and item.id in ids}
         while left:
             item = left.pop(next(one.id for one in left.values() if left.keys().isdisjoint(one.depends_on)))
+            if any(self._state(one) in ACTIVE for one in item.outlasts):
+                continue
+            item.outlasts = frozenset()
             verdict = self._verdict(item)
+            if verdict != "waits" and self._outlast(item):
+                continue
             if verdict == "released":
                 self._release(item)
             elif verdict == "blocked":
                 roots = self._roots_of(item)
-                fails = item.node.policy == "fail" or item.children
+                # S22.20: an input whose turn does not come has no outcome of its own.
+                item.with_parent = (
+                    next(filter(self._blockers(item).__contains__, item.depends_on)) in item.turn
+                )
+                fails = (item.node.policy == "fail" or item.children) and not item.with_parent
                 self._end(item, "failed" if fails else "cancelled", "DependencyFailedError")
                 item.roots = roots
             if verdict != "waits":
                 return True
         return False
+
+    def _outlast(self, item: Item) -> bool:
+        """S23.4."""
+        others = [one for one in item.depends_on if one != item.follows]
+        has_failure = any(self._state(one) in (None, *REOPENABLE) for one in others)
+        if item.node.deduplication_key and self._keeps_children and has_failure:
+            item.outlasts = frozenset(one.id for one in self._below([item]) if one.is_active)
+            item.wait_behind(sorted(item.outlasts))
+        return bool(item.outlasts)
 
     def _roots_of(self, item: Item) -> frozenset[str]:
         return frozenset().union(
@@ -754,9 +1024,17 @@ class Oracle:
     def _blockers(self, item: Item) -> set[str]:
         """S4.3, S6.7, S22.10, S23.9."""
         must_exist = item.outputs if item.has_started else item.outputs | item.needed
-        return {one for one in item.needed if self._state(one) in REOPENABLE} | (
-            must_exist - self.items.keys()
-        )
+        ended = {one for one in item.needed if self._state(one) in REOPENABLE}
+        ended |= {
+            one for one in item.outputs if self._state(one) == "cancelled" and self.items[one].can_resume
+        }
+        if item.is_active or item.has_started or item.reason != "DependencyFailedError":
+            ended.discard(item.follows)
+        return ended | (must_exist - self.items.keys())
+
+    def _needs(self, item: Item) -> set[str]:
+        """S23.12."""
+        return set() if item.outlasts else item.needed | item.outputs
 
     def _claim(self, without: Collection[str]) -> bool:
         """S3.1, S3.2, S8.2: the best ready task starts, unless its time is over."""
@@ -767,6 +1045,7 @@ class Oracle:
             and (item.due is None or item.due <= self.now)
             and not item.held
             and item.id not in without
+            and item.id not in self._held_back()
             and self._is_within_limits(item.node)
         ]
         if not ready or self.is_paused or len(self.running) >= self._slots:
@@ -779,7 +1058,8 @@ class Oracle:
         first.attempts += 1
         first.due = first.reference = None
         first.argument = self._filled_in(first.inputs) if first.node.type in FUNCTIONS else None
-        first.is_forced, first.has_started, first.steps_used = False, True, ()
+        first.is_forced = first.is_interrupted = False
+        first.has_started, first.steps_used = True, ()
         if first.node.type == "rated":
             self._rated_starts.append(self.elapsed)
         self.events.append(("TaskStarted", first.id))
@@ -838,9 +1118,8 @@ class Oracle:
             type_ != "rated" or sum(self.elapsed - start < RATE_SPAN for start in self._rated_starts) < RATE
         )
 
-    def _cancel(self, items: Sequence[Item], descendants: Sequence[Item] = (), *, force: bool) -> None:
-        below = {item.id for item in descendants}
-        for item in (*items, *descendants):
+    def _cancel(self, items: Sequence[Item], below: Collection[str] = (), *, force: bool) -> None:
+        for item in items:
             if item.is_active and not (item.asked_to_stop and item.id in below):
                 item.with_parent = item.id in below
             if item.holds_slot:
@@ -869,7 +1148,7 @@ class Oracle:
 
     def _end(self, item: Item, status: str, reason: str | None = None) -> None:
         self._plan_next_run(item)
-        item.status, item.ended_at = status, self.now
+        item.status, item.ended_at, item.outlasts = status, self.now, frozenset()
         if status == "completed":
             # Its last failure stays as it is.
             item.steps = {}
@@ -878,14 +1157,15 @@ class Oracle:
         self.events.append((f"Task{status.capitalize()}", item.id))
 
     def _reopen(self, item: Item) -> None:
-        if item.node.deduplication_key is not None and self._holder(item.node.deduplication_key) is not None:
+        if (key := item.node.deduplication_key) and (holder := self._holder(key)):
+            may_follow = item.node.policy != "run" and (
+                item.has_started or item.reason != "DependencyFailedError"
+            )
+            if holder not in item.turn and not (holder in item.depends_on and may_follow):
+                raise RefusedError("TaskStateError")
+        self._resume(self._resumable(item))
+        if self._blockers(item):
             raise RefusedError("TaskStateError")
-        stopped = self._resumable(item)
-        for one in stopped:
-            one.asked_to_stop &= not one.is_active
-        self._reopen_if_possible(
-            self._in_order(set().union(*(self._with_causes(one) for one in stopped if not one.is_active)))
-        )
         item.status = "waiting"
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
@@ -898,10 +1178,14 @@ class Oracle:
         active = [
             item for item in self.items.values() if item.node.deduplication_key == key and item.is_active
         ]
-        holder = next((item.id for item in active if item not in self._overdue()), None)
-        if holder is None and may_settle:
-            self._expire(active)
-        return holder
+        while active:
+            last = next(one for one in active if not any(one.id in other.depends_on for other in active))
+            if last not in self._overdue():
+                return last.id
+            active.remove(last)
+            if may_settle:
+                self._expire([last])
+        return None
 
     def _known(self, task_id: str) -> Item:
         if task_id not in self.items:
@@ -917,6 +1201,8 @@ class Oracle:
         return sorted((self.items[one] for one in ids), key=lambda item: item.place)
 
     def _state(self, task_id: str) -> str | None:
+        if task_id in self._left_to_consumer:
+            return "waiting"
         return self.items[task_id].status if task_id in self.items else None
 
     def _dependents(self, task_id: str) -> list[Item]:

@@ -41,6 +41,7 @@ class Node:
         depends_on: names of the same plan, or ids of stored tasks.
         inputs: the outputs that a function takes.
         policy: what becomes of it when a dependency does not complete: cancel, fail or run.
+        is_turn_beside: whether a call gets its delay and dependencies from `enqueue` or `spawn`, not from `options`.
         most: how many attempts it has.
         wait: how long it waits between two of them.
     """
@@ -58,6 +59,8 @@ class Node:
     metadata: Mapping[str, str] | None = None
     delay: timedelta | None = None
     expires_in: timedelta | None = None
+    is_turn_beside: bool = False
+    deduplicate_running: bool = True
     most: int = 1
     wait: timedelta = timedelta(0)
 

@@ -421,11 +421,13 @@ class Side:
         self._ids.clear()
         self.records = await self.queue.get_tasks()
         self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
+        self.oracle.learn_dependencies({task.id: task.depends_on for task in self.records})
         expired = "TaskExpiredError"
         self.oracle.rest(
             {task.id for task in self.records if _reason(task) == expired and task.status.is_terminal},
             after_fault=self._has_failed,
         )
+        self.oracle.learn_outlasted({task.id: task.depends_on for task in self.records})
         self._has_failed = False
         self._check_retention()
         # A key brings the id of a deleted task back.
@@ -549,7 +551,9 @@ def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, 
         "interruptions": item.interruptions,
         "due": item.due,
         "expires": item.expires,
-        "depends on": item.depends_on,
+        "depends on": ([one for one in item.depends_on if one not in item.turn], set(item.depends_on)),
+        "outlasts": bool(item.outlasts),
+        "held with its owner": item.held_with_owner,
         "children": {use.task for use in item.children},
         "parent": item.parent,
         "group": "#schedules" if item.is_run else item.node.group,
@@ -578,7 +582,9 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         "interruptions": task.interruptions,
         "due": task.next_attempt_at,
         "expires": task.expires_at,
-        "depends on": task.depends_on,
+        "depends on": ([one for one in task.depends_on if one not in task.turn], set(task.depends_on)),
+        "outlasts": bool(task.outlasts),
+        "held with its owner": task.held_with_owner,
         "children": task.children.ids if task.children else set(),
         "parent": task.parent_id,
         "group": task.group,

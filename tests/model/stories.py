@@ -18,6 +18,7 @@ ENDS = ("return",) * 6 + ("raise", "hand off", "postpone")
 REMEDIES = (
     *("cancel", "force", "cancel leaf", "cancel group", "hold", "release", "delete", "purge", "purge failed"),
     *("retry", "undo", "fresh", "retry leaf", "repair upwards", "retry causes") * 2,
+    *("hold tree", "interrupt", "release tree", "hold group", "release group", "cancel user", "retry user"),
     *("retry group", "replay", "report", "wait", "crash", "stop"),
     *("encrypt", "rotate", "keyless cancel", "keyless delete", "keyless retry"),
 )
@@ -114,6 +115,8 @@ class _Dice(Random):
             expires_in=self._maybe(self._extras / 2, HOUR, 2 * HOUR),
             most=self._maybe(self._extras, 2) or 1,
             wait=self.choice((timedelta(0), HOUR)),
+            is_turn_beside=self.random() < 0.6,
+            deduplicate_running=self.random() < 0.7,
         )
 
     def _uses(self, names: Sequence[str], least: int = 0) -> tuple[Use, ...]:

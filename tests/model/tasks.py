@@ -72,7 +72,9 @@ class Tasks:
         if name not in made:
             node = plan.nodes[name]
             bare = self.alone(node, *(self._output(plan, use, made) for use in node.inputs))
-            made[name] = bare.options(**self._options(node)) if node.type in FUNCTIONS else bare
+            beside = self._options_beside(node) if name in plan.asked else {}
+            own = {option: value for option, value in self._options(node).items() if option not in beside}
+            made[name] = bare.options(**own) if node.type in FUNCTIONS else bare
         return made[name]
 
     def _output(self, plan: Plan, use: Use, made: dict[str, Any]) -> Any:
@@ -80,8 +82,13 @@ class Tasks:
         return call.output_or(DEFAULT) if use.has_default else call.output
 
     def _options_beside(self, node: Node) -> dict[str, Any]:
-        """A call carries its own."""
-        return {} if node.type in FUNCTIONS else self._options(node)
+        """A call carries its own, except perhaps those of its turn."""
+        options = self._options(node)
+        if node.type not in FUNCTIONS:
+            return options
+        return {
+            name: options[name] for name in ("delay", "depends_on") if node.is_turn_beside and name in options
+        }
 
     def _options(self, node: Node) -> dict[str, Any]:
         options = {
@@ -90,6 +97,7 @@ class Tasks:
             "on_dependency_failure": DependencyFailurePolicy(node.policy),
             "key": node.key,
             "deduplication_key": node.deduplication_key,
+            "deduplicate_running": node.deduplicate_running,
             "group": node.group,
             "metadata": node.metadata if self._with_metadata else None,
             "delay": node.delay,

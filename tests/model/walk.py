@@ -234,6 +234,7 @@ class QueueWalk(RuleBasedStateMachine):
         group = ("g1", "g2")[which % 2]
         reason = (DeadReason.DEPENDENCY, DeadReason.ATTEMPTS, DeadReason.EXPIRED)[which % 3]
         parent = pick(lambda item: item.children)
+        user = pick(lambda item: item.taken or item.held_spawns)
         leaf = pick(lambda item: item.is_active and not item.children)
         cancel = partial(self.cancel, which=parent, force=False, way=way)
         retry = partial(self.retry, dependents=False, causes=False, fresh=False, way=way)
@@ -247,6 +248,13 @@ class QueueWalk(RuleBasedStateMachine):
             "cancel group": partial(self.cancel_group, group=group, way=way),
             "hold": partial(self.hold, which=which, way=way),
             "release": partial(self.release, which=which, way=way),
+            "hold tree": partial(self._hold, user, None, way),
+            "interrupt": partial(self._hold, user, None, None if fault else way, interrupt=True),
+            "release tree": partial(self._release, user, None, way),
+            "hold group": partial(self.hold, which=group, way=way),
+            "release group": partial(self.release, which=group, way=way),
+            "cancel user": partial(cancel, which=user),
+            "retry user": partial(retry, which=pick(lambda item: item.inputs and item.status in REOPENABLE)),
             "delete": partial(delete, way=way),
             "purge": partial(self.purge, status="completed", way=way),
             "purge failed": partial(self.purge, status=REOPENABLE[which % 2], way=way),
@@ -374,9 +382,12 @@ class QueueWalk(RuleBasedStateMachine):
     def hold(self, which: int | str, way: Way) -> None:
         """S14.7: a task or a group."""
         task_id, group = (None, which) if isinstance(which, str) else (self._pick(which), None)
+        self._hold(task_id, group, way)
+
+    def _hold(self, task_id: str | None, group: str | None, way: Way, *, interrupt: bool = False) -> None:
         self._call(
-            lambda queue: queue.hold(task_id, group=group),
-            lambda oracle: oracle.hold(task_id, group),
+            lambda queue: queue.hold(task_id, group=group, interrupt=interrupt),
+            lambda oracle: oracle.hold(task_id, group, interrupt=interrupt),
             way=way,
         )
 
@@ -386,6 +397,9 @@ class QueueWalk(RuleBasedStateMachine):
         task_id, group = (
             (None, which) if isinstance(which, str) else (self._pick(which, lambda item: item.held), None)
         )
+        self._release(task_id, group, way)
+
+    def _release(self, task_id: str | None, group: str | None, way: Way) -> None:
         self._call(
             lambda queue: queue.release(task_id, group=group),
             lambda oracle: oracle.release(task_id, group),

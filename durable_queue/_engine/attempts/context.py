@@ -218,7 +218,14 @@ class TaskContext:
             DecryptionError: one does not decrypt. Let it pass, and this task is parked.
         """
         task, stored = self._backend.task, await self._backend.read_dependencies()
-        missing = next((task_id for task_id in task.depends_on if task_id not in stored), None)
+        # Of the dependencies that the queue has added, only the predecessor under its key is the handler's concern.
+        key = task.deduplication_key
+        stored = {
+            id_: one
+            for id_, one in stored.items()
+            if id_ not in task.turn or (key and one.deduplication_key == key)
+        }
+        missing = next((id_ for id_ in task.depends_on if id_ not in stored and id_ not in task.turn), None)
         if missing is not None and task.on_dependency_failure is not DependencyFailurePolicy.RUN:
             raise TaskNotFoundError(
                 missing,

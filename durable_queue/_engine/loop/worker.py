@@ -13,6 +13,7 @@ from datetime import timedelta
 from durable_queue._core.children import conclude_with
 from durable_queue._core.claims import ReadyCache, claim, claim_next
 from durable_queue._core.dependencies import settle
+from durable_queue._core.keys import Successors
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
@@ -141,6 +142,7 @@ class Worker:
         self._notifier = notifier
         self._random_fraction = random_fraction
         self._ended: list[Attempt] = []
+        self._successors = Successors()
         self._suspension: TimerHandle | None = None
         self._process = Process.current
 
@@ -268,6 +270,7 @@ class Worker:
                 limits=limits,
                 keyed=self.keyed.claims(tx, limits) if limits and self.keyed.types else None,
                 without=self.failed.claims if self.failed.waiting else (),
+                successors=self._successors,
             )
             if limits is not None:
                 self.limiter.remember(limits)
@@ -305,6 +308,8 @@ class Worker:
                 log_failed(task, raised_at, self.registry, is_confidential=self.encrypting.layer is not None)
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
+        if tx.stopping:
+            self._successors.add(tx.stopping)
         if self._hooks.observer is not None:
             self._hooks.observer.stored(tx)
         if self.progress.entries:
@@ -329,6 +334,8 @@ class Worker:
             attempt.on_written()
         if batch.attempts:
             self.meter.record([(attempt.task, attempt.outcome) for attempt in batch.attempts])
+            if self._successors:
+                self._successors.keep_only([*self.attempts, *(task.id for task in batch.claimed)])
         for claimed in batch.claimed:
             # A call in the same transaction may have asked it to stop.
             task = tx.records.get(claimed.id) or claimed

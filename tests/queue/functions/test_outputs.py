@@ -361,7 +361,7 @@ async def test_a_failed_read_of_the_outputs_costs_no_attempt(make_queue, flaky, 
 
 async def test_an_output_that_is_needed_cannot_be_deleted(queue):
     """S23.9: once the task that takes it has failed it can, and a retry is refused."""
-    task_id = await queue.enqueue(fetch.bind(echo.bind("x").output), delay=HOUR)
+    task_id = await queue.enqueue(fetch.bind(echo.bind("x").output).options(delay=HOUR))
     await queue.drain()
     [source] = await queue.get_tasks(type=echo)
 

@@ -37,11 +37,6 @@ async def begin(queue, call):
     return task_id
 
 
-async def hold_and_interrupt(queue, task_id):
-    await queue.hold(task_id)
-    queue._worker.interrupt([task_id])
-
-
 @memory_only
 @pytest.mark.parametrize("sees", ["flag", "error"])
 async def test_a_coroutine_function_that_gives_up_has_not_finished(make_queue, sees):
@@ -133,7 +128,7 @@ async def test_a_timeout_is_no_interruption_although_the_handler_ends_its_tool(q
 @memory_only
 @pytest.mark.parametrize(("first", "status"), [("timeout", "failed"), ("cancel", "cancelled")])
 async def test_what_came_before_an_interruption_still_counts(queue, clock, first, status):
-    """S14.7."""
+    """S14.11."""
     began, go_on = asyncio.Event(), asyncio.Event()
 
     async def run(task, context):
@@ -149,7 +144,7 @@ async def test_what_came_before_an_interruption_still_counts(queue, clock, first
         clock.advance(HOUR)
     else:
         await queue.cancel(task_id)
-    await hold_and_interrupt(queue, task_id)
+    await queue.hold(task_id, interrupt=True)
     go_on.set()
 
     assert_task(await queue.wait(task_id), status)
@@ -157,7 +152,7 @@ async def test_what_came_before_an_interruption_still_counts(queue, clock, first
 
 @memory_only
 async def test_an_interruption_cuts_a_step_short_and_keeps_the_earlier_ones(queue):
-    """S14.7, S20.1."""
+    """S14.11, S20.1."""
     calls, began = [], asyncio.Event()
 
     async def second():
@@ -171,7 +166,7 @@ async def test_an_interruption_cuts_a_step_short_and_keeps_the_earlier_ones(queu
 
     task_id = await submit(queue, run)
     await began.wait()
-    await hold_and_interrupt(queue, task_id)
+    await queue.hold(task_id, interrupt=True)
     await queue.release(task_id)
 
     assert_task(await queue.wait(task_id), "completed", attempts=1)
@@ -180,7 +175,7 @@ async def test_an_interruption_cuts_a_step_short_and_keeps_the_earlier_ones(queu
 
 @memory_only
 async def test_an_interruption_leaves_a_hand_off_alone(queue):
-    """S14.7."""
+    """S14.11."""
     began, go_on = asyncio.Event(), asyncio.Event()
 
     async def run(task: Work, context):
@@ -190,7 +185,7 @@ async def test_an_interruption_leaves_a_hand_off_alone(queue):
 
     task_id = await submit(queue, run)
     await began.wait()
-    await hold_and_interrupt(queue, task_id)
+    await queue.hold(task_id, interrupt=True)
     go_on.set()
     await queue.drain()
 
