@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum
-from itertools import islice
 
 import attrs
 
 from durable_queue._core import transitions
+from durable_queue._core.batches import Batches
 from durable_queue._core.failures import dependency_failure, is_dependency_failure
 from durable_queue._core.outputs import complete_parent, needed_outputs
-from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transaction, checkpoint
+from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import needs, walk
 from durable_queue._ordering import is_expired, order_key
@@ -103,9 +103,7 @@ def state_of(task_id: str, task: StoredTask | None) -> DependencyState:
 async def read_states(tx: Transaction, ids: Collection[str]) -> dict[str, DependencyState]:
     """Return a state for each of these ids, holding no more than a batch of whole records at once."""
     states = {}
-    left = iter(ids)
-    while batch := list(islice(left, READ_BATCH)):
-        found = await tx.get_many(batch)
+    async for batch, found in Batches(tx, ids):
         for task_id in batch:
             try:
                 # `get_many` leaves out both missing and unreadable records; `get` tells them apart.

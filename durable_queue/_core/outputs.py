@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from itertools import islice
 from typing import Protocol
 
 from durable_queue._core import transitions
+from durable_queue._core.batches import Batches
 from durable_queue._core.failures import check_decrypted, failure_of, parked_failure
 from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._util import json_text, templates
@@ -33,6 +33,8 @@ def needed_outputs(task: StoredTask) -> Collection[str]:
 async def argument_results(records: Records, task: StoredTask) -> Results:
     """Return the results that a task takes as arguments, by id; a tolerated failure has none.
 
+    Their total size has no limit, because they are never stored as one text.
+
     Raises:
         TaskNotFoundError: a result that it needs is gone.
         DecryptionError: one does not decrypt.
@@ -47,31 +49,35 @@ async def complete_parent(tx: Transaction, task: StoredTask) -> list[StoredTask]
     """
     try:
         check_decrypted(task)
-        results = await _results(tx, task, needed_outputs(task))
-        data, facts = templates.filled(task.result_text or "", task.result_facts, results)
+        results = await _results(tx, task, needed_outputs(task), is_limited=True)
+        data, facts = templates.filled(task.result_text or "", task.result_facts, results, is_limited=True)
         text = json_text.optional_text(data.get(templates.RESULT))
     except DecryptionError as error:
         if not transitions.is_parked_parent(task):
             tx.put(transitions.park(task, parked_failure(task, str(error), at=tx.now), tx.now))
         return []
-    except (PayloadError, TaskNotFoundError) as error:
+    except (MemoryError, PayloadError, TaskNotFoundError) as error:
         failure = failure_of(error.with_traceback(None), at=tx.now, attempt=task.attempts, kind="payload")
         return [tx.finish(transitions.fail(task, failure, tx.now))]
     result_facts = facts_text(facts_at(facts, templates.RESULT))
     return [tx.finish(transitions.fill_in(task, text, tx.now, result_facts=result_facts))]
 
 
-async def _results(records: Records, task: StoredTask, ids: Collection[str]) -> Results:
+async def _results(
+    records: Records, task: StoredTask, ids: Collection[str], *, is_limited: bool = False
+) -> Results:
+    """Read results; with `is_limited`, raise PayloadError as soon as they are too large for one result."""
     results: dict[str, tuple[str | None, str | None]] = {}
+    size = 0
     # In the order in which they were stored, which reads the fewest pages.
-    left = filter(ids.__contains__, task.depends_on)
-    while batch := list(islice(left, READ_BATCH)):
-        found = await records.get_many(batch)
+    async for batch, found in Batches(records, filter(ids.__contains__, task.depends_on)):
         for task_id in batch:
             source = found.get(task_id)
             if source is not None and source.status is TaskStatus.COMPLETED:
                 check_decrypted(source)
                 results[task_id] = source.result_text, source.result_facts
+                if is_limited:
+                    size = json_text.check_size(size + len(source.result_text or ""))
             elif source is None or not task.tolerates(task_id):
                 raise TaskNotFoundError(
                     task_id,

@@ -104,6 +104,7 @@ class Drafter:
 
     Attributes:
         id_generator: the application's source of ids; None for random ones.
+        id_length: the least length of a new id.
         hooks: the application's.
     """
 
@@ -118,6 +119,7 @@ class Drafter:
         self.registry = registry
         self.clock = clock
         self.id_generator = id_generator
+        self.id_length = 32 if id_generator is None else 1
         self._newest: datetime | None = None
 
     def created_at(self, now: datetime) -> datetime:
@@ -255,6 +257,7 @@ class Drafting:
             task_type,
             {name: (value, codec.type_of(name)) for name, value in task.arguments.items()},
             lambda call: self.name_of(call, inherited, node.parent_id, is_input=True),
+            id_length=self._drafter.id_length,
         )
         record.payload_text, record.payload_facts = template.text, template.facts_text
         record.tolerated = tolerated_among(template.outputs).difference(record.depends_on)

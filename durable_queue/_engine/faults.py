@@ -179,14 +179,18 @@ class Faults:
         *,
         while_: Callable[[], bool],
         is_write: bool = False,
+        unless: tuple[type[Exception], ...] = (),
     ) -> _T:
-        """Return the answer of a call to the storage, waiting out its faults while a condition holds."""
+        """Return the answer of a call to the storage, waiting out its faults while a condition holds.
+
+        The errors in `unless` are the caller's own, and are raised at once.
+        """
         has_failed = False
         while True:
             try:
                 answer = await call()
             except Exception as error:
-                if isinstance(error, NotImplementedError | DecryptionError) or not while_():
+                if isinstance(error, (NotImplementedError, DecryptionError, *unless)) or not while_():
                     raise
                 has_failed = True
                 self.report(operation, error, is_write=is_write)

@@ -33,6 +33,9 @@ from durable_queue.serialization._values import Reading
 
 _Path = tuple[str | int, ...]
 
+_LEAST_PLACE = len('["",""],0,')
+"""The fewest bytes that an output takes in a template, beside its id."""
+
 
 def has_outputs(value: object) -> bool:
     """Whether a value holds an output where one may stand."""
@@ -50,6 +53,7 @@ class Template:
         reader: the type of that call or parent.
         values: by name, each with its annotation.
         name_of: returns the name by which the drafts know the task of a call.
+        id_length: the least length of the ids that will replace these names.
         is_result: whether what has no annotation is encoded like a result, and not only if it is JSON.
 
     Attributes:
@@ -58,7 +62,7 @@ class Template:
         outputs: for each of these names in the order written, whether its failure is tolerated in every place.
 
     Raises:
-        PayloadError: data does not fit its annotation, or an output would be misread.
+        PayloadError: data does not fit its annotation, an output would be misread, or there are too many outputs.
     """
 
     def __init__(
@@ -68,10 +72,11 @@ class Template:
         values: Mapping[str, tuple[object, Any]],
         name_of: Callable[[Call[Any]], str],
         *,
+        id_length: int,
         is_result: bool = False,
     ) -> None:
         self._registry, self._reader, self._name_of, self._is_result = registry, reader, name_of, is_result
-        self._values = values
+        self._values, self._id_length = values, id_length
         self._places: list[_Path] = []
         self._facts: list[tuple[_Path, Facts]] = []
         self._last_default: tuple[object, Any, tuple[object, Facts]] | None = None
@@ -81,6 +86,8 @@ class Template:
             name: self._encode(value, annotation, (name,)) for name, (value, annotation) in values.items()
         }
         self.text: JsonText = template_of(dict(sorted(data.items())), self._places)
+        # Otherwise the text would be refused only when it gets the ids, after all their tasks have been built.
+        self._check_size(len(self.text) + sum(id_length - len(str(place[0])) for place in self._places))
         facts: Facts = {}
         for path, node in self._facts:
             put_facts(facts, path, node)
@@ -112,9 +119,17 @@ class Template:
             maker.notices.warn(notices.result_is_guessed(reading.guessed_type))
         name = self._name_of(call)
         self._places.append((name, *path))
+        self._check_size(len(self._places) * (self._id_length + _LEAST_PLACE))
         self.outputs[name] = bool(default) and self.outputs.get(name, True)
         data, facts = self._default(default[0], annotation, path) if default else (None, {})
         return data, facts | {MAKERS: [maker.name]} if reading.has_subclass else facts
+
+    def _check_size(self, size: int) -> None:
+        if size > json_text.SIZE_LIMIT:
+            raise PayloadError(
+                f"too many outputs: {len(self._places)} of them and the data around them take more than the limit of "
+                f"{json_text.SIZE_LIMIT} bytes of JSON; divide them among several tasks"
+            )
 
     def _reading(self, returns: Any, annotation: Any) -> Reading:
         """Compare the two annotations of an output; those of a long list are mostly the same."""

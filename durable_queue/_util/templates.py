@@ -58,16 +58,18 @@ def renamed(template: str, id_of: Mapping[str, str]) -> JsonText:
     return json_text.encode(data, checked=True)
 
 
-def filled(template: str, template_facts: str | None, results: Results) -> tuple[dict[str, Any], Facts]:
+def filled(
+    template: str, template_facts: str | None, results: Results, *, is_limited: bool = False
+) -> tuple[dict[str, Any], Facts]:
     """Return the data of a template with results in their places, and the facts about that data.
 
     The place of a task without a result keeps its default.
 
     Raises:
-        PayloadError: the template or a result is damaged.
+        PayloadError: the template or a result is damaged; or `is_limited`, and the results exceed the size limit.
     """
     data: dict[str, Any] = json_text.decode(template)
-    facts = facts_from(template_facts)
+    facts, size = facts_from(template_facts), 0
     try:
         for task_id, *path in data.pop(OUTPUTS):
             if task_id not in results:
@@ -77,6 +79,9 @@ def filled(template: str, template_facts: str | None, results: Results) -> tuple
             for step in path[:-1]:
                 holder = holder[step]
             text, result_facts = results[task_id]
+            if is_limited and text:
+                # One result may have many places.
+                size = json_text.check_size(size + len(text))
             holder[path[-1]] = None if text is None else json_text.decode(text)
             if facts or result_facts:
                 put_facts(facts, path, _facts_of_output(facts_at(facts, *path), facts_from(result_facts)))

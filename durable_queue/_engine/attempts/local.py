@@ -61,7 +61,9 @@ class PatientReader:
 
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         """Return the readable tasks among these ids, by id."""
-        return await self.faults.retry("get_many", partial(self.storage.get_many, ids), while_=self.while_)
+        read = partial(self.storage.get_many, ids)
+        # What does not fit into memory would not fit at the next try either, and the task would keep its slot.
+        return await self.faults.retry("get_many", read, while_=self.while_, unless=(MemoryError,))
 
 
 @attrs.define

@@ -101,6 +101,7 @@ async def _new_tasks(
             task_type,
             {RESULT: (returned.value, task_type.returns)},
             lambda call: drafting.name_of(call, inherited, task.id, is_input=False),
+            id_length=drafter.id_length,
             is_result=True,
         )
     return NewTasks(

@@ -14,7 +14,7 @@ async def find_key(tx: Transaction, task: StoredTask, task_type: TaskType) -> st
     """Return the key of a record; tasks whose arguments cannot be decoded share one."""
     try:
         results = await argument_results(tx, task) if task.takes_outputs else None
-    except (DecryptionError, PayloadError, TaskNotFoundError):
+    except (DecryptionError, MemoryError, PayloadError, TaskNotFoundError):
         return BROKEN_KEY
     return key_of(task, task_type, results)
 

@@ -1,0 +1,53 @@
+"""Reads many records by id, in batches that fit into memory."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Protocol, Self
+
+from durable_queue._core.transaction import READ_BATCH
+from durable_queue._util import json_text
+from durable_queue.tasks import StoredTask
+
+FIRST_BATCH = 8
+"""How many records are read before anything is known about their size."""
+
+
+class Source(Protocol):
+    """A storage or a transaction."""
+
+    async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
+        """Return the readable tasks among these ids, by id."""
+
+
+class Batches:
+    """Iterates over some ids in batches, each with its readable records.
+
+    A storage does not tell the size of a record before it is read. So the batches begin small, and grow as far as the
+    largest record of the last one allows.
+    """
+
+    def __init__(self, source: Source, ids: Iterable[str]) -> None:
+        self._source, self._ids = source, list(ids)
+        self._start, self._count = 0, FIRST_BATCH
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> tuple[list[str], dict[str, StoredTask]]:
+        while batch := self._ids[self._start : self._start + self._count]:
+            try:
+                found = await self._source.get_many(batch)
+            except MemoryError:
+                if len(batch) == 1:
+                    raise
+                # Large records have followed small ones.
+                self._count = 1
+                continue
+            self._start += len(batch)
+            if self._start < len(self._ids):
+                sizes = [len(task.payload_text) + len(task.result_text or "") for task in found.values()]
+                fitting = json_text.SIZE_LIMIT // max(sizes, default=1)
+                self._count = max(1, min(READ_BATCH, 4 * self._count, fitting))
+            return batch, found
+        raise StopAsyncIteration
