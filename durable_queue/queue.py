@@ -145,7 +145,7 @@ class DurableQueue:
         converter: the cattrs converter for payloads and results; `durable_queue.serialization.make_converter` makes
             one to add to.
         stop_grace: the `grace` of the stop at the end of ``async with``.
-        retention: how long completed tasks are kept before the queue, while idle, purges them; None keeps them
+        retention: how long completed tasks are kept before the queue purges them; None keeps them
             for ever. A task stays as long as one that depends on it can still run or be retried.
         on_unknown_type: what happens to a task whose type has no handler here: with "hold" it waits for a program that
             has one, with "fail" it fails. By default it waits when the type is not registered, and fails when it is.
@@ -264,7 +264,6 @@ class DurableQueue:
             retention,
             writer=writer,
             notifier=notifier,
-            is_idle=lambda: not worker.attempts,
             faults=faults,
         )
         self._lifecycle = Lifecycle(

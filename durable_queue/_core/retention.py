@@ -41,7 +41,8 @@ class Sweep:
         page = await tx.page(COMPLETED, size or PURGE_BATCH, after)
         old = [task for task in page.tasks if task.updated_at <= not_after]
         if not old:
-            return page.last
+            # The rest was created later still. Reading all the young tasks each time would slow a busy queue.
+            return None if page.tasks and page.tasks[0].created_at > not_after else page.last
         needs, least = await _needs_of_dependents(tx, {task.id for task in old})
         if not size and least > PURGE_BATCH:
             return await self.purge_batch(tx, not_after=not_after, after=after, size=least)

@@ -1,9 +1,8 @@
-"""Purges old completed tasks while the queue is idle."""
+"""Purges old completed tasks, in small batches that take turns with the other writes."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
 
@@ -27,7 +26,6 @@ class Retention:
         keep: how long completed tasks are kept; None keeps them for ever.
         writer: stores the deletions.
         notifier: shows the stored transactions, which may free a task that was kept.
-        is_idle: whether no task is running; otherwise this purge is skipped.
         faults: where a failure of the storage is reported.
     """
 
@@ -38,7 +36,6 @@ class Retention:
         *,
         writer: Writer,
         notifier: Notifier,
-        is_idle: Callable[[], bool],
         faults: Faults,
     ) -> None:
         self._clock = clock
@@ -47,7 +44,6 @@ class Retention:
         self._sweep = Sweep()
         if keep is not None:
             notifier.on_stored = self._sweep.observe
-        self._is_idle = is_idle
         self._faults = faults
         self._epoch = self._read_epoch()
         self._timer: TimerHandle | None = None
@@ -83,7 +79,7 @@ class Retention:
         epoch, before = self._read_epoch(), self._epoch
         self._epoch = epoch
         # Skip after a jump of the wall clock: it may be corrected soon, and recent tasks would be lost.
-        if self._is_idle() and epoch - before < max(MIN_PURGE_INTERVAL, self._keep / 10):
+        if epoch - before < max(MIN_PURGE_INTERVAL, self._keep / 10):
             self._is_due = True
             if self._purging is None or self._purging.done():
                 self._purging = asyncio.Task(self._purge_while_due(self._keep))

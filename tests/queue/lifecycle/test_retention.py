@@ -10,10 +10,11 @@ from tests.queue.common import DAY, HOUR, everything, run_all, sqlite_only, subm
 from tests.queue.handlers import fail, succeed
 from tests.sqlite.support import execute
 from tests.support import Other, Work
+from tests.waiting import eventually
 
 
 async def test_completed_tasks_go_when_they_are_old(make_queue, clock):
-    """S6.5: with retention a completed task is purged once it is older, while the queue is idle; others stay."""
+    """S6.5: with retention a completed task is purged once it is older; others stay."""
     queue = make_queue(retention=DAY, work=succeed, other=fail)
     await queue.start()
     old, failed = await queue.enqueue(Work()), await queue.enqueue(Other())
@@ -25,6 +26,39 @@ async def test_completed_tasks_go_when_they_are_old(make_queue, clock):
     await purged(queue, old)
     assert await queue.get_task(young) is not None
     assert await queue.get_task(failed) is not None
+
+
+async def test_a_queue_that_is_never_idle_purges_too(make_queue, clock):
+    """S6.5."""
+    queue = make_queue(retention=DAY, work=succeed, other=lambda task, context: asyncio.Event().wait())
+    await queue.enqueue(Work())
+    await run_all(queue)
+    busy = await queue.enqueue(Other())
+    await eventually(lambda: queue._worker.attempts)
+
+    clock.advance(2 * DAY)
+    await queue._retention._purging
+
+    assert await everything(queue) == {busy: TaskStatus.RUNNING}
+    await queue.stop(grace=0)
+
+
+async def test_a_purge_does_not_read_all_young_tasks(make_queue, flaky, clock, monkeypatch):
+    """S6.5."""
+    monkeypatch.setattr("durable_queue._core.retention.PURGE_BATCH", 2)
+    queue = make_queue(storage=flaky, retention=DAY, work=succeed)
+    await queue.enqueue_all([Work()] * 10)
+    await run_all(queue)
+    read, get_by_status = [], flaky.get_by_status
+
+    async def note(*arguments, **options):
+        read.extend(page := await get_by_status(*arguments, **options))
+        return page
+
+    monkeypatch.setattr(flaky, "get_by_status", note)
+    await sweep(queue, clock, HOUR)
+
+    assert len(read) == 2
 
 
 async def test_a_clock_that_leaps_for_a_moment_purges_nothing(make_queue, clock):
