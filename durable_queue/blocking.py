@@ -6,15 +6,16 @@ import atexit
 import contextvars
 import inspect
 import weakref
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
-from datetime import timedelta
 from functools import partial, wraps
 from threading import RLock
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
+from durable_queue._blocking.completions import each_of
 from durable_queue._blocking.events import BlockingSubscription as BlockingSubscription
+from durable_queue._blocking.exiting import EXIT_SECONDS, close_unclosed, end_if_idle, unclosed
 from durable_queue._blocking.inline import Deadline, Fallback, InlineCalls
 from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.context import TaskContext
@@ -33,17 +34,15 @@ from durable_queue.health import ProgressReport
 from durable_queue.queue import DurableQueue, RunState
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask
 
 P = ParamSpec("P")
 T = TypeVar("T")
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound=QueueEvent)
 
-_EXIT_SECONDS = 5.0
-"""How long an exiting program waits, in total, for the queues that it has not closed."""
-
-LAST_SECONDS = _EXIT_SECONDS
-"""Its name in an earlier release."""
+LAST_SECONDS = EXIT_SECONDS
+"""The name of `EXIT_SECONDS` in an earlier release."""
 
 
 @overload
@@ -236,7 +235,7 @@ class BlockingQueue:
         with suppress(QueueClosedError):
             thread.call(lambda: self.asynchronous.close(grace=deadline.left()))
         thread.end()
-        _unclosed.pop(thread, None)
+        unclosed.pop(thread, None)
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the queue's event loop and return its result.
@@ -288,6 +287,13 @@ class BlockingQueue:
         if self._asks_consumer and not is_in_loop:
             return self.progress().get(check_name(task_id, "task_id"))
         return self._call_or_fall_back(lambda: queue.progress_of(task_id))
+
+    def as_completed(
+        self, task_ids: Iterable[str], *, timeout: Duration | None = None
+    ) -> Generator[StoredTask, None, None]:
+        """Iterate over the records of several tasks as they become terminal; see `DurableQueue.as_completed`."""
+        with without_our_frames:
+            return each_of(self.asynchronous._completions(task_ids, timeout), self._open)  # noqa: SLF001 - one queue
 
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
@@ -422,10 +428,10 @@ class BlockingQueue:
             self._is_shared = thread is not None
             if thread is None:
                 thread = LoopThread(self._storage, self._inline_calls())
-                _unclosed[thread] = self.asynchronous
+                unclosed[thread] = self.asynchronous
                 # Set before it is opened: if this caller is interrupted, the next one continues with the same thread.
                 self._thread = thread
-                weakref.finalize(self, _end_if_idle, thread).atexit = False
+                weakref.finalize(self, end_if_idle, thread).atexit = False
             if not thread.is_open:
                 try:
                     thread.open()
@@ -456,7 +462,7 @@ class BlockingQueue:
     def _forget_if_ended(self, thread: LoopThread) -> None:
         if thread.has_ended:
             self._thread = None
-            _unclosed.pop(thread, None)
+            unclosed.pop(thread, None)
 
     def _call_or_fall_back(self, function: Callable[[], T]) -> T:
         """Call a function that any thread may repeat, without waiting for a stalled loop: a GUI polls these."""
@@ -472,28 +478,5 @@ class BlockingQueue:
         return cast(T, self._open().call(function, is_async=False, fallback=fallback))
 
 
-_unclosed: dict[LoopThread, DurableQueue] = {}
-"""The queues to close when the program exits."""
-
-
-def _end_if_idle(thread: LoopThread) -> None:
-    """End the thread of a garbage-collected queue. A started queue keeps running, as a started thread does."""
-    queue = _unclosed.get(thread)
-    if queue is not None and not thread.process.in_forked_child and queue.run_state is RunState.IDLE:
-        _unclosed.pop(thread, None)
-        thread.request_end()
-
-
-@atexit.register
-def _close_unclosed() -> None:
-    """Close all queues without grace, so that running tasks are requeued and use up no attempt (S13.6)."""
-    queues = {
-        thread: queue for thread, queue in _unclosed.copy().items() if not thread.process.in_forked_child
-    }
-    for thread, queue in queues.items():
-        thread.request_end(first=partial(queue.close, grace=timedelta(0)))
-    # A handler may block its loop, so the time limit is kept in this thread.
-    clock = SystemQueueClock()
-    deadline = clock.monotonic() + _EXIT_SECONDS
-    for thread in queues:
-        thread.join(max(0.0, deadline - clock.monotonic()))
+# After all imports, so that it runs before the exit handlers of the modules that a closing queue needs.
+atexit.register(close_unclosed)

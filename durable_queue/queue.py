@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Collection,
+    Hashable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from types import ModuleType, TracebackType
@@ -23,6 +32,7 @@ from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.attempts.middleware import Middleware, check_synchronous, checked_middleware
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.calls import operations
+from durable_queue._engine.calls.completions import Completions
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.enqueue import (
     FIRST,
@@ -42,6 +52,7 @@ from durable_queue._engine.calls.register import (
     task_functions,
     with_declared_options,
 )
+from durable_queue._engine.calls.tree_counts import TreeCounts
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.drafting import Drafter, Node
 from durable_queue._engine.encrypting import Encrypting
@@ -246,6 +257,7 @@ class DurableQueue:
         )
         self._status = status = Status()
         self._queries = Queries(storage, clock, writer, worker, faults, status=status)
+        self._tree_counts = TreeCounts(storage)
         self._hand_offs = HandOffs(writer, worker)
         self._waits = Waits(storage, clock, writer, worker=worker, notifier=notifier, status=status)
         engine = operations.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
@@ -805,16 +817,46 @@ class DurableQueue:
         self._check_can_wait("wait_all")
         if (task_ids is None) is (group is None):
             raise TypeError("give the ids of tasks or group=, one of them")
-        if isinstance(task_ids, str | Mapping):
-            raise TypeError(
-                "task_ids must be a list of ids; for one use wait, and of a graph's ids their .values()"
-            )
+        _check_many(task_ids)
         timeout = check_optional_delay(timeout, "timeout")
         self._begin_call()
         if task_ids is None:
             task_ids = [task.id for task in await self.get_tasks(group=group)]
         ids = [check_name(task_id, "task_id") for task_id in task_ids]
         return await self._writer.read(self._waits.wait_for_caller(ids, timeout))
+
+    def as_completed(
+        self, task_ids: Iterable[str], *, timeout: Duration | None = None
+    ) -> AsyncGenerator[StoredTask, None]:
+        """Iterate over the records of several tasks as they become terminal, however they end.
+
+        Those that have ended already come first, and an id that is given twice comes once. Leaving the loop early
+        ends the wait and leaves the tasks alone.
+
+        Args:
+            task_ids: their ids.
+            timeout: how long at most for all, counted from this call; None for as long as it takes.
+
+        Returns:
+            An iterator for ``async for``.
+
+        Raises:
+            Exception: as for `wait`, from the iterator.
+        """
+        with without_our_frames:
+            return self._completions(task_ids, timeout).each()
+
+    def _completions(self, task_ids: Iterable[str], timeout: Duration | None) -> Completions:
+        def check() -> None:
+            self._check_can_wait("as_completed")
+            self._begin_call()
+
+        _check_many(task_ids)
+        timeout = check_optional_delay(timeout, "timeout")
+        ids = [check_name(task_id, "task_id") for task_id in task_ids]
+        return Completions(
+            ids, timeout, clock=self._clock, waits=self._waits, writer=self._writer, check=check
+        )
 
     async def wait_group(self, group: str, *, timeout: Duration | None = None) -> dict[TaskStatus, int]:
         """Wait until no member of a group is active, including those that join it meanwhile.
@@ -1282,9 +1324,23 @@ class DurableQueue:
         self._lifecycle.bind()
         return await self._queries.records_of(self._storage.get_dependent_ids([task_id]), limit)
 
-    async def counts(self, *, group: str | None = None) -> dict[TaskStatus, int]:
-        """Return how many tasks there are of each status, in all or in a group; every status is a key."""
+    async def counts(self, *, group: str | None = None, tree: str | None = None) -> dict[TaskStatus, int]:
+        """Return how many tasks there are of each status; every status is a key.
+
+        Args:
+            group: count only the members of this group.
+            tree: count only the task with this id and those whose outputs it needs, at any depth. Above 10,000 tasks,
+                an answer may be reused for twenty times as long as it took to read.
+
+        Raises:
+            TaskNotFoundError: `tree` is not stored.
+            TypeError: both are given.
+        """
+        if group is not None and tree is not None:
+            raise TypeError("give group= or tree=, not both")
         self._lifecycle.bind()
+        if tree is not None:
+            return await self._writer.read(self._tree_counts.of(check_name(tree, "tree")))
         if group is None:
             return await self._writer.read(self._storage.count_by_status())
         return await self._writer.read(self._storage.count_group(check_name(group, "group")))
@@ -1510,6 +1566,13 @@ class DurableQueue:
         )
         found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or only_reads)
         return found if consumer is None else explaining.unanswered(found, consumer, self._dispatcher.silence)
+
+
+def _check_many(task_ids: object) -> None:
+    if isinstance(task_ids, str | Mapping):
+        raise TypeError(
+            "task_ids must be a list of ids; for one use wait, and of a graph's ids their .values()"
+        )
 
 
 def _schedule_of(run: StoredTask, rule: ScheduleRule) -> Schedule:

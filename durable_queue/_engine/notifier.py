@@ -37,10 +37,36 @@ class Waiter:
         if not self.left:
             self.finish(None)
 
+    def add(self, task: StoredTask) -> None:
+        """Keep the record of a task that has ended."""
+        self.ended[task.id] = task
+        if not self.left:
+            self.finish(None)
+
     def finish(self, error: Exception | None) -> None:
         """End the wait, unless it has ended."""
         if not self.done.done():
             self.done.set_result(error)
+
+
+class StreamWaiter(Waiter):
+    """A caller that takes the records out of `ended` as they come.
+
+    Attributes:
+        has_news: set with each record, and at the end of the wait.
+    """
+
+    def __init__(self, ids: Iterable[str]) -> None:
+        self.has_news = asyncio.Event()
+        super().__init__(ids)
+
+    def add(self, task: StoredTask) -> None:
+        super().add(task)
+        self.has_news.set()
+
+    def finish(self, error: Exception | None) -> None:
+        super().finish(error)
+        self.has_news.set()
 
 
 class Notifier:
@@ -83,9 +109,7 @@ class Notifier:
             if isinstance(end, Exception):
                 waiter.finish(end)
             else:
-                waiter.ended[task_id] = end
-                if not waiter.left:
-                    waiter.finish(None)
+                waiter.add(end)
 
     def announce(self, changes: ExternalChanges) -> None:
         """Deliver `TaskEnqueued` for the tasks that others have stored (S19.9)."""

@@ -17,7 +17,7 @@ from durable_queue import (
     TaskEnqueued,
     TaskStarted,
 )
-from durable_queue.blocking import _close_unclosed
+from durable_queue._blocking.exiting import close_unclosed
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops
 from tests.support import Work
@@ -143,6 +143,6 @@ def test_a_started_queue_without_references_goes_on(clock):
     assert ran.wait(30)
 
     # What the end of the program does.
-    _close_unclosed()
+    close_unclosed()
     assert inner.is_closed
     assert loops() == []

@@ -276,8 +276,11 @@ def test_inline_calls_in_a_row_leave_the_loop_its_turns(queue, monkeypatch):
         pytest.param(lambda queue, task_id: queue.result(task_id, timeout=0), marks=pytest.mark.slow),
         pytest.param(lambda queue, task_id: queue.wait_all([task_id], timeout=0), marks=pytest.mark.slow),
         pytest.param(lambda queue, task_id: queue.wait_group("group", timeout=0), marks=pytest.mark.slow),
+        pytest.param(
+            lambda queue, task_id: list(queue.as_completed([task_id], timeout=0)), marks=pytest.mark.slow
+        ),
     ],
-    ids=["drain", "wait", "result", "wait_all", "wait_group"],
+    ids=["drain", "wait", "result", "wait_all", "wait_group", "as_completed"],
 )
 def test_a_wait_times_out_during_a_stall(queue, disk, wait):
     """S13.13: and the queue goes on afterwards."""

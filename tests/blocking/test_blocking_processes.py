@@ -83,7 +83,8 @@ def test_a_program_that_forgets_many_queues(file):
     """S13.6: they are waited for together, also when a handler keeps each event loop from answering."""
     code = """
     import atexit
-    from durable_queue import MemoryQueueStorage, blocking
+    from durable_queue import MemoryQueueStorage
+    from durable_queue._blocking import exiting
 
     async def block(task, context):
         begun.set()
@@ -96,10 +97,10 @@ def test_a_program_that_forgets_many_queues(file):
         begun.clear()
         queue.start()
         begun.wait()
-    blocking._EXIT_SECONDS = 1.0
-    atexit.unregister(blocking._close_unclosed)
+    exiting.EXIT_SECONDS = 1.0
+    atexit.unregister(exiting.close_unclosed)
     atexit.register(lambda: print(time.monotonic() - end < 20))
-    atexit.register(blocking._close_unclosed)
+    atexit.register(exiting.close_unclosed)
     end = time.monotonic()
     """
     assert run_python(PROGRAM + code, file).split() == ["True"]

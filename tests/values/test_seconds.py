@@ -64,6 +64,11 @@ class Bench:
         await self.seconds_until(asyncio.sleep(0))
         return await self.seconds_until(getattr(self.queue, method)(*first.get(method, ()), **options))
 
+    async def completing(self, timeout):
+        task_id = await self.queue.enqueue(hang.bind())
+        await self.seconds_until(asyncio.sleep(0))
+        return await self.seconds_until(anext(self.queue.as_completed([task_id], timeout=timeout)))
+
     async def attempt(self, function, **options):
         self.queue.register(function := dq.task(function, type="once", **options))
         return await self.queue.enqueue(function.bind())
@@ -136,6 +141,7 @@ MEASURED = {
     "drain timeout": lambda b, v: b.hanging("drain", timeout=v),
     "wait timeout": lambda b, v: b.hanging("wait", timeout=v),
     "wait_all timeout": lambda b, v: b.hanging("wait_all", timeout=v),
+    "as_completed timeout": lambda b, v: b.completing(v),
     "wait_group timeout": lambda b, v: b.hanging("wait_group", timeout=v),
     "result timeout": lambda b, v: b.hanging("result", timeout=v),
     "signals timeout": lambda b, v: b.signal(v),

@@ -35,7 +35,7 @@ _NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
 
 
 class Waits:
-    """The callers of `wait`, `wait_all`, `result` and `drain`."""
+    """The callers of `wait`, `wait_all`, `as_completed`, `result` and `drain`."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class Waits:
 
         async def has_more() -> bool:
             nonlocal more_seen_at
-            left = self._left_of(horizon, began) if worker.timers.has_postponed else None
+            left = self.left_of(horizon, began) if worker.timers.has_postponed else None
             more_seen_at = (
                 writer.transactions if await self._has_scheduled(retries=retries, horizon=left) else None
             )
@@ -90,7 +90,7 @@ class Waits:
 
         while True:
             writer.wake()
-            if not await self._notifier.holds_within(is_over, self._left_of(timeout, began)):
+            if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
                 raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
@@ -123,7 +123,8 @@ class Waits:
                         return True
         return False
 
-    def _left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:
+    def left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:
+        """Return what remains of a timeout that began at a monotonic time."""
         return timeout and max(timedelta(0), timeout - timedelta(seconds=self._clock.monotonic() - began))
 
     async def _read(self, read: Coroutine[Any, Any, T], timeout: timedelta | None, began: float) -> T:
@@ -139,26 +140,32 @@ class Waits:
                 if reading.done():
                     return reading.result()
             late = f"the storage did not answer within {timeout}"
-            return await within(self._clock, self._left_of(timeout, began), asyncio.shield(reading), late)
+            return await within(self._clock, self.left_of(timeout, began), asyncio.shield(reading), late)
         finally:
             reading.cancel()
 
     async def wait_for_caller(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
-        """Return `wait_all`, unless the caller is a handler of this store, which could wait for its own slot (S7.7)."""
-        if (backend := calling_backend()) is not None:
+        """Return `wait_all`, unless the caller is a handler of this store."""
+        if calling_backend() is not None:
             began = self._clock.monotonic()
-            # Another process has its own queue and storage objects, so only the record tells.
-            task = backend.task
-            stored = await self._read(self._storage.get_many({task.id, *ids}), timeout, began)
-            timeout = self._left_of(timeout, began)
-            own = stored.get(task.id)
-            is_own_store = own is not None and (own.type, own.created_at) == (task.type, task.created_at)
-            if is_own_store and any(not stored[one].status.is_terminal for one in ids if one in stored):
-                raise QueueStateError(
-                    "a task was waited for from inside a handler of the same queue, which may hold the slot that "
-                    "it needs; enqueue a task that depends on the other one, or wait from outside"
-                )
+            await self.refuse_handler(ids, timeout, began)
+            timeout = self.left_of(timeout, began)
         return await self.wait_all(ids, timeout)
+
+    async def refuse_handler(self, ids: Sequence[str], timeout: timedelta | None, began: float) -> None:
+        """Raise QueueStateError for a handler of this store, which could wait for its own slot (S7.7)."""
+        if (backend := calling_backend()) is None:
+            return
+        # Another process has its own queue and storage objects, so only the record tells.
+        task = backend.task
+        stored = await self._read(self._storage.get_many({task.id, *ids}), timeout, began)
+        own = stored.get(task.id)
+        is_own_store = own is not None and (own.type, own.created_at) == (task.type, task.created_at)
+        if is_own_store and any(not stored[one].status.is_terminal for one in ids if one in stored):
+            raise QueueStateError(
+                "a task was waited for from inside a handler of the same queue, which may hold the slot that "
+                "it needs; enqueue a task that depends on the other one, or wait from outside"
+            )
 
     async def cause_of(self, task: StoredTask, timeout: timedelta | None, began: float) -> StoredTask | None:
         """Return the record that a task's failure names as its cause; None if there is none, or it cannot be read."""
@@ -181,7 +188,7 @@ class Waits:
             # The newest is likely to end last, which saves rounds.
             if members := await read(self._storage.get_matching(active, newest_first=True, limit=1)):
                 try:
-                    await self.wait_for_caller([members[0].id], self._left_of(timeout, began))
+                    await self.wait_for_caller([members[0].id], self.left_of(timeout, began))
                 except TaskNotFoundError:
                     pass
                 except TimeoutError:
@@ -196,36 +203,59 @@ class Waits:
 
     async def wait_all(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
         """Return the first terminal record that is seen of each task."""
-        waits, waiter = self._notifier.waits, Waiter(ids)
-        waiter.needs_consumer = self._status.state in _NOT_CONSUMING
-        # Before the read, because a transaction may end a task in between.
-        for task_id in ids:
-            waits.setdefault(task_id, set()).add(waiter)
-        began = 0.0 if timeout is None else self._clock.monotonic()
+        waiter, began = Waiter(ids), 0.0 if timeout is None else self._clock.monotonic()
         try:
-            if waiter.needs_consumer:
-                # Before the read too: this queue may take over during it.
-                self.poll_if_needed()
-            for batch in _batches(ids):
-                await self._read(self._look(batch), timeout, began)
+            await self.begin(waiter, ids, timeout, began)
             if not waiter.done.done():
-                self._check_can_end()
-                try:
-                    await within(self._clock, self._left_of(timeout, began), waiter.done, "")
-                except TimeoutError:
-                    late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])
-                    raise TimeoutError(f"task {late!r} had not ended within {timeout}") from None
+                await self.in_time(waiter.done, waiter, ids, self.left_of(timeout, began), timeout)
             if (error := waiter.done.result()) is not None:
                 raise error
             return [waiter.ended[task_id] for task_id in ids]
         finally:
-            for task_id in waiter.left:
-                waits[task_id].discard(waiter)
-                if not waits[task_id]:
-                    del waits[task_id]
-            if not waits and self._poller is not None:
-                self._poller.cancel()
-                self._poller = None
+            self.forget(waiter)
+
+    async def begin(
+        self, waiter: Waiter, ids: Sequence[str], timeout: timedelta | None, began: float
+    ) -> None:
+        """Give a waiter the tasks that have ended, and from now on the others; the caller has to `forget` it."""
+        waits = self._notifier.waits
+        waiter.needs_consumer = self._status.state in _NOT_CONSUMING
+        # Before the read, because a transaction may end a task in between.
+        for task_id in ids:
+            waits.setdefault(task_id, set()).add(waiter)
+        if waiter.needs_consumer:
+            # Before the read too: this queue may take over during it.
+            self.poll_if_needed()
+        for batch in _batches(ids):
+            await self._read(self._look(batch), timeout, began)
+        if not waiter.done.done():
+            self._check_can_end()
+
+    async def in_time(
+        self,
+        news: Awaitable[object],
+        waiter: Waiter,
+        ids: Sequence[str],
+        left: timedelta | None,
+        timeout: timedelta | None,
+    ) -> None:
+        """Await news for a waiter in what is left of its timeout, or raise a TimeoutError that names a late task."""
+        try:
+            await within(self._clock, left, news, "")
+        except TimeoutError:
+            late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])
+            raise TimeoutError(f"task {late!r} had not ended within {timeout}") from None
+
+    def forget(self, waiter: Waiter) -> None:
+        """Stop watching tasks for a waiter; a second call does nothing."""
+        waits = self._notifier.waits
+        while waiter.left:
+            waits[task_id := waiter.left.pop()].discard(waiter)
+            if not waits[task_id]:
+                del waits[task_id]
+        if not waits and self._poller is not None:
+            self._poller.cancel()
+            self._poller = None
 
     def poll_if_needed(self) -> None:
         """Begin to poll, if tasks are waited for that another queue may end."""
