@@ -23,6 +23,7 @@ MODULES = (
     "processes",
     "cluster",
     "functions",
+    "tree_calls",
     "key_limits",
     "edges",
     "scale",
