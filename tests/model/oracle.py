@@ -626,10 +626,8 @@ class Oracle:
                 continue
             if not self._obstacles(first):
                 self._reopen(first)
-            elif (
-                first.id == task_id
-                or self._obstacles(first) - first.turn - self.items.keys()
-                and first.id in needed
+            elif first.id == task_id or (
+                self._obstacles(first) - first.turn - self.items.keys() and first.id in needed
             ):
                 raise RefusedError("TaskStateError")
         return task_id
