@@ -5,11 +5,12 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from email.utils import formatdate
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 from durable_queue import (
     DurableQueue,
@@ -19,6 +20,7 @@ from durable_queue import (
     RunState,
     StorageError,
     StoredTask,
+    TaskCancelledError,
     TaskContext,
     TaskStatus,
 )
@@ -50,22 +52,44 @@ def migrate(payload: dict[str, Any], _version: int) -> dict[str, Any]:
     return {"url": payload["address"]}
 
 
+def part_of(task_id: str) -> Path:
+    """Return the file that holds an unfinished download."""
+    return Path(f"{task_id[-6:]}-download.part")
+
+
 def download(task: Download, context: TaskContext) -> str:
     """Return the name of the saved file. A plain function runs in a thread, so it may block."""
-    name = f"{context.task_id[-6:]}-{Path(urlsplit(task.url).path).name}"
-    part = Path(f"{name}.part")
+    part, request = part_of(context.task_id), Request(task.url)
+    if part.exists():
+        request.add_header("Range", f"bytes={part.stat().st_size}-")
+        request.add_header("If-Unmodified-Since", formatdate(part.stat().st_mtime, usegmt=True))
     try:
-        with urlopen(task.url, timeout=30) as response, part.open("wb") as file:
-            size = int(response.headers.get("Content-Length", 0))
+        # A server that ignores the range sends the whole file, with status 200.
+        with (
+            urlopen(request, timeout=30) as response,
+            part.open("ab" if response.status == 206 else "wb") as file,
+        ):
+            rest = int(response.headers.get("Content-Length", 0))
+            size = rest and file.tell() + rest
             while chunk := response.read1(65536):
                 context.raise_if_cancelled()
                 file.write(chunk)
                 context.report_progress(min(1, file.tell() / size) if size else 0)
             if file.tell() < size:
                 raise ConnectionError("the server closed the connection early")
-        return part.replace(name).name
-    finally:
+    except TaskCancelledError:
+        raise  # keep the part for the next attempt
+    except Exception:
         part.unlink(missing_ok=True)
+        raise
+    return part.replace(f"{context.task_id[-6:]}-{Path(urlsplit(task.url).path).name}").name
+
+
+def status_of(task: StoredTask) -> str:
+    """Return the word for the column "Status"."""
+    if task.hold_reason == "requested" and not task.status.is_terminal:
+        return "pausing" if task.status is TaskStatus.RUNNING else "paused"
+    return str(task.status)
 
 
 class Downloads:
@@ -83,8 +107,14 @@ class Downloads:
         self.raised = 0
         self.is_finishing = False
         self.queue = queue
-        self.commands = {"Pause": self.pause, "Resume": self.resume}
-        self.row_commands = {"Cancel": self.cancel, "Retry": self.retry, "Why not?": self.explain}
+        self.commands = {"Pause queue": self.pause_queue, "Resume queue": self.resume_queue}
+        self.row_commands = {
+            "Pause": self.pause,
+            "Resume": self.resume,
+            "Cancel": self.cancel,
+            "Retry": self.retry,
+            "Why not?": self.explain,
+        }
         self._is_failing = False
         queue.register(Download, download, version=2, migrate=migrate, rerun_interrupted=True)
         queue.register(Show)
@@ -129,7 +159,7 @@ class Downloads:
     async def _refresh(self) -> None:
         queue = self.queue
         tasks = await queue.get_tasks(type="download", newest_first=True, limit=100)
-        self.rows = {task.id: (task.name or task.id, str(task.status), self._details(task)) for task in tasks}
+        self.rows = {task.id: (task.name or task.id, status_of(task), self._details(task)) for task in tasks}
         if queue.run_state in (RunState.RUNNING, RunState.PAUSED):
             if self._is_failing:
                 self._is_failing, self.notice = False, ""
@@ -164,24 +194,36 @@ class Downloads:
             key = sha256(url.encode()).hexdigest()  # a URL can be longer than a key
             await self.queue.enqueue(Download(url), name=url, deduplication_key=key)
 
-    async def pause(self) -> None:
+    async def pause_queue(self) -> None:
         """Start no more downloads; running ones go on."""
         await self.queue.pause()
         self.notice = "Paused."
 
-    async def resume(self) -> None:
+    async def resume_queue(self) -> None:
         """Start downloads again."""
         await self.queue.resume()
         self.notice = ""
 
+    async def pause(self, task_id: str) -> None:
+        """Stop one download until it is resumed, also across a restart."""
+        await self.queue.hold(task_id, interrupt=True)
+        self.notice = ""
+
+    async def resume(self, task_id: str) -> None:
+        """Let a paused download go on."""
+        await self.queue.release(task_id)
+        self.notice = ""
+
     async def cancel(self, task_id: str) -> None:
-        """Cancel a download, running or not."""
+        """Cancel a download, running or not, and delete what it has fetched."""
         self.notice = "" if await self.queue.cancel(task_id) else "It has ended already."
+        await self.queue.wait(task_id)  # until the handler has closed the file
+        part_of(task_id).unlink(missing_ok=True)
 
     async def retry(self, task_id: str) -> None:
-        """Start a failed or cancelled download again."""
+        """Start a failed or cancelled download again, even if it was paused."""
         await self.queue.retry(task_id)
-        self.notice = ""
+        await self.resume(task_id)
 
     async def explain(self, task_id: str) -> None:
         """Show why a download does not run."""

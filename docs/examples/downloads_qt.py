@@ -24,7 +24,7 @@ class Window(QtWidgets.QWidget):
         self.items: dict[str, QtWidgets.QTreeWidgetItem] = {}
         self.calls: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
         self.setWindowTitle("Downloads")
-        self.resize(800, 320)
+        self.resize(900, 320)
 
         self.address = QtWidgets.QLineEdit(placeholderText="Address")
         bar = QtWidgets.QToolBar()

@@ -1,5 +1,6 @@
 """A virtual screen, a web server whose downloads end when a test lets them, and the programs."""
 
+import random
 import subprocess
 import threading
 from contextlib import ExitStack, suppress
@@ -10,10 +11,11 @@ import pytest
 from tests.desktop.programs import Program
 
 SIZE = 2_000_000
+CONTENT = random.Random(0).randbytes(SIZE)
 
 
 class Files(BaseHTTPRequestHandler):
-    """Serves any name. One that begins with "slow" stays at 50% until `release` is set."""
+    """Serves any name. One that begins with "slow" stays at 50% until `release` is set; "plain" ignores ranges."""
 
     def do_GET(self):
         name = self.path[1:]
@@ -22,14 +24,17 @@ class Files(BaseHTTPRequestHandler):
             self.send_error(404)
             return
         with suppress(ConnectionError):
-            self.send_response(200)
-            self.send_header("Content-Length", str(SIZE))
+            is_ranged = "Range" in self.headers and "plain" not in name
+            sent = int(self.headers["Range"].removeprefix("bytes=").rstrip("-")) if is_ranged else 0
+            self.server.offsets.append(sent)
+            self.send_response(206 if is_ranged else 200)
+            self.send_header("Content-Length", str(SIZE - sent))
             self.end_headers()
-            sent = self.wfile.write(bytes(SIZE // 2))
+            sent += self.wfile.write(CONTENT[sent : SIZE // 2])
             while name.startswith("slow") and not self.server.release.wait(0.02):
-                sent += self.wfile.write(bytes(1))
+                sent += self.wfile.write(CONTENT[sent : sent + 1])
             if name != "cut":
-                self.wfile.write(bytes(SIZE - sent))
+                self.wfile.write(CONTENT[sent:])
 
     def log_message(self, *arguments):
         pass
@@ -39,6 +44,7 @@ class Files(BaseHTTPRequestHandler):
 def server():
     with ThreadingHTTPServer(("127.0.0.1", 0), Files) as server:
         server.requests, server.missing, server.release = [], set(), threading.Event()
+        server.offsets = []
         server.url = lambda name: f"http://127.0.0.1:{server.server_port}/{name}"
         thread = threading.Thread(target=server.serve_forever, args=[0.02])
         thread.start()

@@ -9,7 +9,7 @@ import pytest
 
 from durable_queue import BlockingQueue
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.desktop.conftest import SIZE
+from tests.desktop.conftest import CONTENT, SIZE
 from tests.platforms import needs_linux
 from tests.sqlite.support import run_python
 from tests.waiting import until
@@ -43,7 +43,7 @@ def test_progress_pause_cancel_retry_and_why_not(start, server, tmp_path):
     program = start("slow", "late", "cut")
     program.shows(slow="running 50%", late="failed HTTP Error 404", cut="failed the server closed")
 
-    program.click("Pause")
+    program.click("Pause queue")
     program.says("Paused")
     program.add(server.url("next"))
     program.shows(next="pending")
@@ -57,11 +57,35 @@ def test_progress_pause_cancel_retry_and_why_not(start, server, tmp_path):
 
     server.missing.clear()
     program.click("Retry", "late")
-    program.click("Resume")
+    program.click("Resume queue")
     program.shows(late="completed", next="completed")
     program.do("close")
     program.ends_cleanly()
     assert saved(tmp_path) == {"late": SIZE, "next": SIZE}
+
+
+def test_a_paused_download_stays_paused_and_resumes_where_it_was(start, server, tmp_path):
+    program = start("slow", "slowplain", "slowlast")
+    program.shows(slow="running 50%", slowplain="running 50%", slowlast="pending")
+    program.click("Pause", "slow")
+    program.shows(slow="paused", slowplain="running", slowlast="running 50%")
+    program.click("Pause", "slowplain")
+    program.click("Pause", "slowlast")
+    program.shows(slowplain="paused", slowlast="paused")
+    program.do("close")
+    program.ends_cleanly()
+    assert stored(tmp_path) == [("pending", 0)] * 3
+
+    server.release.set()
+    program = start()
+    program.shows(slow="paused", slowplain="paused", slowlast="paused")
+    program.click("Cancel", "slowlast")
+    until(lambda: len(list(tmp_path.glob("*.part"))) == 2)
+    for button, name in (("Resume", "slow"), ("Resume", "slowplain"), ("Retry", "slowlast")):
+        program.click(button, name)
+        program.shows(**{name: "completed"})
+    assert [offset >= SIZE * 0.49 for offset in server.offsets[3:]] == [True, False, False]
+    assert [file.read_bytes() == CONTENT for file in tmp_path.glob("??????-*")] == [True] * 3
 
 
 def test_the_window_responds_while_a_call_waits_for_the_file(start, server, tmp_path):
@@ -115,7 +139,7 @@ def test_a_second_start_hands_over_and_shows_the_first_window(start, server, tmp
     """The first has no free slot and is paused, so no handler could show the window."""
     first = start("slow1", "slow2")
     first.shows(slow1="running", slow2="running")
-    first.click("Pause")
+    first.click("Pause queue")
     first.says("Paused")
     first.do("minimize")
     assert first.rows() == {}
@@ -172,7 +196,7 @@ def test_a_window_whose_file_cannot_be_opened_can_be_closed(start, tmp_path):
     (tmp_path / "downloads.db").write_text("no database")
     program = start()
     program.says("downloads.db")
-    program.click("Pause")
+    program.click("Pause queue")
     program.do("close")
     program.ends_cleanly()
 
