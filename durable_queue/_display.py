@@ -11,7 +11,8 @@ from datetime import datetime, timedelta
 import attrs
 
 from durable_queue._compat.explanations import with_all_fields
-from durable_queue._sentences import Style, record_fields, render, utc_time
+from durable_queue._core.family import Family
+from durable_queue._sentences import Style, describe_children, record_fields, render, utc_time
 from durable_queue._util import templates
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import PayloadError
@@ -101,6 +102,11 @@ def why_undecrypted(queue: DurableQueue, task: StoredTask) -> str | None:
 def describe_count(count: int, noun: str) -> str:
     """Return ``1 job`` or ``2,000 jobs``."""
     return f"{count} {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def describe_family(family: Family) -> str:
+    """Return what a task waits for: ``11 of 36 children`` or ``its input``."""
+    return describe_children(family.size, family.statuses, are_inputs=family.is_of_inputs)
 
 
 def describe_duration(duration: timedelta, *, with_zero: bool = True) -> str:

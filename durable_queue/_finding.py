@@ -31,6 +31,10 @@ class QueueRecords:
                     found[task_id] = task
         return found
 
+    async def get_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
+        """Return the ids of the tasks that depend on any of these."""
+        return await self._queue._storage.get_dependent_ids(ids)  # noqa: SLF001 - one read for all
+
 
 async def find_by_key(queue: DurableQueue, text: str) -> list[StoredTask]:
     """Return the task meant by ``TYPE:KEY``, or else those with this key among the likely types.

@@ -22,6 +22,8 @@ _QUEUE_SENTENCES = {
     ReasonKind.STORAGE: "The storage is failing, and nothing starts until it works.",
 }
 
+_WITH_OWNER = "with the task or group that it belongs to"
+
 _REASONS_OF_READY_TASKS = (ReasonKind.LIMIT, ReasonKind.RATE, ReasonKind.GATE, ReasonKind.SLOTS)
 
 _MEMBER_LABELS = {
@@ -91,6 +93,9 @@ def record_fields(task: StoredTask) -> dict[str, Any]:
         "expires_at": task.expires_at if can_expire(task) else None,
         "cancel_requested": task.cancel_requested,
         "skipped": task.skipped,
+        "held_with_owner": task.held_with_owner,
+        "cancelled_with_owner": task.cancelled_with_parent,
+        "outlasts_tree": bool(task.outlasts),
     }
 
 
@@ -108,11 +113,16 @@ def describe_statuses(statuses: Mapping[TaskStatus, int]) -> str:
     return ", ".join(f"{count:,} {word}" for word, count in counts.items() if count)
 
 
-def describe_children(count: int, statuses: Mapping[TaskStatus, int]) -> str:
-    """Return what a parent waits for, such as ``11 of 36 children``; see `Explanation.child_count`."""
+def describe_children(count: int, statuses: Mapping[TaskStatus, int], *, are_inputs: bool = False) -> str:
+    """Return what a task waits for, such as ``11 of 36 children``; see `Explanation.child_count`."""
+    one, many = _nouns(are_inputs=are_inputs)
     if not statuses:
-        return f"its {count:,} or more children" if count > 1 else "its children"
-    return "its child" if count == 1 else f"{_unfinished(statuses):,} of {count:,} children"
+        return f"its {count:,} or more {many}" if count > 1 else f"its {many}"
+    return f"its {one}" if count == 1 else f"{_unfinished(statuses):,} of {count:,} {many}"
+
+
+def _nouns(*, are_inputs: bool) -> tuple[str, str]:
+    return ("input", "inputs") if are_inputs else ("child", "children")
 
 
 def _unfinished(statuses: Mapping[TaskStatus, int]) -> int:
@@ -135,10 +145,11 @@ def render_state(explanation: Explanation, style: Style = PLAIN) -> str:
     """Return the sentences about what a task waits for, or how it ended."""
     name = _name(explanation.task_id, explanation.task_type, style, noun="Task")
     parts = [f"{name} {_state_phrase(explanation, style)}."]
+    one, many = _nouns(are_inputs=explanation.counts_inputs)
     if explanation.child_count > 1 and _has_setbacks(explanation):
-        parts.append(f"Its children: {describe_statuses(explanation.child_statuses)}.")
+        parts.append(f"Its {many}: {describe_statuses(explanation.child_statuses)}.")
     elif explanation.status is TaskStatus.COMPLETED and _has_setbacks(explanation):
-        parts.append("Its child did not complete.")
+        parts.append(f"Its {one} did not complete.")
     if explanation.status.is_terminal:
         return " ".join(parts)
     parts += [
@@ -231,8 +242,13 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
     """Return the phrase for one reason of an active task."""
     since, until = _time(reason.since, style), _time(reason.until, style)
     match reason.kind:
+        case ReasonKind.DEPENDENCY if task.outlasts_tree:
+            waits = _dependency_phrase(task, reason, style)
+            return f"is blocked by a task that did not complete, and keeps its deduplication key while it {waits}"
         case ReasonKind.DEPENDENCY:
             return _dependency_phrase(task, reason, style)
+        case ReasonKind.HELD if task.held_with_owner:
+            return f"is held {_WITH_OWNER}"
         case ReasonKind.HELD:
             return "is held until it is released"
         case ReasonKind.PARKED:
@@ -287,16 +303,23 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
 
 
 def _dependency_phrase(task: Explanation, reason: ExplanationReason, style: Style) -> str:
-    cause, children = task.cause, describe_children(task.child_count, task.child_statuses)
+    cause = task.cause
+    children = describe_children(task.child_count, task.child_statuses, are_inputs=task.counts_inputs)
     if reason.count == 0:
         return "is about to be evaluated, because all its dependencies have ended"
+    # Unlike a parent, a task with inputs may wait for other tasks too.
+    has_family = task.child_count > 0 and (reason.is_for_output or not task.counts_inputs)
     if not reason.task_ids:
-        return f"waits for {children if task.child_count else 'other tasks'}"
+        return f"waits for {children if has_family and not task.outlasts_tree else 'other tasks'}"
     among = f"{reason.count} tasks, among them " if (reason.count or 0) > 1 else ""
     unfinished = _unfinished(task.child_statuses)
-    if unfinished == 1:
+    if task.outlasts_tree:
+        among = "the rest of its tree: " + among
+    elif reason.is_for_turn:
+        among = "its turn, which comes after " + among
+    elif has_family and unfinished == 1:
         among = f"{children}{': ' if task.child_count > 1 else ', '}"
-    elif unfinished or (task.child_count and not task.child_statuses):
+    elif has_family and (unfinished or not task.child_statuses):
         among = f"{children}, among them "
     elif reason.count is None:
         among = "its many dependencies, among them "
@@ -323,7 +346,7 @@ def _terminal_phrase(task: Explanation, style: Style) -> str:
         return f"{ended} because of {_root_cause_phrase(reason.task_ids[-1], task.cause, style)}"
     if task.status is TaskStatus.FAILED and task.failure is not None:
         return f"{ended} with {_error_phrase(task, task.failure, style)} of {task.max_attempts}"
-    return ended
+    return f"{ended} {_WITH_OWNER}" if task.cancelled_with_owner else ended
 
 
 def _root_cause_phrase(task_id: str, cause: Explanation | None, style: Style) -> str:

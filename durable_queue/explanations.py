@@ -64,6 +64,8 @@ class ExplanationReason:
         task_ids: for `DEPENDENCY` the chain of dependencies from this task to the root cause.
         outage: for `HANDED_OFF` and `GATE` why the task's cluster cannot run it, or None.
         is_for_key: for `LIMIT` and `RATE` whether it counts for each key of `limit_by`.
+        is_for_turn: for `DEPENDENCY` whether the first of `task_ids` only has to come before this task's turn.
+        is_for_output: for `DEPENDENCY` whether this task takes the output of the first of `task_ids`.
     """
 
     kind: ReasonKind
@@ -75,6 +77,8 @@ class ExplanationReason:
     task_ids: tuple[str, ...] = ()
     outage: str | None = None
     is_for_key: bool = False
+    is_for_turn: bool = False
+    is_for_output: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -103,8 +107,12 @@ class Explanation:
         cancel_requested: whether it was asked to stop while it ran.
         skipped: whether it was completed without running, because its effect was found done.
         child_count: how many of its children are stored, their inputs included; a lower bound without `child_statuses`.
+        counts_inputs: whether it is no parent, so that `child_count` and `child_statuses` count its inputs instead.
         child_statuses: how many of them have each status that occurs; empty if there are more than about 10,000.
         fresh_retry: the id of the parent to `retry` with ``fresh=True``, where nothing else repairs the tree; or None.
+        held_with_owner: whether it is held only with a task above it, or through a group that it has inherited.
+        cancelled_with_owner: whether it was cancelled, or asked to stop, only in that way.
+        outlasts_tree: whether it is blocked, and keeps its deduplication key only until its tree has ended.
     """
 
     # An earlier release ignores the fields that it lacks, and sends none of them: a new field needs a default.
@@ -129,6 +137,10 @@ class Explanation:
     child_count: int = 0
     child_statuses: Mapping[TaskStatus, int] = attrs.field(factory=dict, hash=False)
     fresh_retry: str | None = None
+    counts_inputs: bool = False
+    held_with_owner: bool = False
+    cancelled_with_owner: bool = False
+    outlasts_tree: bool = False
 
     def __str__(self) -> str:
         return self.sentence

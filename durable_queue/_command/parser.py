@@ -281,10 +281,13 @@ class Parser:
         add = on_tasks(
             "cancel",
             "cancel tasks",
-            "Running ones are asked to stop; children are cancelled too; dependents follow their policy.",
+            "Running ones are asked to stop; inputs and children are cancelled too; dependents follow their policy.",
         )
         add("--force", action="store_true", help="also end a running coroutine or process")
-        on_tasks("hold", "keep tasks from starting until they are released")
+        add = on_tasks(
+            "hold", "keep tasks from starting until they are released", "Their inputs and children too."
+        )
+        add("--interrupt", action="store_true", help="also stop running ones; that uses up no attempt")
         add = on_tasks("release", "let held tasks start")
         add("--all", action="store_true", help="all held tasks")
         add("--type", metavar="T", type=_name, help="with --all: only this task type")

@@ -13,6 +13,7 @@ from durable_queue._core.claims import MAX_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import DependencyState, read_states, state_of
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.family import Family, family_of
+from durable_queue._core.holding import is_held
 from durable_queue._core.repairs import repair_of
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import is_parked_parent
@@ -144,6 +145,8 @@ async def _explain(tx: Transaction, task: StoredTask, situation: Situation) -> E
     cause: StoredTask | None = None
     if task.status is TaskStatus.WAITING and reasons[0].kind is ReasonKind.DEPENDENCY:
         path, cause = await _find_bottleneck(tx, task)
+        for first in path.task_ids[:1]:
+            path = attrs.evolve(path, is_for_turn=first in task.turn, is_for_output=first in task.output_ids)
         reasons = [path, *reasons[1:]]
     elif task.status.is_terminal and reasons and reasons[0].task_ids:
         cause = await _get_readable(tx, reasons[0].task_ids[-1])
@@ -166,6 +169,7 @@ def _explanation(
         cause=cause,
         child_count=family.size,
         child_statuses=family.statuses,
+        counts_inputs=family.is_of_inputs,
         sentence="",
     )
     return attrs.evolve(found, sentence=render_state(found))
@@ -241,8 +245,9 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
     elif is_parked_parent(task) and task.last_failure is not None:
         reasons = [ExplanationReason(kind=ReasonKind.PARKED, name=task.last_failure.error)]
     else:
-        # A parent is not claimed again, so no hold, limit or missing handler is in its way.
+        # A parent is not claimed again, so no limit or missing handler is in its way. Its hold is that of its tree.
         reasons = [ExplanationReason(kind=ReasonKind.DEPENDENCY)]
+        reasons += [ExplanationReason(kind=ReasonKind.HELD)] if is_held(task) else []
     if situation.run_state in _RUN_STATE_REASONS:
         reasons.append(ExplanationReason(kind=_RUN_STATE_REASONS[situation.run_state]))
     reasons += storage

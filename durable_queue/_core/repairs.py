@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import takewhile
 from typing import NamedTuple
 
-from durable_queue._core.family import MAX_CHILDREN, QUERY_COST, ancestors_of
+from durable_queue._core.family import MAX_CHILDREN, QUERY_COST, TooLargeError, ancestors_of
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.reopening import reopen, retries_for
 from durable_queue._core.transaction import Transaction
@@ -25,10 +25,6 @@ class Repair(NamedTuple):
     fresh_retry: str | None = None
 
 
-class _TooLargeError(Exception):
-    """A trial has used up its reads."""
-
-
 class _Trial(Transaction):
     """A transaction that is never written, and gives up on a large tree."""
 
@@ -37,7 +33,7 @@ class _Trial(Transaction):
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         self.left -= max(len(ids), QUERY_COST)
         if self.left < 0:
-            raise _TooLargeError
+            raise TooLargeError
         return await super().get_many(ids)
 
 
@@ -46,16 +42,22 @@ async def repair_of(tx: Transaction, task: StoredTask) -> Repair:
     if task.status not in REOPENABLE:
         return Repair()
     # From the top, because the retry of one leaf leaves the tree failed if another has failed too.
-    ended = takewhile(lambda one: one.status in REOPENABLE, await ancestors_of(tx, task))
-    top = [task, *ended][-1]
-    if top.children is not None:
+    chain = [task, *takewhile(lambda one: one.status in REOPENABLE, await ancestors_of(tx.storage, task))]
+    if chain[-1].children is None and chain[-1].takes_outputs:
+        try:
+            if task.id in await _reopened_by(tx, chain[-1], fresh=False):
+                return Repair((chain[-1].id,))
+        except TooLargeError:
+            return Repair((chain[-1].id,))
+    # Only a parent can make a deleted output anew.
+    if top := next((one for one in reversed(chain) if one.children is not None), None):
         try:
             reopened = await _reopened_by(tx, top, fresh=False)
-        except _TooLargeError:
+        except TooLargeError:
             return Repair((top.id,))
         if task.id in reopened:
             return Repair((top.id,))
-        with suppress(_TooLargeError):
+        with suppress(TooLargeError):
             if top.id in reopened or top.id not in await _reopened_by(tx, top, fresh=True):
                 # Its failure is tolerated, or nothing helps the tree.
                 return Repair() if top is task else await _from_its_causes(tx, task)
@@ -70,10 +72,10 @@ async def _from_its_causes(tx: Transaction, task: StoredTask) -> Repair:
     return Repair()
 
 
-async def _reopened_by(tx: Transaction, parent: StoredTask, *, fresh: bool) -> set[str]:
+async def _reopened_by(tx: Transaction, top: StoredTask, *, fresh: bool) -> set[str]:
     trial = _Trial(tx.storage, tx.now)
     try:
-        await reopen(trial, parent.id, retry_policy=None, dependents=True, fresh=fresh)
+        await reopen(trial, top.id, retry_policy=None, dependents=True, fresh=fresh)
     except (DependencyCycleError, TaskStateError):
         return set()
     return {id_ for id_, task in trial.records.items() if task and task.status not in REOPENABLE}

@@ -11,7 +11,7 @@ from itertools import accumulate
 import jinja2
 
 from durable_queue import _display
-from durable_queue._sentences import describe_children, describe_statuses
+from durable_queue._sentences import describe_statuses
 from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout
 from durable_queue.web._address import url
@@ -35,7 +35,7 @@ def environment() -> jinja2.Environment:
         url=url, Status=TaskStatus, VERBS=VERBS, WIDTH=_layout.WIDTH, HEIGHT=_layout.HEIGHT
     )
     templates.filters.update(
-        children=lambda family: describe_children(family.size, family.statuses),
+        children=_display.describe_family,
         counted=_display.describe_count,
         duration=_duration,
         fit=_fit,

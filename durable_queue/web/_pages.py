@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 from starlette.exceptions import HTTPException
 
 from durable_queue import _display
-from durable_queue._core.family import ancestors_of, families_of, tops_of
+from durable_queue._core.family import ancestors_of, families_of, holders_of, tops_of
 from durable_queue._finding import QueueRecords, find_by_key
 from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
@@ -120,7 +120,7 @@ class Pages:
             "cause": cause,
             "explanation": explanation,
             "ancestors": await ancestors_of(records, task),
-            "needs": task.own_dependencies,
+            "needs": [one for one in task.own_dependencies if one not in task.turn],
             "verbs": await _verbs_for(queue, task, explanation),
             "progress": progress,
             "failures": list(dict.fromkeys(filter(None, (task.last_failure, *reversed(task.failures))))),
@@ -192,6 +192,10 @@ async def _verbs_for(
 ) -> list[tuple[Verb, StoredTask]]:
     """Return the buttons of a task's page, each with the task that it changes."""
     verbs = [(verb, task) for verb in VERBS.values() if verb.applies_to(task)]
+    if task.held_with_owner and not task.status.is_terminal:
+        verbs[:0] = [
+            (RELEASE, one) for one in await holders_of(QueueRecords(queue), [task]) if one is not task
+        ]
     if explanation is None or not task.status.is_terminal:
         return verbs
     if explanation.fresh_retry:
@@ -203,6 +207,8 @@ async def _verbs_for(
     statuses = explanation.child_statuses
     if explanation.child_count and not (statuses and all(status.is_terminal for status in statuses)):
         verbs.append((CANCEL_CHILDREN, task))
+    if task.held_spawns:
+        verbs.append((RELEASE, task))
     return verbs
 
 

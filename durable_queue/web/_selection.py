@@ -63,22 +63,22 @@ RETRY = Verb(
 HOLD = Verb(
     "hold",
     "Held",
-    "A held task does not start until it is released. A running attempt continues.",
+    "A held task does not start until it is released, and neither do its inputs and children. "
+    "A running attempt continues.",
     DurableQueue.hold,
-    # A hold does not reach the children of a parent.
-    condition=lambda task: not task.held and task.children is None,
+    condition=lambda task: not task.held,
 )
 RELEASE = Verb(
     "release",
     "Released",
-    "A released task keeps its place in the order.",
+    "A released task keeps its place in the order. What is held with it is released too.",
     DurableQueue.release,
     condition=lambda task: task.held,
 )
 CANCEL = Verb(
     "cancel",
     "Cancelled",
-    "Running tasks are asked to stop, and children are cancelled. "
+    "Running tasks are asked to stop, and inputs and children are cancelled. "
     "Dependents follow their policy, which by default cancels them too.",
     DurableQueue.cancel,
     condition=lambda task: not task.cancel_requested,
@@ -87,7 +87,7 @@ VERBS = {verb.name: verb for verb in (RETRY, HOLD, RELEASE, CANCEL)}
 
 
 async def _cancel_children(queue: DurableQueue, task_id: str) -> int:
-    # The answer of `cancel` is only about the parent.
+    # The answer of `cancel` is only about the task itself.
     preview = queue.preview()
     await preview.cancel(task_id)
     await queue.cancel(task_id)
@@ -104,12 +104,12 @@ FRESH = Verb(
 CANCEL_CHILDREN = Verb(
     "cancelChildren",
     "Cancelled",
-    "Its unfinished descendants are cancelled, except those with a key.",
+    "Its unfinished inputs and children are cancelled, except those with a key.",
     _cancel_children,
     frozenset(),
 )
 ALL_VERBS = VERBS | {verb.name: verb for verb in (FRESH, CANCEL_CHILDREN)}
-"""Also those that only the page of one parent offers; without statuses, they apply to no selection."""
+"""Also those that only the page of one task offers; without statuses, they apply to no selection."""
 
 
 @attrs.frozen
@@ -173,15 +173,17 @@ async def change_all(queue: DurableQueue, verb: Verb, selection: Selection, newe
     cascaded: dict[str, datetime] = {}
     async for task in selection.targets(queue, verb):
         if (task.created_at, task.sequence) <= (newest.created_at, newest.sequence):
-            has_cause = verb is RETRY and task.last_failure and task.last_failure.cause_task_id
-            (cascaded if has_cause else own)[task.id] = task.updated_at
+            (cascaded if _follows_another(verb, task) else own)[task.id] = task.updated_at
     outcome = Outcome()
 
     async def change(task_id: str) -> None:
         try:
             # One that was reopened with its cause may have failed since, and must not run a third time.
             task = await queue.get_task(task_id) if task_id in cascaded else None
-            if (task and _is_reopened(task, cascaded[task_id])) or await verb.call_for_many(queue, task_id):
+            is_done = task and (
+                not verb.applies_to(task) or (verb is RETRY and _is_reopened(task, cascaded[task_id]))
+            )
+            if is_done or await verb.call_for_many(queue, task_id):
                 outcome.changed += 1
         except (TaskNotFoundError, TaskStateError) as error:
             outcome.refusals[task_id] = str(error)
@@ -189,13 +191,20 @@ async def change_all(queue: DurableQueue, verb: Verb, selection: Selection, newe
             outcome.error = error
 
     # Dependents are newer: they are stopped before, and started after, what they depend on.
-    for ids in (list(own),) if verb in (CANCEL, HOLD) else (list(own)[::-1], list(cascaded)[::-1]):
+    for ids in (list(own)[:: 1 if verb in (CANCEL, HOLD) else -1], list(cascaded)[::-1]):
         for start in range(0, len(ids), _BATCH):
             # Concurrent calls share the consumer's polls and commits.
             await asyncio.gather(*map(change, ids[start : start + _BATCH]))
             if outcome.error:
                 return outcome
     return outcome
+
+
+def _follows_another(verb: Verb, task: StoredTask) -> bool:
+    """Whether the change of another task may reach this one, which then needs no hold or cancellation of its own."""
+    if verb is RETRY:
+        return task.cancelled_with_parent or bool(task.last_failure and task.last_failure.cause_task_id)
+    return task.held_with_owner if verb is RELEASE else task.is_owned
 
 
 def _is_reopened(task: StoredTask, ended_at: datetime) -> bool:

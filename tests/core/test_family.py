@@ -31,6 +31,10 @@ def parent(name, ids, status=WAITING, *, tolerated=(), needs=(), **fields):
     )
 
 
+def taking(*ids):
+    return {"$outputs": [[one, "value"] for one in ids], "value": None}
+
+
 @pytest.fixture
 def reads(monkeypatch):
     """The number of ids in each read by id."""
@@ -40,12 +44,20 @@ def reads(monkeypatch):
 
 
 def test_a_parent_waits_only_for_its_children():
-    """S15.10: not for a hold or a limit, a tolerated failure, or what it has needed itself."""
+    """S15.10: not for a limit, a tolerated failure, or what it has needed itself."""
     sentence = sentence_of(
-        parent("t", ["join", "bad"], tolerated=["bad"], needs=["before"], held=True),
+        parent("t", ["join", "bad"], tolerated=["bad"], needs=["before"]),
         record("before", status=COMPLETED, key="before"),
         record("bad", status=FAILED, parent_id="t"),
-        record("join", "shared", "before", "stranger", status=WAITING, parent_id="t"),
+        record(
+            "join",
+            "shared",
+            "before",
+            "stranger",
+            status=WAITING,
+            parent_id="t",
+            payload=taking("shared", "before"),
+        ),
         record("shared", key="shared"),
         record("stranger", status=COMPLETED),
         obstacles=lambda task: [ExplanationReason(kind=ReasonKind.LIMIT, count=1)] * (task.id == "t"),
@@ -54,6 +66,56 @@ def test_a_parent_waits_only_for_its_children():
         "waits for 2 of 3 children, among them task 'join', and through it for task 'shared' (work), which is ready "
         "and about to start. Its children: 1 failed, 2 unfinished."
     )
+
+
+@pytest.mark.parametrize(
+    ("tasks", "sentence"),
+    [
+        (
+            [
+                record("t", "a", "b", payload=taking("a", "b")),
+                record("a", is_input=True),
+                record("b", status=COMPLETED),
+            ],
+            "waits for 1 of 2 inputs: task 'a'",
+        ),
+        (
+            [
+                record("t", "a", "b", payload=taking("b")),
+                record("a"),
+                record("b", is_input=True, status=COMPLETED),
+            ],
+            "waits for task 'a'",
+        ),
+        (
+            [record("t", "a", turn=frozenset("a")), record("a")],
+            "waits for its turn, which comes after task 'a'",
+        ),
+        (
+            [record("t", held=True, held_with_owner=True)],
+            "is held with the task or group that it belongs to.",
+        ),
+        (
+            [parent("t", ["a"], held=True), record("a", parent_id="t")],
+            "Besides, it is held until it is released.",
+        ),
+        (
+            [record("t", status=TaskStatus.CANCELLED, cancelled_with_parent=True)],
+            "UTC with the task or group that it belongs to.",
+        ),
+        (
+            [
+                parent("t", ["a", "b"], deduplication_key="k", outlasts=frozenset("a")),
+                record("a", parent_id="t"),
+                record("b", status=FAILED, parent_id="t"),
+            ],
+            "keeps its deduplication key while it waits for the rest of its tree: task 'a'",
+        ),
+    ],
+)
+def test_the_states_of_a_tree_are_told_apart(tasks, sentence):
+    """S15.10."""
+    assert sentence in sentence_of(*tasks)
 
 
 async def test_a_wide_parent_is_not_read_whole(reads, monkeypatch):

@@ -48,3 +48,29 @@ def test_groups_are_listed_with_their_progress_page_by_page(queue, mount, monkey
     assert client.get(*page.find('id="next"[^>]*href="([^"]*)')).names == ["c"]
     with pytest.raises(ValueError, match="limit"):
         queue.groups(limit=0)
+
+
+def test_the_page_of_an_input_repairs_the_whole_call(site, mount):
+    root = site.crawl(4, broken=[0, 1], as_inputs=True)
+    client = mount(site.queue, allow_changes=True)
+    assert "Inputs 2 completed, 2 failed" in client.get("task", id=root).text
+    page = client.get("task", id=site.queue.find_tasks("page 0")[0].id)
+    assert f"Input of total {root[-8:]}" in page.text
+    client.post(page.actions[0])
+    assert site.result(root) == 4
+
+
+@pytest.mark.parametrize("as_inputs", [False, True])
+def test_a_change_to_all_reaches_a_tree_through_its_root(site, mount, as_inputs):
+    """A leaf with a hold or a cancellation of its own would stay behind when the root goes on."""
+    root = site.crawl(3, slow=range(3), tolerant=True, as_inputs=as_inputs)
+    client, count = mount(site.queue, allow_changes=True), 4 if as_inputs else 5
+    assert client.change_all("hold").headers["Location"].endswith(f"count={count}")
+    page = client.get("task", id=site.queue.find_tasks("page 0")[0].id)
+    assert "Release from " in page.text
+    client.post(page.actions[0])
+    assert not site.queue.get_tasks(only_held=True)
+
+    for verb in ("hold", "release", "cancel", "retry"):
+        assert client.change_all(verb).headers["Location"].endswith(f"count={count}"), verb
+    assert site.result(root) == 3

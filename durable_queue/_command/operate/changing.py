@@ -7,22 +7,24 @@ from __future__ import annotations
 
 import asyncio
 from argparse import Namespace
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import TypeVar
 
 from durable_queue import DurableQueue, Preview, StoredTask, TaskNotFoundError, TaskStateError, TaskStatus
-from durable_queue._command.operate.causes import held_among
+from durable_queue._command.operate.causes import held_among, to_release
 from durable_queue._command.operate.output import (
     Output,
+    Row,
     StateCell,
     cause_id,
     describe_needs,
     describe_refusal,
     name_of,
     related_ids,
-    some_of,
     state_of,
     warn,
 )
@@ -30,8 +32,9 @@ from durable_queue._command.operate.shell_jobs import (
     given_name,
 )
 from durable_queue._command.operate.store import CommandError, Store
+from durable_queue._core import holding
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.trees import reach
+from durable_queue._core.trees import reach, walk
 from durable_queue._display import describe_count
 
 _T = TypeVar("_T")
@@ -78,18 +81,21 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     elif options.dry_run:
         out.say(f"would retry {count}")
     elif held := await held_among(store, changed):
-        which = f"the first {_MAX_ROWS}" if len(held) > _MAX_ROWS else "it" if len(held) == 1 else "them"
+        ids = await to_release(store, held)
+        which = "it" if len(held) == 1 else "them"
+        if len(ids) > _MAX_ROWS:
+            which = f"the first {_MAX_ROWS}" if len(ids) == len(held) else "some of them"
         out.say(f"retried {count}; still held: {describe_count(len(held), store.noun)}. To release {which}:")
-        out.command(await store.command_on("release", held[:_MAX_ROWS]))
+        out.command(await store.command_on("release", ids[:_MAX_ROWS]))
     else:
         await _say_what_follows(store, options, out, f"{count} will run", changed, is_consumed=is_consumed)
     return await _warn_of(store, refused)
 
 
 async def cancel(store: Store, options: Namespace, out: Output) -> int:
-    """Cancel tasks; return 1 if a named one has completed or failed, and has no unfinished descendant."""
+    """Cancel tasks; return 1 if a named one has completed or failed, and nothing in its tree is unfinished."""
     tasks, preview = await _named(store, options), store.queue.preview()
-    # The queue answers False for a parent that has ended, whatever it does to the descendants.
+    # The queue answers False for a task that has ended, whatever it does to its tree.
     tx = Transaction(store.records, datetime.now(UTC))
     ended = [task for task in tasks if task.status.is_terminal and task.depends_on]
     below = {
@@ -132,48 +138,93 @@ async def cancel(store: Store, options: Namespace, out: Output) -> int:
     return await _warn_of(store, refused)
 
 
-async def hold_or_release(store: Store, options: Namespace, out: Output) -> int:
-    """Hold or release tasks; return 1 if a named one has ended."""
-    is_hold = options.command == "hold"
-    tasks, group = await _named(store, options, None if is_hold else "all"), options.group
-    if not is_hold and options.all:
+async def hold(store: Store, options: Namespace, out: Output) -> int:
+    """Hold tasks; return 1 if a named one has ended with its whole tree."""
+    tasks, group = await _named(store, options), options.group
+    ids, preview = [task.id for task in tasks], store.queue.preview()
+    count, refused = await _call_for(preview.hold, ids, group, at_once=1)
+    before = await store.records.get_many(preview.changes)
+    running = await _interruptible(store, ids, group) if options.interrupt else []
+    if (preview.changes or running) and not options.dry_run:
+        async with store.writing() as (queue, _):
+            count, refused = await _call_for(partial(queue.hold, interrupt=options.interrupt), ids, group)
+    await _report(store, options, out, preview, before=before, without=refused, stopped=running)
+    text = f"{'would hold' if options.dry_run else 'held'} {describe_count(count, store.noun)}"
+    if running:
+        are, were = ("is", "was") if len(running) == 1 else ("are", "were")
+        text += (
+            f"; {len(running):,} {are} running and {'would be' if options.dry_run else were} asked to stop"
+        )
+    out.say(text)
+    return await _warn_of(store, refused | await _too_late(store, tasks, preview))
+
+
+async def _interruptible(store: Store, ids: Sequence[str], group: str | None) -> list[str]:
+    """Return the ids of the tasks whose handlers a hold would interrupt, those that are held already included."""
+    if await store.queue.consumer() is None:
+        return []
+    tx, running = Transaction(store.records, datetime.now(UTC)), set()
+    for task_id in ids if group is None else [None]:
+        running.update((await holding.hold(tx, task_id, group))[1])
+    return [task.id for task in (await tx.get_many(running)).values() if task.hand_off_reference is None]
+
+
+async def release(store: Store, options: Namespace, out: Output) -> int:
+    """Release tasks; return 1 if a named one has ended with its whole tree."""
+    tasks, group = await _named(store, options, "all"), options.group
+    ids, preview = [task.id for task in tasks], store.queue.preview()
+    if options.all:
         # Not the parked ones: the consumer would park them again.
-        held = store.walk(type=options.type, held=True)
-        tasks, group = [task async for task in held if task.hold_reason == "requested"], None
-
-    async def call(queue: DurableQueue | Preview, at_once: int) -> tuple[int, dict[str, Exception]]:
-        method = queue.hold if is_hold else queue.release
-        if group is not None:
-            return await method(group=group), {}
-        answers, refused = await _call_each(method, [task.id for task in tasks], at_once=at_once)
-        return sum(answers.values()), refused
-
-    preview = store.queue.preview()
-    count, refused = await call(preview, 1)
+        held = [task async for task in store.walk(type=options.type, held=True) if holding.is_held(task)]
+        group, plan = None, store.queue.preview()
+        # One call frees a whole tree.
+        for task in sorted(held, key=lambda task: task.held_with_owner):
+            with suppress(TaskNotFoundError):
+                if task.id not in plan.changes and (await plan.release(task.id) or task.id in plan.changes):
+                    ids.append(task.id)
+    count, refused = await _call_for(preview.release, ids, group, at_once=1)
     before = await store.records.get_many(preview.changes)
     is_consumed = await store.queue.consumer() is not None
     if preview.changes and not options.dry_run:
         async with store.writing() as (queue, _):
-            count, refused = await call(queue, _BATCH)
+            count, refused = await _call_for(queue.release, ids, group)
     changed = await _report(store, options, out, preview, before=before, without=refused)
-    done = "held" if is_hold else "released"
-    text = f"{f'would {options.command}' if options.dry_run else done} {describe_count(count, store.noun)}"
-    if changed and not (is_hold or options.dry_run or any(one.status.is_terminal for one in changed)):
+    text = f"{'would release' if options.dry_run else 'released'} {describe_count(count, store.noun)}"
+    # The last is the one to follow.
+    active = [task for task in changed if not task.status.is_terminal][::-1]
+    if active and not options.dry_run:
         await _say_what_follows(
-            store, options, out, f"{text}, which can run", changed, is_consumed=is_consumed
+            store, options, out, f"{text}, which can run", active, is_consumed=is_consumed
         )
     else:
         out.say(text)
-    if is_hold and (
-        parents := [name_of(one) for one in tasks if one.children and not one.status.is_terminal]
-    ):
-        warn(f"the children of {some_of(parents)} go on; hold them by their names or with --group")
-    ended = {
-        one.id: TaskStateError(f"{name_of(one)} has ended already")
-        for one in tasks
-        if one.status.is_terminal and one.id not in preview.changes
-    }
-    return await _warn_of(store, {**refused, **ended})
+    return await _warn_of(store, refused | await _too_late(store, tasks, preview))
+
+
+async def _call_for(
+    method: Callable[..., Awaitable[int]], ids: Sequence[str], group: str | None, *, at_once: int = _BATCH
+) -> tuple[int, dict[str, Exception]]:
+    """Hold or release a group or else some tasks, and return the count and the refusals."""
+    if group is not None:
+        return await method(group=group), {}
+    answers, refused = await _call_each(method, ids, at_once=at_once)
+    return sum(answers.values()), refused
+
+
+async def _too_late(store: Store, tasks: Sequence[StoredTask], preview: Preview) -> dict[str, Exception]:
+    """Return a refusal for each task that has ended, and has neither an unfinished tree nor held spawns."""
+    refused: dict[str, Exception] = {}
+    for task in tasks:
+        if task.status.is_terminal and task.id not in preview.changes and not task.held_spawns:
+            below = walk(store.records, [task])
+            if not any(
+                [
+                    one.held_spawns or one.id in preview.changes or not one.status.is_terminal
+                    async for one in below
+                ]
+            ):
+                refused[task.id] = TaskStateError(f"{name_of(task)} has ended already")
+    return refused
 
 
 async def _named(store: Store, options: Namespace, flag: str | None = None) -> list[StoredTask]:
@@ -225,8 +276,9 @@ async def _report(
     *,
     before: Mapping[str, StoredTask],
     without: Collection[str],
+    stopped: Collection[str] = (),
 ) -> list[StoredTask]:
-    """Print the changes of a preview, and return the changed records."""
+    """Print the changes of a preview, and return the changed records; `stopped` are the ids of interrupted tasks."""
     after = {
         one: task for one, task in preview.changes.items() if task and one in before and one not in without
     }
@@ -248,24 +300,39 @@ async def _report(
                 "dryRun": options.dry_run,
             }
         )
-    shown = changed if options.dry_run else [] if options.group else changed[:_MAX_ROWS]
+    listed = changed if options.dry_run or not options.group else []
+    # The tasks of a large tree are counted by type, so that they do not hide the others.
+    folded = [task for task in listed if task.is_owned] if len(listed) > _MAX_ROWS else []
+    single = [task for task in listed if not (folded and task.is_owned)]
+    shown = single if options.dry_run else single[:_MAX_ROWS]
     related = await store.records.get_many(related_ids(shown)) | after
 
-    def outcome(task: StoredTask) -> str:
+    def outcome(task: StoredTask, *, is_folded: bool = False) -> str:
         state = state_of(task)
+        if state == "running" and task.id in stopped:
+            return "asked to stop, then held"
         if state == "running":
             return "asked to stop" if task.cancel_requested else "running, then held" if task.held else state
+        if is_folded:
+            return state
         if state == "waiting":
             return f"waits for {describe_needs(task, related)}"
         if state in ("pending", "retrying", "postponed"):
             return out.note(task, related, has_consumer=True)
         return state
 
-    out.table(
-        [(name_of(task), StateCell(state_of(before[task.id])), f"-> {outcome(task)}") for task in shown]
-    )
-    if 0 < len(shown) < len(changed):
-        out.say(f"and {len(changed) - len(shown):,} more")
+    def row(name: str, task: StoredTask, to: str) -> Row:
+        return name, StateCell(state_of(before[task.id])), f"-> {to}"
+
+    alike = defaultdict(list)
+    for task in folded:
+        alike[task.type, state_of(before[task.id]), outcome(task, is_folded=True)].append(task)
+    rows = [row(name_of(task), task, outcome(task)) for task in shown]
+    for (kind, _, to), (first, *others) in alike.items():
+        rows.append(row(f"{len(others) + 1:,} of type {kind}" if others else name_of(first), first, to))
+    out.table(rows)
+    if len(shown) < len(single):
+        out.say(f"and {len(single) - len(shown):,} more")
     return changed
 
 

@@ -17,9 +17,8 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import Family, families_of
-from durable_queue._display import visible
+from durable_queue._display import describe_family, visible
 from durable_queue._ordering import order_key
-from durable_queue._sentences import describe_children
 from durable_queue._util.rings import without_rings
 
 MAX_TASKS = 10_000
@@ -163,7 +162,7 @@ def _tree(nodes: Sequence[_Node], families: Mapping[str, Family], deepest: int) 
         others = [nodes[one].name for one in node.needs if not (is_indented and one == parents[at])]
         also = f", {'also ' if is_indented else ''}needs {some_of(others)}" if others else ""
         if len(node.tasks) == 1 and (family := families.get(node.tasks[0].id)):
-            also = f" for {describe_children(family.size, family.statuses)}{also}"
+            also = f" for {describe_family(family)}{also}"
         yield "  " * min(node.depth, deepest) + node.name, StateCell(node.state, also)
 
 

@@ -125,7 +125,7 @@ async def show(store: Store, options: Namespace, out: Output) -> int:
     async with store.snapshot():
         task = await store.find(options.task)
         dependents = sorted(await store.records.get_dependent_ids([task.id]))
-        needs = task.own_dependencies
+        needs = [one for one in task.own_dependencies if one not in task.turn]
         returned = [one for one in task.depends_on if task.children and one in task.children.ids]
         ids = {
             *needs[:_MAX_RELATED],
@@ -168,9 +168,13 @@ async def show(store: Store, options: Namespace, out: Output) -> int:
         ("schedule", task.schedule.name if task.schedule else ""),
         ("interruptions", str(task.interruptions or "")),
         ("parent", with_states([task.parent_id] if task.parent_id else [])),
-        *[("further up" if top.parent_id else "root", with_states([top.id])) for top in ancestors[1:][-1:]],
+        ("input of", with_states([one.id for one in ancestors[:1] if task.is_input])),
+        *[
+            ("further up" if top.parent_id or top.is_input else "root", with_states([top.id]))
+            for top in ancestors[1:][-1:]
+        ],
         ("needs", with_states(needs)),
-        ("children", children),
+        ("inputs" if family.is_of_inputs else "children", children),
         ("returns", with_states(returned)),
         ("needed by", with_states(dependents)),
         ("steps done", some_of(steps, most=_MAX_RELATED)),

@@ -22,13 +22,13 @@ from durable_queue._display import (
     SHORT_ID_LENGTH,
     describe_count,
     describe_duration,
+    describe_family,
     describe_time,
     label,
     message_of,
     result_of,
     visible,
 )
-from durable_queue._sentences import describe_children
 
 STATUSES = {
     "completed": TaskStatus.COMPLETED,
@@ -144,7 +144,7 @@ class Output:
         has_consumer: bool,
         family: Family | None = None,
     ) -> str:
-        """Return a few words on a task's state; `related` has the records of `related_ids`, `family` its children."""
+        """Return a few words on a task's state; `related` has the records of `related_ids`, `family` its counts."""
         now = datetime.now(UTC)
         if task.status is TaskStatus.COMPLETED:
             return f"took {describe_duration(task.updated_at - task.started_at)}" if task.started_at else ""
@@ -160,9 +160,10 @@ class Output:
                 ", asked to stop" if task.cancel_requested else ""
             )
         if task.status is TaskStatus.WAITING and not is_parked_parent(task):
-            return (
-                f"{'needs' if task.children is None else 'waits for'} {describe_needs(task, related, family)}"
+            is_plain = task.children is None and not (
+                task.outlasts or _turn_of(task, related) or _is_for_inputs(family)
             )
+            return f"{'needs' if is_plain else 'waits for'} {describe_needs(task, related, family)}"
         if task.next_attempt_at is not None and task.next_attempt_at > now:
             due = f"due {describe_time(task.next_attempt_at)}"
             return (
@@ -237,13 +238,8 @@ def state_of(task: StoredTask) -> str:
     """Return the word for a task's status, or ``held``, ``parked`` or ``postponed``."""
     if is_parked_parent(task):
         return "parked"
-    # A hold stops neither an attempt nor the children of a parent.
-    if (
-        task.held
-        and task.children is None
-        and not task.status.is_terminal
-        and task.status is not TaskStatus.RUNNING
-    ):
+    # A running task is held only from its next attempt on.
+    if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
         return "held" if task.hold_reason == "requested" else "parked"
     return "postponed" if task.is_postponed else _WORDS[task.status]
 
@@ -263,8 +259,12 @@ def related_ids(tasks: Collection[StoredTask]) -> set[str]:
 
 def describe_needs(task: StoredTask, related: Mapping[str, StoredTask], family: Family | None = None) -> str:
     """Return the names of a task's unfinished dependencies, or the number of all if `related` lacks some."""
-    if task.children is not None:
-        return describe_children(family.size, family.statuses) if family else "its children"
+    if task.outlasts:
+        return "the rest of its tree, before it gives up its key"
+    if turn := _turn_of(task, related):
+        return f"its turn, after {some_of(turn)}"
+    if task.children is not None or _is_for_inputs(family):
+        return describe_family(family) if family else "its children"
     needed = [related[one] for one in task.depends_on if one in related]
     names = [name_of(one) for one in needed if not one.status.is_terminal]
     return (
@@ -272,6 +272,19 @@ def describe_needs(task: StoredTask, related: Mapping[str, StoredTask], family: 
         if names and len(needed) == len(task.depends_on)
         else f"{len(task.depends_on):,} in all"
     )
+
+
+def _turn_of(task: StoredTask, related: Mapping[str, StoredTask]) -> list[str]:
+    """Return the names of the unfinished tasks that come before a task's turn."""
+    before = filter(None, map(related.get, sorted(task.turn)))
+    return [name_of(one) for one in before if not one.status.is_terminal]
+
+
+def _is_for_inputs(family: Family | None) -> bool:
+    """Whether a task has unfinished inputs, and more inputs than a note would name."""
+    if family is None or not family.is_of_inputs or family.size <= MAX_NAMED:
+        return False
+    return not (family.statuses and all(status.is_terminal for status in family.statuses))
 
 
 def some_of(names: Sequence[str], total: int = 0, most: int = MAX_NAMED) -> str:

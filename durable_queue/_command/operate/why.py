@@ -28,6 +28,7 @@ from durable_queue._command.operate.causes import (
     by_cause,
     category_of,
     held_among,
+    to_release,
     tolerated_among,
 )
 from durable_queue._command.operate.output import (
@@ -46,6 +47,7 @@ from durable_queue._command.operate.shell_jobs import (
     is_job,
 )
 from durable_queue._command.operate.store import Store
+from durable_queue._core.family import owners_of
 from durable_queue._display import describe_count, describe_explanation, describe_stopped
 from durable_queue._sentences import Style, named_ids
 from durable_queue.tasks import ACTIVE_STATUSES
@@ -253,7 +255,7 @@ class _Examiner:
         first, ids, kind = alike[0], {task.id for task in alike}, category_of(alike[0])
         finding = await self._finding(first, await self._stored(first))
         # Roots first: they are what the application has enqueued.
-        by_rank = sorted(tasks, key=lambda task: task.parent_id is None)[::-1]
+        by_rank = sorted(tasks, key=lambda task: not task.is_owned)[::-1]
         ended = [name_of(task) for task in by_rank if cause_id(task) in ids]
         finding.stand_for(alike)
         if kind == "failed" and len(alike) > 1:
@@ -266,8 +268,12 @@ class _Examiner:
             finding.is_stuck = False
         if finding.is_tolerated:
             finding.is_stuck, finding.command = False, None
-        is_one_tree = finding.is_for_tree and len({task.parent_id for task in alike}) == 1
-        if len(alike) > 1 and finding.command is not None and not (is_one_tree or finding.needs_fresh):
+        owners = await owners_of(self.store.records, alike) if finding.is_for_tree else {}
+        is_one_tree = len(owners) == len(alike) and len({one.id for one in owners.values()}) == 1
+        holders = await to_release(self.store, alike) if kind == "held" else []
+        if 0 < len(holders) <= _MAX_ARGUMENTS and set(holders) != ids:
+            await self._advise_release(finding, holders)
+        elif len(alike) > 1 and finding.command is not None and not (is_one_tree or finding.needs_fresh):
             action, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
             if kind in ("held", "failed") and first.type.isprintable():
                 finding.purpose = f"To {action} all {kind} {self.store.noun}s of this type"
@@ -319,9 +325,10 @@ class _Examiner:
             return finding
         # In a wide or deep tree the cause may lie beyond the nearest tasks.
         cause = await self.store.queue.get_task(told.cause.task_id) if told.cause else None
-        held = await held_among(self.store, [task])
-        if cause and state_of(cause) == "held" and cause.id not in held:
-            held.append(cause.id)
+        nearest = await held_among(self.store, [task])
+        if cause and state_of(cause) == "held" and cause not in nearest:
+            nearest.append(cause)
+        held = await to_release(self.store, nearest)
         if told.status.is_terminal:
             finding.is_stuck = True
             if await tolerated_among(self.store, [task]):
@@ -342,7 +349,7 @@ class _Examiner:
             elif told.retries:
                 finding.command = await self.store.command_on("retry", told.retries)
                 top = await self.store.queue.get_task(told.retries[0])
-                if top and top.children is not None and top.id != task.id:
+                if top and top.output_ids and top.id != task.id:
                     finding.purpose = finding.purpose or f"To retry {name_of(top)} with all that it needs"
                     finding.is_for_tree = True
             else:
@@ -362,9 +369,7 @@ class _Examiner:
         finding.is_stuck = bool(advice or held or not told.can_run)
         if held:
             is_named = held == [root.task_id] or (held == [task.id] and told.cause is None)
-            names = "it" if is_named else some_of(list((await self.store.names(held)).values()))
-            finding.purpose = f"To release {names}"
-            finding.command = await self.store.command_on("release", held)
+            await self._advise_release(finding, held, "it" if is_named else None)
         elif _kinds(root) & {ReasonKind.RETRY, ReasonKind.POSTPONED} and not advice:
             finding.purpose = (
                 "To start that attempt now" if ReasonKind.RETRY in _kinds(root) else "To go on now"
@@ -374,6 +379,13 @@ class _Examiner:
             finding.purpose = "The chain is too long to follow. To search all tasks for a cause"
             finding.command = self.store.command("why")
         return finding
+
+    async def _advise_release(
+        self, finding: _Finding, ids: Sequence[str], pronoun: str | None = None
+    ) -> None:
+        names = pronoun or some_of(list((await self.store.names(ids)).values()))
+        finding.purpose = f"To release {names}"
+        finding.command = await self.store.command_on("release", ids)
 
     async def _advise_without_retries(self, finding: _Finding) -> None:
         """Advise on a task that needs more retries than an explanation names, or that cannot be retried."""

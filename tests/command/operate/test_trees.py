@@ -1,5 +1,7 @@
-"""The commands on parents and their children; they know none of these functions."""
+"""The commands on tasks with children or inputs; they know none of these functions."""
 
+import asyncio
+import threading
 from collections import Counter
 
 import pytest
@@ -7,6 +9,7 @@ import pytest
 from durable_queue import task
 from tests.command.operate import support
 from tests.command.operate.support import DEADLINE, FUTURE, states, store
+from tests.waiting import until
 
 KEY = "https://secret.example/"
 
@@ -29,23 +32,26 @@ class Site:
             self.calls["total"] += 1
             return sum(pages)
 
-        @task
-        async def crawl(size: int, tolerant: bool) -> int:
-            self.calls["crawl"] += 1
+        def join(size, tolerant):
             calls = [
                 fetch.bind(n).options(name=f"page {n}", run_at=FUTURE if n in self.slow else None)
                 for n in range(size)
             ]
-            return total.bind([one.output_or(0) if tolerant else one.output for one in calls]).output
+            return total.bind([one.output_or(0) if tolerant else one.output for one in calls])
 
-        self._crawl = crawl
+        @task
+        async def crawl(size: int, tolerant: bool) -> int:
+            self.calls["crawl"] += 1
+            return join(size, tolerant).output
+
+        self._crawl, self._join = crawl, join
         for function in (fetch, total, crawl):
             queue.register(function)
 
-    def crawl(self, size, *, broken=(), slow=(), tolerant=False):
+    def crawl(self, size, *, broken=(), slow=(), tolerant=False, as_inputs=False):
         """Run until only the slow pages are left, stop, and return the id of the root."""
         self.broken, self.slow = set(broken), set(slow)
-        root = self.queue.enqueue(self._crawl.bind(size, tolerant), key=KEY)
+        root = self.queue.enqueue((self._join if as_inputs else self._crawl.bind)(size, tolerant), key=KEY)
         self.queue.start()
         self.queue.drain()
         self.queue.stop()
@@ -92,8 +98,75 @@ def test_the_progress_of_a_parent_counts_the_inputs_of_its_outputs(cli, site):
         assert "for 11 of 37 children" in cli(line).out, line
     assert "26 of 38" in cli(f"watch q.db {KEY} --once").out
     assert "\nparent " in cli("show q.db 'page 3'").out
-    assert "go on" in cli(f"hold q.db {KEY}").err
-    assert "held" not in cli(f"why q.db {KEY}").out
+
+
+def test_the_inputs_of_an_enqueued_call_are_counted_like_children(cli, site):
+    """S15.10."""
+    site.crawl(36, slow=range(10), as_inputs=True)
+    for line in (f"why q.db {KEY}", f"show q.db {KEY}", "list q.db", "list q.db --status pending"):
+        assert "for 10 of 36 inputs" in " ".join(cli(line).out.split()), line
+    assert "26 of 37" in cli(f"watch q.db {KEY} --once").out
+    assert "\ninput of " in cli("show q.db 'page 3'").out
+
+
+@pytest.mark.parametrize("as_inputs", [False, True])
+def test_a_held_tree_is_told_in_a_few_lines_and_released_by_its_root(cli, site, as_inputs):
+    """S14.7."""
+    root = site.crawl(60, slow=range(50), as_inputs=as_inputs)
+    for line in (f"cancel q.db {root} -n", f"hold q.db {root} -n", f"hold q.db {root}"):
+        done = cli(line)
+        assert (done.status, done.err, len(done.lines) <= 4) == (0, "", True), line
+        assert "50 of type fetch" in done.out
+    assert set(states().values()) == {"held", "completed"}
+    assert {cli(f"why q.db {name}").advice for name in (root, "'page 1'", "")} == {f"release q.db {root}"}
+    cli("hold q.db 'page 7'")
+    assert set(cli(f"why q.db {root}").advice.replace("page 7", "7").split()[2:]) == {root, "'7'"}
+    done = cli("release q.db --all")
+    assert (done.status, f"released {51 if as_inputs else 52} tasks" in done.out) == (0, True)
+    assert "held" not in states().values()
+
+
+@pytest.mark.parametrize("as_inputs", [False, True])
+def test_the_tree_of_a_task_that_has_ended_is_held_and_released(cli, site, as_inputs):
+    """S14.7."""
+    root = site.crawl(30, broken=[0], slow=range(1, 30), as_inputs=as_inputs)
+    assert [cli(f"hold q.db {root}").status for _ in range(2)] == [0, 0]
+    assert cli(f"retry q.db {root}").advice == f"release q.db {root}"
+    assert "released 29 tasks" in cli(f"release q.db {root}").out
+
+
+def test_what_an_ended_task_has_spawned_is_released_with_it(cli):
+    spawns = [support.task(name, held=True, held_with_owner=True) for name in "ab"]
+    store(
+        support.task("done", "completed", held=True),
+        support.task("first", "completed", held=True, held_spawns=frozenset({"id-a", "id-b"})),
+        *spawns,
+    )
+    assert cli("why q.db a").advice == "release q.db first"
+    for line in ("hold q.db first", "release q.db --all -n", "release q.db first"):
+        assert cli(line).status == 0, line
+    assert (states()["a"], states()["b"]) == ("pending", "pending")
+    assert cli("release q.db first").status == 1
+
+
+def test_a_running_task_is_interrupted_even_if_it_is_held_already(cli, service):
+    began = threading.Event()
+
+    @task
+    async def endless() -> None:
+        began.set()
+        await asyncio.Event().wait()
+
+    service.register(endless)
+    task_id = service.enqueue(endless.bind())
+    service.start()
+    until(began.is_set)
+    assert "running, then held" in cli(f"hold q.db {task_id}").out
+    assert (
+        cli(f"hold q.db {task_id} --interrupt").lines[-1]
+        == "held 0 tasks; 1 is running and was asked to stop"
+    )
+    until(lambda: service.get_task(task_id), lambda one: (one.status.value, one.attempts) == ("pending", 0))
 
 
 def test_keys_are_confidential_and_a_template_is_no_result(cli, site):
@@ -110,10 +183,13 @@ def test_keys_are_confidential_and_a_template_is_no_result(cli, site):
     assert "$outputs" in record["resultTemplate"]
 
 
-def test_the_advice_for_a_leaf_repairs_its_siblings_too(cli, site):
+@pytest.mark.parametrize("as_inputs", [False, True])
+def test_the_advice_for_a_leaf_repairs_its_siblings_too(cli, site, as_inputs):
     """S15.11."""
-    root = site.crawl(8, broken=range(5))
-    assert cli("why q.db 'page 4'").advice == cli("why q.db").advice == f"retry q.db {root}"
+    root = site.crawl(8, broken=range(5), as_inputs=as_inputs)
+    assert {cli(f"why q.db {name}").advice for name in (root, "'page 4'", "")} == {f"retry q.db {root}"}
+    cli(f"retry q.db {root}")
+    assert site.result(root) == 8
 
 
 def test_a_tolerated_failure_is_told_but_is_not_stuck(cli, site):
