@@ -207,7 +207,7 @@ class _Holders:
         return record if holder is record else holder.id
 
     async def revive(self, outputs: Collection[str]) -> None:
-        """Let the stored tasks among some outputs go on, if they were stopped only with another task (S22.21)."""
+        """Let the stored tasks among some outputs go on, if they were stopped only with another task (S23.14)."""
         is_held = self._spawner is not None and self._spawner.held
         states = {id_: state for id_, state in {**self._keyed, **self.states}.items() if id_ in outputs}
         if not (ids := stopped_among(states, lifts_holds=not is_held)):

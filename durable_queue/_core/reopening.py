@@ -403,7 +403,7 @@ def stopped_among(states: Mapping[str, DependencyState], *, lifts_holds: bool) -
 
 
 async def revive(tx: Transaction, ids: Collection[str], *, lifts_holds: bool) -> None:
-    """Resume or release tasks that were stopped only with another one, because a new task needs them (S22.21)."""
+    """Resume or release tasks that were stopped only with another one, because a new task needs them (S23.14)."""
     await _resume(tx, [task.id for task in (await tx.get_many(ids)).values() if task.cancelled_with_parent])
     if lifts_holds:
         await release_trees(tx, [task for task in (await tx.get_many(ids)).values() if task.held_with_owner])

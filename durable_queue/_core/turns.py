@@ -1,4 +1,4 @@
-"""Inputs wait for the turn of the task that they are stored for (S22.20)."""
+"""Inputs wait for the turn of the task that they are stored for (S23.13)."""
 
 from __future__ import annotations
 

@@ -79,7 +79,7 @@ class Node:
         )
 
     def turn(self, record: StoredTask) -> Turn:
-        """Return what holds back the inputs of its record too (S22.20)."""
+        """Return what holds back the inputs of its record too (S23.13)."""
         given = self.given or {}
         has_time = given.get("run_at") is not None or given.get("delay") is not None
         turn = Turn(record.next_attempt_at if has_time else None, tuple(given.get("depends_on", ())))

@@ -58,7 +58,7 @@ def test_any_failure_during_a_stop_for_ctrl_c_is_an_interruption(place, tmp_path
 
 @only_in("coroutine", "thread", "process")
 def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
-    """S14.11."""
+    """S14.15."""
     task_id = place.begin(cases.until_asked, "")
 
     place.queue.hold(task_id, interrupt=True)
@@ -70,7 +70,7 @@ def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
 
 @only_in("dask")
 def test_a_call_on_a_cluster_goes_on_with_a_warning(place, caplog):
-    """S14.11."""
+    """S14.15."""
     task_id = place.begin(cases.until_asked, "")
 
     place.queue.hold(task_id, interrupt=True)

@@ -317,7 +317,7 @@ class Oracle:
     def _give_turns(
         self, new: Mapping[str, Item], stands_for: Mapping[str, str], asked: Collection[str]
     ) -> None:
-        """S22.20: each input waits for the turn of its first user."""
+        """S23.13: each input waits for the turn of its first user."""
 
         def own_turn(item: Item) -> tuple[datetime | None, tuple[str, ...], tuple[str, ...]]:
             behind = (item.follows,) if item.follows and self._keeps_children else ()
@@ -361,7 +361,7 @@ class Oracle:
                 pass_down(item, *turns[item.id])
 
     def _revive(self, outputs: Sequence[Item], *, lifts_holds: bool) -> None:
-        """S22.21."""
+        """S23.14."""
         held = [item for item in outputs if item.held_with_owner and (item.is_active or item.can_resume)]
         self._resume([item for item in outputs if item.can_resume])
         if lifts_holds:
@@ -491,7 +491,7 @@ class Oracle:
     def _reach(
         self, chosen: Sequence[Item], *, is_group: bool, counts=lambda _: True
     ) -> tuple[list[Item], set[str]]:
-        """S23.12: return what a cancel or a hold applies to, and the ids of those that it reaches only with another."""
+        """S23.7: return what a cancel or a hold applies to, and the ids of those that it reaches only with another."""
         tree = {item.id: item for item in (*chosen, *self._below(chosen))}
         named = {item.id for item in chosen if not (is_group and item.inherits_group)}
         below = {one for item in tree.values() for one in item.taken if one in tree and tree[one].is_owned}
@@ -553,7 +553,7 @@ class Oracle:
                 item.wait_behind(one for one in stored.get(item.id, ()) if one in ended)
 
     def hold(self, task_id: str | None, group: str | None, *, interrupt: bool = False) -> int:
-        """S14.7, S14.11."""
+        """S14.7, S14.15, S23.12."""
         chosen = self._chosen(task_id, group)
         reached, with_owner = self._reach(
             chosen, is_group=group is not None, counts=lambda item: not item.held
@@ -637,7 +637,7 @@ class Oracle:
         return {item.id}.union(*map(self._with_causes, blockers))
 
     def _resumable(self, item: Item) -> list[Item]:
-        """S22.21."""
+        """S23.14."""
         outputs = [self.items[one] for one in item.depends_on if one in item.outputs and one in self.items]
         return [one for one in outputs if one.can_resume]
 
@@ -646,7 +646,7 @@ class Oracle:
         return self._blockers(item) - {one.id for one in self._resumable(item)}
 
     def _resume(self, stopped: Sequence[Item]) -> None:
-        """S22.21."""
+        """S23.14."""
         for one in stopped:
             one.asked_to_stop &= not one.is_active
         found = self._in_order(set().union(*(self._with_causes(one) for one in stopped if not one.is_active)))
@@ -975,7 +975,7 @@ class Oracle:
                 self._release(item)
             elif verdict == "blocked":
                 roots = self._roots_of(item)
-                # S22.20: an input whose turn does not come has no outcome of its own.
+                # S23.13: an input whose turn does not come has no outcome of its own.
                 item.with_parent = (
                     next(filter(self._blockers(item).__contains__, item.depends_on)) in item.turn
                 )
@@ -1031,7 +1031,7 @@ class Oracle:
         return ended | (must_exist - self.items.keys())
 
     def _needs(self, item: Item) -> set[str]:
-        """S23.12."""
+        """S23.7."""
         return set() if item.outlasts else item.needed | item.outputs
 
     def _claim(self, without: Collection[str]) -> bool:

@@ -128,7 +128,7 @@ async def test_a_timeout_is_no_interruption_although_the_handler_ends_its_tool(q
 @memory_only
 @pytest.mark.parametrize(("first", "status"), [("timeout", "failed"), ("cancel", "cancelled")])
 async def test_what_came_before_an_interruption_still_counts(queue, clock, first, status):
-    """S14.11."""
+    """S14.15."""
     began, go_on = asyncio.Event(), asyncio.Event()
 
     async def run(task, context):
@@ -152,7 +152,7 @@ async def test_what_came_before_an_interruption_still_counts(queue, clock, first
 
 @memory_only
 async def test_an_interruption_cuts_a_step_short_and_keeps_the_earlier_ones(queue):
-    """S14.11, S20.1."""
+    """S14.15, S20.1."""
     calls, began = [], asyncio.Event()
 
     async def second():
@@ -175,7 +175,7 @@ async def test_an_interruption_cuts_a_step_short_and_keeps_the_earlier_ones(queu
 
 @memory_only
 async def test_an_interruption_leaves_a_hand_off_alone(queue):
-    """S14.11."""
+    """S14.15."""
     began, go_on = asyncio.Event(), asyncio.Event()
 
     async def run(task: Work, context):
