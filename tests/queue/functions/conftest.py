@@ -5,7 +5,7 @@ from tests.queue.functions import samples
 
 @pytest.fixture(autouse=True)
 def _forget():
-    for collection in samples.calls, samples.broken, samples.returns:
+    for collection in samples.calls, samples.broken, samples.returns, samples.gates:
         collection.clear()
 
 
@@ -18,6 +18,15 @@ def result_of(make_queue):
             return await queue.result(await queue.enqueue(call))
 
     return run
+
+
+@pytest.fixture
+async def wide_queue(make_queue):
+    """The same with five slots."""
+    queue = make_queue(tasks=samples.ALL, max_concurrent_tasks=5)
+    await queue.start()
+    yield queue
+    await queue.stop(grace=0)
 
 
 @pytest.fixture

@@ -1,12 +1,14 @@
 """Task functions for the tests of this folder. `calls` lists what has run, and `broken` says what fails."""
 
 import asyncio
+from collections import defaultdict
 from dataclasses import dataclass
 
 from durable_queue import TaskContext, task
 
 calls = []
 broken = set()
+gates = defaultdict(asyncio.Event)
 returns = {}
 """What `given` returns, by its argument: a function that is called in its attempt."""
 
@@ -56,7 +58,16 @@ async def patient() -> None:
     context.raise_if_cancelled()
 
 
-ALL = [fetch, total, crawl, echo, given, patient]
+@task
+async def gated(name: str) -> str:
+    """Run until `gates[name]` is set, whatever is requested meanwhile."""
+    calls.append(name)
+    await gates[name].wait()
+    calls.append(f"{name} ended")
+    return name
+
+
+ALL = [fetch, total, crawl, echo, given, patient, gated]
 
 
 def returning(function, name="parent"):
@@ -67,6 +78,11 @@ def returning(function, name="parent"):
 
 def spawn(call, **options):
     TaskContext.current().spawn(call, **options)
+
+
+def later(url, **options):
+    """Return a call that starts in an hour."""
+    return fetch.bind(url).options(delay=3600, **options)
 
 
 async def run(queue, call, **options):

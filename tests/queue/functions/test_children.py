@@ -25,6 +25,7 @@ from tests.queue.functions.samples import (
     echo,
     fetch,
     given,
+    later,
     patient,
     returning,
     run,
@@ -34,10 +35,6 @@ from tests.queue.functions.samples import (
 )
 from tests.support import Work
 from tests.waiting import eventually
-
-
-def later(url, **options):
-    return fetch.bind(url).options(delay=HOUR, **options)
 
 
 @atomic_only

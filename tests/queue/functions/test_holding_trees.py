@@ -1,0 +1,109 @@
+"""`hold` and `release` mean a call with everything below it."""
+
+import pytest
+
+from durable_queue.testing import advance
+from tests.queue.common import HOUR, atomic_only, settle
+from tests.queue.functions.samples import (
+    calls,
+    echo,
+    fetch,
+    gates,
+    later,
+    returning,
+    run,
+    spawn,
+    statuses_of,
+    total,
+)
+
+
+def join():
+    return total.bind([later("a").output, later("bb").output])
+
+
+async def held(queue):
+    return [task.payload.get("url", task.type) for task in await queue.get_tasks() if task.held]
+
+
+@atomic_only
+@pytest.mark.parametrize("is_parent", [False, True])
+async def test_nothing_of_a_held_tree_starts_until_it_is_released(queue, clock, is_parent):
+    """S23.12, S14.7: also after a restart."""
+    root = await run(queue, returning(lambda: join().output) if is_parent else join())
+    calls.clear()
+
+    assert await queue.hold(root.id) == 3 + is_parent
+    await queue.stop()
+    await queue.start()
+    await advance(queue, clock, HOUR)
+    assert calls == []
+
+    assert await queue.release(root.id) == 3 + is_parent
+    assert await queue.result(root.id) == 3
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+async def test_a_hold_by_its_own_id_stays_with_all_below_it(queue, is_first):
+    """S23.12: whichever hold came first."""
+    root = await queue.enqueue(echo.bind([join().output, later("free").output]))
+    [inner] = await queue.get_tasks(type=total)
+    for task_id in (inner.id, root) if is_first else (root, inner.id):
+        await queue.hold(task_id)
+
+    assert await queue.release(root) == 2
+    assert await held(queue) == ["total", "a", "bb"]
+
+
+async def test_an_input_of_two_joins_is_held_only_while_both_are(queue):
+    """S23.12."""
+    shared = later("a")
+    first, second = await queue.enqueue_all([total.bind([shared.output]), echo.bind(shared.output)])
+
+    await queue.hold(first)
+    assert await held(queue) == ["total"]
+    await queue.hold(second)
+    assert await held(queue) == ["total", "echo", "a"]
+    await queue.release(first)
+    assert await held(queue) == ["echo"]
+
+
+@atomic_only
+@pytest.mark.parametrize("by_group", [False, True])
+@pytest.mark.parametrize("returns_outputs", [False, True])
+async def test_what_a_held_task_adds_is_held_with_it(queue, by_group, returns_outputs):
+    """S23.12: and released with it, even after it has ended."""
+
+    async def visit():
+        await gates["visit"].wait()
+        spawn(total.bind([fetch.bind("spawned").output]), key="next")
+        return fetch.bind("child").options(key="child").output if returns_outputs else None
+
+    root = await queue.enqueue(returning(visit), group="crawl")
+    await settle()
+    chosen = {"group": "crawl"} if by_group else {"task_id": root}
+    await queue.hold(**chosen)
+    gates["visit"].set()
+    await queue.drain()
+    assert calls == ["parent"]
+
+    await queue.release(**chosen)
+    await queue.wait_group("crawl")
+    assert set(calls) - {"child"} == {"parent", "spawned", "total"}
+
+
+@atomic_only
+async def test_a_held_group_keeps_no_other_task_from_a_shared_child(queue, clock):
+    """S23.12, S23.14: the other task may come before the hold, or after it."""
+
+    def report(*urls):
+        return total.bind([later(url, key=url).output for url in urls])
+
+    await queue.enqueue(report("a", "bb", "own"), group="ada")
+    before = await queue.enqueue(report("a"))
+    await queue.hold(group="ada")
+    after = await queue.enqueue(report("bb"))
+    await advance(queue, clock, HOUR)
+
+    assert await statuses_of(queue, fetch) == ["completed", "completed", "pending"]
+    assert (await queue.result(before), await queue.result(after)) == (1, 2)

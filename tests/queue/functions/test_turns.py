@@ -1,0 +1,132 @@
+"""Inputs wait for the turn of the call that they are stored for."""
+
+import pytest
+
+from durable_queue import TaskContext, TaskGraph, TaskStateError
+from durable_queue.testing import advance
+from tests.queue.common import HOUR, atomic_only, settle, statuses
+from tests.queue.functions.samples import (
+    broken,
+    calls,
+    echo,
+    fetch,
+    gated,
+    gates,
+    returning,
+    run,
+    spawn,
+    total,
+)
+
+
+def report():
+    return echo.bind(total.bind([fetch.bind("a").output]).output)
+
+
+async def test_the_inputs_of_a_link_wait_for_the_links_before_it(wide_queue):
+    """S23.13."""
+    _, second = await wide_queue.enqueue_chain([gated.bind("refresh"), report()])
+    await settle()
+    gates["refresh"].set()
+    await wide_queue.wait(second)
+
+    assert calls == ["refresh", "refresh ended", "a", "total"]
+
+
+@pytest.mark.parametrize("option", ["delay", "run_at", "depends_on"])
+@pytest.mark.parametrize("is_beside", [True, False])
+async def test_only_the_options_of_enqueue_hold_back_the_inputs(queue, clock, option, is_beside):
+    """S23.13."""
+    first = await queue.enqueue(echo.bind(1), delay=HOUR)
+    options = {option: {"delay": HOUR, "run_at": clock.now() + HOUR, "depends_on": [first]}[option]}
+
+    root = await (run(queue, report(), **options) if is_beside else run(queue, report().options(**options)))
+
+    assert calls == ([] if is_beside else ["a", "total"])
+    await advance(queue, clock, HOUR)
+    assert await queue.result(root.id) == 1
+
+
+@atomic_only
+async def test_the_inputs_of_a_spawned_call_wait_too(queue, clock):
+    """S23.13."""
+    await run(queue, returning(lambda: spawn(report(), delay=HOUR)))
+    assert calls == ["parent"]
+
+    await advance(queue, clock, HOUR)
+    assert calls == ["parent", "a", "total"]
+
+
+async def test_a_shared_input_waits_for_the_earlier_link_although_it_lies_deeper_there(queue):
+    """S23.13: behind the later link it would close a cycle."""
+    shared = fetch.bind("a")
+    ids = await queue.enqueue_chain(
+        [echo.bind(total.bind([shared.output]).output), total.bind([shared.output])]
+    )
+
+    assert [await queue.result(one) for one in ids] == [1, 1]
+
+
+async def test_a_shared_input_waits_for_the_turn_that_comes_first(queue, clock):
+    """S23.13: in whatever order the users were added."""
+    shared, graph = fetch.bind("a"), TaskGraph()
+    graph.add(total.bind([shared.output]), depends_on=["late"])
+    graph.add(total.bind([shared.output]), name="late", delay=2 * HOUR)
+    graph.add(total.bind([shared.output]), delay=HOUR)
+    await queue.enqueue_graph(graph)
+    await queue.drain()
+    assert calls == []
+
+    await advance(queue, clock, HOUR)
+    assert calls == ["a", "total"]
+
+
+@atomic_only
+@pytest.mark.parametrize("how", ["dependents", "causes", "one by one"])
+async def test_an_input_whose_turn_did_not_come_gives_no_default(queue, how):
+    """S23.13, S23.14."""
+    broken.add("first")
+    first, second = await queue.enqueue_chain(
+        [fetch.bind("first"), total.bind([fetch.bind("a").output_or(None)])]
+    )
+    await queue.drain()
+    with pytest.raises(TaskStateError, match=f"retry '{first}' first"):
+        await queue.retry(second)
+    broken.clear()
+
+    if how != "causes":
+        await queue.retry(first, dependents=how == "dependents")
+    if how != "dependents":
+        await queue.retry(second, causes=how == "causes")
+
+    assert (await queue.result(second), calls) == (1, ["first", "first", "a", "total"])
+
+
+@atomic_only
+async def test_an_input_with_a_key_serves_another_user_if_its_turn_did_not_come(queue):
+    """S23.13, S23.14: the task that has failed is not retried for it."""
+    broken.add("first")
+    call = total.bind([fetch.bind("a").options(key="a").output_or(None)])
+    ids = await queue.enqueue_chain([fetch.bind("first"), call])
+    await queue.drain()
+
+    assert await queue.result(await queue.enqueue(call)) == 1
+    assert (calls, await statuses(queue, ids)) == (["first", "a", "total"], ["failed", "cancelled"])
+
+
+async def test_an_input_does_not_see_its_turn_among_its_dependencies(queue):
+    """S23.13, S5.8."""
+    looking = returning(lambda: TaskContext.current().dependency_results())
+    _, second = await queue.enqueue_chain([echo.bind(1), echo.bind(looking.output)])
+
+    assert await queue.result(second) == {}
+
+
+async def test_too_many_dependencies_for_the_inputs_are_refused(queue, monkeypatch):
+    """S23.13, S2.6."""
+    monkeypatch.setattr("durable_queue._core.turns.MAX_EDGES", 3)
+    ids = await queue.enqueue_all([echo.bind(1), echo.bind(2)])
+
+    with pytest.raises(TaskStateError, match=r"makes 4 dependencies.*call\.options"):
+        await queue.enqueue(report(), depends_on=ids)
+    assert len(await queue.get_tasks()) == 2
