@@ -30,7 +30,7 @@ class Window(tk.Tk):
 
         bar = ttk.Frame(self, padding=6)
         bar.pack(fill="x")
-        self.address = ttk.Entry(bar, width=30)
+        self.address = ttk.Entry(bar)
         self.address.pack(side="left", fill="x", expand=True)
         ttk.Button(bar, text="Add", command=self._add).pack(side="left")
         for text, command in self.downloads.commands.items():
