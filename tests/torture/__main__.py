@@ -138,6 +138,11 @@ def plain_calls(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.plain_calls", "--seed", str(stage.seed))
 
 
+def stories_of_trees(stage: Stage) -> bool:
+    """Hold, cancel, retry and kill generated trees on three storages, and compare them with their plain calls."""
+    return stage.command(sys.executable, "-m", "tests.model.trees", "--seed", str(stage.seed))
+
+
 def multi_process_load(stage: Stage) -> bool:
     """Kill, stop and restart three processes that share a file, for five minutes."""
     return stage.command(sys.executable, "-m", "tests.torture.multi_process", "--seed", str(stage.seed))
@@ -173,6 +178,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "command": jobs_of_the_command,
     "model": model_walks,
     "calls": plain_calls,
+    "trees": stories_of_trees,
     "multi-process": multi_process_load,
     "postgres": five_on_postgres,
     "pool": pools_of_processes,

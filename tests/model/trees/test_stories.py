@@ -1,0 +1,50 @@
+"""A few stories of trees; ``make torture ONLY=trees`` tells many more."""
+
+import pytest
+
+from durable_queue import DurableQueue
+from tests.model.databases import sqlite_file
+from tests.model.trees.programs import Node, Program, Use
+from tests.model.trees.shortening import shorten
+from tests.model.trees.stories import Event, Story, draw_story
+from tests.model.trees.telling import tell
+from tests.plain_calls.runs import memory
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("database", "seeds"), [(memory, range(10, 45)), (sqlite_file, range(45, 53))], ids=["memory", "sqlite"]
+)
+def test_trees_give_what_their_plain_calls_give(database, seeds):
+    """S2.10, S14.7, S22.9, S22.10, S23.6, S23.7: whatever is held, cancelled, retried or killed on the way."""
+    for seed in seeds:
+        outcome = tell(draw_story(seed), database)
+        assert not outcome.broken, str(outcome)
+
+
+@pytest.mark.xfail(strict=True, reason="the turn of the input makes a cycle")
+@pytest.mark.parametrize("seed", [8, 410], ids=["failure", "default"])
+def test_a_task_can_take_the_keyed_input_of_a_task_that_waits_for_it(seed):
+    """S22.9: a shared input waits only for the turn of its first user."""
+    outcome = tell(draw_story(seed), memory)
+    assert not outcome.broken, str(outcome)
+
+
+def test_a_seed_tells_the_same_story_every_time():
+    assert tell(draw_story(1), memory) == tell(draw_story(1), memory)
+
+
+def test_a_cancel_that_does_nothing_is_found_and_its_story_is_shortened(monkeypatch):
+    async def cancel(self, task_id):
+        return True
+
+    monkeypatch.setattr(DurableQueue, "cancel", cancel)
+    nodes = {"root": Node(inputs=(Use("a"), Use("b"))), "a": Node(), "b": Node()}
+    events = (Event("enqueue", ("root",)), Event("stop"), Event("cancel", ("root",)))
+    outcome = tell(Story(0, Program(nodes, ("root",)), 1, events), memory)
+
+    [law] = outcome.broken
+    short = shorten(outcome, law, memory)
+    assert [event.what for event in short.story.events] == ["enqueue", "cancel"]
+    assert "WRONG: a call starts after the cancel of its root: root of root" in str(short)
