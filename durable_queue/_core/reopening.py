@@ -327,6 +327,7 @@ async def _reopen_unblocked(tx: Transaction, tasks: Mapping[str, StoredTask], *,
 
 
 async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyState]:
+    await tx.keep(task.turn)
     states: dict[str, DependencyState] = {}
     for start in range(0, len(task.depends_on), EDGES_PER_SLICE):
         if start:

@@ -86,6 +86,7 @@ class Transaction:
         "_by_key",
         "_conflicting",
         "_conflicting_by_key",
+        "_kept",
         "_reads",
         "_sequences",
         "by_dependency",
@@ -119,6 +120,7 @@ class Transaction:
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
         self.by_dependency: dict[str, list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
+        self._kept: dict[str, StoredTask] = {}
         self._reads: Reads | None = None
         self._sequences = sequences or Sequences()
         self._conflicting = conflicting
@@ -269,11 +271,19 @@ class Transaction:
         """Return the readable tasks among these ids, by id."""
         found = {task_id: task for task_id in ids if (task := self.records.get(task_id))}
         unchanged = [task_id for task_id in ids if task_id not in self.records]
+        if kept := self._kept:
+            found |= {task_id: kept[task_id] for task_id in unchanged if task_id in kept}
+            unchanged = [task_id for task_id in unchanged if task_id not in kept]
         for start in range(0, len(unchanged), READ_BATCH):
             stored = await self.storage.get_many(batch := unchanged[start : start + READ_BATCH])
             # In the order of the ids, so that a rule decides the same on every storage.
             found |= {task_id: stored[task_id] for task_id in batch if task_id in stored}
         return found
+
+    async def keep(self, ids: Collection[str]) -> None:
+        """Read some tasks once for the whole transaction, because many others depend on them."""
+        if new := [task_id for task_id in ids if task_id not in self._kept and task_id not in self.records]:
+            self._kept |= await self.get_many(new)
 
     async def stored_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
         """Return the ids of the stored dependents of these tasks; a write that deletes one relies on the answer."""
