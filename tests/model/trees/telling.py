@@ -196,7 +196,8 @@ class _Telling:
         calls, options = [self._handlers.call(name) for name in names], {}
         if nodes[0].delay:
             options["delay"] = nodes[0].delay
-            self._not_before.setdefault(names[0], self._clock.now() + timedelta(seconds=nodes[0].delay))
+            if is_first[0]:
+                self._not_before[names[0]] = self._clock.now() + timedelta(seconds=nodes[0].delay)
         # A call that other trees need waits for no root: the program itself would have a cycle.
         if event.what == "enqueue behind" and event.names[1] in self._roots and not nodes[0].is_common:
             options["depends_on"] = self._roots[event.names[1]][-1:]
