@@ -290,7 +290,9 @@ class StoredTask:
         is_input: whether it was stored only because an enqueued or spawned task takes its output. A storage may drop
             this field and those below, and they are not compared.
         inherits_group: whether it got its group from the task that it was stored for, and not by name.
-        turn: the dependencies that the queue has added, so that it does not start too early.
+        turn: for an input, the dependencies that it has only because its user has them.
+        has_turn_time: whether its `next_attempt_at` is that of its user.
+        behind: the dependencies that the queue has added so that it does not run beside them. They only have to end.
         outlasts: for a task with a `deduplication_key` that is about to end, the active tasks of its tree. It keeps the
             key until they have ended.
         held_with_owner: whether it is held only with an owner or a spawner, or through a group that it has inherited.
@@ -350,6 +352,8 @@ class StoredTask:
     is_input: bool = attrs.field(default=False, eq=False)
     inherits_group: bool = attrs.field(default=False, eq=False)
     turn: frozenset[str] = attrs.field(default=frozenset(), eq=False)
+    has_turn_time: bool = attrs.field(default=False, eq=False)
+    behind: frozenset[str] = attrs.field(default=frozenset(), eq=False)
     outlasts: frozenset[str] = attrs.field(default=frozenset(), eq=False)
     held_with_owner: bool = attrs.field(default=False, eq=False)
     held_spawns: frozenset[str] = attrs.field(default=frozenset(), eq=False)
@@ -435,6 +439,11 @@ class StoredTask:
         """Whether it belongs to the tasks that take its output: it is an input or a child, and has no key."""
         has_key = self.key is not None or self.deduplication_key is not None
         return (self.is_input or self.parent_id is not None) and not has_key
+
+    @property
+    def added_dependencies(self) -> frozenset[str]:
+        """The dependencies that no caller has asked for: `turn` and `behind`."""
+        return self.turn | self.behind if self.behind else self.turn
 
     @property
     def own_dependencies(self) -> tuple[str, ...]:
@@ -681,6 +690,8 @@ _OPTIONAL = (
     _Field("is_input", "isInput", False, Reader.boolean),
     _Field("inherits_group", "inheritsGroup", False, Reader.boolean),
     _Field("turn", "turn", frozenset(), _read_ids, sorted),
+    _Field("has_turn_time", "hasTurnTime", False, Reader.boolean),
+    _Field("behind", "behind", frozenset(), _read_ids, sorted),
     _Field("outlasts", "outlasts", frozenset(), _read_ids, sorted),
     _Field("held_with_owner", "heldWithOwner", False, Reader.boolean),
     _Field("held_spawns", "heldSpawns", frozenset(), _read_ids, sorted),

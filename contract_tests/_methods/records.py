@@ -246,8 +246,10 @@ class RecordsArea(ContractBase):
     async def test_the_facts_of_a_tree_come_back(self, open_storage: OpenStorage) -> None:
         """C2.12: the fields from `is_input` to `runs_once` are stored by every write, or else dropped."""
         facts: dict[str, Any] = {
-            **dict.fromkeys(["is_input", "inherits_group", "held_with_owner", "runs_once"], True),
-            **dict.fromkeys(["turn", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
+            **dict.fromkeys(
+                ["is_input", "inherits_group", "has_turn_time", "held_with_owner", "runs_once"], True
+            ),
+            **dict.fromkeys(["turn", "behind", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
         }
         plain = make_task("t", depends_on=["ü", "a"])
         writes = [attrs.evolve(plain, **facts), *(attrs.evolve(plain, **{n: facts[n]}) for n in facts), plain]

@@ -14,15 +14,17 @@ from durable_queue._core.dependencies import (
     check_acyclic,
     end_blocked,
     evaluate,
+    evaluate_waiting,
     outlast,
     read_states,
+    settle,
     state_of,
 )
 from durable_queue._core.keys import Access, find_holder, will_do_the_work
-from durable_queue._core.reopening import revive, stopped_among
+from durable_queue._core.reviving import Need, revive, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import behind, changed, freeze, thaw
-from durable_queue._core.turns import NO_TURN, Turn, held_back, turns_of_inputs
+from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._ordering import dependencies_first
 from durable_queue._util.templates import renamed
 from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError, TaskStateError
@@ -30,6 +32,7 @@ from durable_queue.events import TaskEnqueued
 from durable_queue.tasks import StoredTask, TaskStatus
 
 _NOT_STORED = frozenset({None})
+_ACTIVE = DependencyState(TaskStatus.WAITING, "")
 
 _MAY_BECOME = {status: frozenset({status} if status.is_terminal else TaskStatus) for status in TaskStatus}
 """What a dependency may be at the insert. An active one may end, since the consumer evaluates what others insert."""
@@ -46,7 +49,7 @@ class Draft:
         is_keyed: whether its id is made from the key of its graph.
         is_input: whether it is stored only together with a task that takes its output.
         outputs: the names of the drafts whose outputs it takes.
-        turn: what holds back its inputs too.
+        turn: what delays its inputs too.
     """
 
     name: str
@@ -88,7 +91,7 @@ async def admit(
         drafts: in order, with unique names.
         created_at: the creation time of all records.
         ids_may_repeat: whether the ids come from the application's generator.
-        access: what to do about an expired holder of a key, and about a stopped task whose output is taken.
+        access: what to do about an expired holder of a key, and about a stored task that has to be revived.
         outputs: the names of drafts whose outputs the caller takes.
         spawner: the task whose handler has made the drafts.
 
@@ -133,7 +136,7 @@ async def admit(
             if record.tolerated and not tx.keeps_children:
                 raise NotImplementedError(NO_CHILDREN)
             wanted += draft.outputs
-            # The loop goes on with them.
+            # An input is stored only if a task that takes its output is, so it joins the loop here.
             left += [inputs.pop(name) for name in draft.outputs if name in inputs]
     if holders.mistyped and (name := next(filter(holders.mistyped.__contains__, wanted), "")):
         raise TaskStateError(
@@ -142,17 +145,19 @@ async def admit(
         )
     if ids_may_repeat:
         await _check_ids_unused(tx, [record.id for record in records.values()])
-    if wanted and (holders.states or keyed):
-        await holders.revive({id_of[name] for name in wanted})
+    idle = holders.set_aside(id_of.values()) if holders.states or keyed else {}
+    revives = bool(idle) and access.may_change()
     if has_edges:
-        stored = [draft for draft in left if draft.name in records]
-        _give_turns(tx, stored, records, id_of, holders.predecessors)
-        await _put_graph(
-            tx, records, id_of, holders.states, {draft.name for draft in stored if draft.outputs}
-        )
+        # Their takers are stored as waiting, and are evaluated when the consumer has resumed them.
+        used = {id_of[name] for name in wanted} if idle else ()
+        resumed = {id_: _ACTIVE for id_, state in idle.items() if state.can_resume and id_ in used}
+        stored = {draft.name: draft for draft in left if draft.name in records}
+        await _put_graph(tx, stored, records, id_of, holders.states | resumed)
     else:
         for record in records.values():
             tx.put(record, TaskEnqueued)
+    if revives:
+        await _revive(tx, left, id_of, idle, outputs=outputs, is_held=spawner is not None and spawner.held)
     return id_of
 
 
@@ -160,8 +165,7 @@ class _Holders:
     """Who holds the keys of the drafts of one call, of either kind.
 
     Attributes:
-        states: those of the stored tasks that hold deduplication keys, or that the consumer has yet to resume.
-        predecessors: by the name of a draft, the id of the holder that it follows.
+        states: those of the stored tasks that hold deduplication keys.
         mistyped: the names of the drafts whose key is held by a task of another type.
     """
 
@@ -173,7 +177,6 @@ class _Holders:
         keyed: Mapping[str, DependencyState],
     ) -> None:
         self.states: dict[str, DependencyState] = {}
-        self.predecessors: dict[str, str] = {}
         self.mistyped: set[str] = set()
         self._tx, self._access, self._spawner, self._keyed = tx, access, spawner, keyed
         self._ids = {id_ for id_, state in keyed.items() if state.status is not None or not state.is_readable}
@@ -194,63 +197,59 @@ class _Holders:
                 self._tx, stored, deduplicate_running=draft.deduplicate_running, spawner=self._spawner
             ):
                 self._by_key[key] = stored
+            elif self._tx.keeps_children:
+                record = behind(record, [stored.id])
             else:
-                self.predecessors[draft.name] = stored.id
-                if self._tx.keeps_children:
-                    record = behind(record, [stored.id])
-                else:
-                    # The equal keys alone then say that this edge only orders the two.
-                    record = changed(record, depends_on=(*record.depends_on, stored.id))
+                # The equal keys alone then say that this edge only orders the two.
+                record = changed(record, depends_on=(*record.depends_on, stored.id))
         holder = self._by_key.setdefault(key, record)
         if holder.type != record.type:
             self.mistyped.add(draft.name)
         return record if holder is record else holder.id
 
-    async def revive(self, outputs: Collection[str]) -> None:
-        """Let the stored tasks among some outputs go on, if they were stopped only with another task (S23.14)."""
-        is_held = self._spawner is not None and self._spawner.held
-        states = {id_: state for id_, state in {**self._keyed, **self.states}.items() if id_ in outputs}
-        if not (ids := stopped_among(states, lifts_holds=not is_held)):
-            return
-        if self._access.may_change():
-            await revive(self._tx, ids, lifts_holds=not is_held)
-        else:
-            # The takers are stored as waiting, so the consumer will come to them.
-            self.states |= dict.fromkeys(ids, DependencyState(TaskStatus.WAITING, ""))
+    def set_aside(self, ids: Iterable[str]) -> dict[str, DependencyState]:
+        """Return the states of the stored tasks among these ids that a new user has to revive."""
+        states = {**self._keyed, **self.states}
+        return {id_: states[id_] for id_ in ids if id_ in states and states[id_].is_set_aside}
 
 
-def _give_turns(
+async def _revive(
     tx: Transaction,
     drafts: Sequence[Draft],
-    records: dict[str, StoredTask],
     id_of: Mapping[str, str],
-    predecessors: Mapping[str, str],
+    idle: Collection[str],
+    *,
+    outputs: Collection[str],
+    is_held: bool,
 ) -> None:
-    """Replace the records of the inputs by ones that wait for the turns of their users."""
-    turns = {
-        draft.name: draft.turn._replace(after=tuple({id_of.get(one, one): 0 for one in draft.turn.after}))
+    """Revive the stored tasks that the caller returns, enqueues or spawns, and those whose outputs new tasks take."""
+    if returned := [id_of[name] for name in outputs if id_of[name] in idle]:
+        await revive(tx, returned, Need(is_held=is_held))
+    for draft in drafts:
+        if id_of[draft.name] in idle and not (draft.is_input or draft.record.parent_id):
+            is_after = len(draft.record.depends_on) > len(draft.outputs)
+            need = Need(draft.record.next_attempt_at, is_after, is_held=is_held)
+            await revive(tx, [id_of[draft.name]], need)
+    takers = [
+        draft.record.id
         for draft in drafts
-        if draft.turn is not NO_TURN
-    }
-    if tx.keeps_children:
-        for name, holder in predecessors.items():
-            turns[name] = turns.get(name, NO_TURN)._replace(behind=(holder,))
-    if not turns or not (inputs := {draft.name for draft in drafts if draft.is_input}):
-        return
-    name_of = {record.id: name for name, record in records.items()}
+        if draft.record.id in tx.new and any(id_of.get(name) in idle for name in draft.outputs)
+    ]
+    await revive_for(tx, takers)
+    waiting = [task for task in (await tx.get_many(takers)).values() if task.status is TaskStatus.WAITING]
+    await settle(tx, await evaluate_waiting(tx, waiting))
 
-    def new_among(names: Iterable[str]) -> list[str]:
-        return [name_of[id_] for one in names if (id_ := id_of.get(one, one)) in name_of]
 
-    by_turn = sorted(records, key=lambda name: turns.get(name, NO_TURN).sort_key())
-    order = dependencies_first({name: new_among(records[name].depends_on) for name in by_turn})
-    inputs_of = {draft.name: [one for one in new_among(draft.outputs) if one in inputs] for draft in drafts}
-    roots = [name for name in order if name not in inputs]
-    for name, turn in turns_of_inputs(roots, turns, inputs_of).items():
-        # A task that it needs by itself stays a dependency of its own.
-        own = {id_of.get(one, one) for one in records[name].depends_on}
-        others = [tuple(id_ for id_ in ids if id_ not in own) for ids in (turn.after, turn.behind)]
-        records[name] = held_back(records[name], Turn(turn.at, *others))
+def _linked(draft: Draft, record: StoredTask, id_of: Mapping[str, str]) -> StoredTask:
+    """Return a record with ids in place of the names of drafts."""
+    if not record.depends_on:
+        return record
+    ids = tuple(dict.fromkeys(id_of.get(dependency, dependency) for dependency in record.depends_on))
+    if not draft.outputs:
+        return changed(record, depends_on=ids)
+    needed = {id_of.get(one, one) for one in record.depends_on if one not in record.tolerated}
+    payload = renamed(record.payload_text, id_of)
+    return changed(record, depends_on=ids, payload_text=payload, tolerated=frozenset(ids) - needed)
 
 
 def _expect_unused(tx: Transaction, ids: Iterable[str]) -> None:
@@ -261,21 +260,38 @@ def _expect_unused(tx: Transaction, ids: Iterable[str]) -> None:
 
 async def _put_graph(
     tx: Transaction,
+    drafts: Mapping[str, Draft],
     records: Mapping[str, StoredTask],
     id_of: Mapping[str, str],
     holders: Mapping[str, DependencyState],
-    with_outputs: Collection[str],
 ) -> None:
     """Put records with their dependencies first, and evaluate each at once: a dependency may have ended (S2.4)."""
     name_of = {record.id: name for name, record in records.items()}
-    needs = {
-        name: tuple(dict.fromkeys(id_of.get(dependency, dependency) for dependency in record.depends_on))
-        for name, record in records.items()
-    }
-    order = dependencies_first(
-        {name: [name_of[id_] for id_ in ids if id_ in name_of] for name, ids in needs.items()}
-    )
-    outside = {id_ for ids in needs.values() for id_ in ids if id_ not in name_of}
+    linked = {record.id: _linked(drafts[name], record, id_of) for name, record in records.items()}
+
+    def in_order() -> list[str]:
+        # By name, so that the error about a cycle has the names.
+        return dependencies_first(
+            {
+                name_of[id_]: [name_of[one] for one in task.depends_on if one in name_of]
+                for id_, task in linked.items()
+            }
+        )
+
+    order = in_order()
+    if any(
+        draft.turn is not NO_TURN or (draft.outputs and records[name].behind)
+        for name, draft in drafts.items()
+    ):
+        turns = {
+            id_of[name]: draft.turn._replace(after=tuple(id_of.get(one, one) for one in draft.turn.after))
+            for name, draft in drafts.items()
+            if draft.turn is not NO_TURN
+        }
+        inputs = {id_of[name] for name, draft in drafts.items() if draft.is_input}
+        linked |= with_turns(linked, inputs, turns, can_tolerate=tx.keeps_children)
+        order = in_order()
+    outside = {id_ for task in linked.values() for id_ in task.depends_on if id_ not in name_of}
     # Not read again: the caller has not named the holder of a key, and must not be refused because it has gone.
     states = {id_: state for id_, state in holders.items() if id_ in outside and id_ not in tx.records}
     states |= await read_states(tx, outside - states.keys())
@@ -287,27 +303,18 @@ async def _put_graph(
         if task_id not in tx.records:
             tx.reads.expect_status(task_id, _MAY_BECOME[state.status])
     for index, name in enumerate(order, 1):
-        record = records[name]
-        if needs[name]:
-            record = changed(record, depends_on=needs[name], status=TaskStatus.WAITING)
-        if name in with_outputs:
-            needed = {id_of.get(one, one) for one in records[name].depends_on if one not in record.tolerated}
-            record = changed(
-                record,
-                payload_text=renamed(record.payload_text, id_of),
-                tolerated=frozenset(needs[name]) - needed,
-            )
+        record = linked[id_of[name]]
         verdict = evaluate(record, states)
-        if verdict is Verdict.RELEASE and record.status is not TaskStatus.PENDING:
-            record = changed(record, status=TaskStatus.PENDING)
+        if verdict is not Verdict.RELEASE:
+            record = changed(record, status=TaskStatus.WAITING)
         tx.put(record, TaskEnqueued)
-        if isinstance(verdict, Blocked) and not (name in with_outputs and await outlast(tx, record)):
+        if isinstance(verdict, Blocked) and not await outlast(tx, record):
             record = end_blocked(tx, record, verdict)
         states[record.id] = state_of(record.id, record)
         if index % CHECKPOINT_EVERY == 0:
             await checkpoint()
     if any(states[id_].status is not TaskStatus.COMPLETED for id_ in outside):
-        await _check_reused_keys(tx, {records[name].id: needs[name] for name in order if records[name].key})
+        await _check_reused_keys(tx, {id_: task.depends_on for id_, task in linked.items() if task.key})
 
 
 async def _check_reused_keys(tx: Transaction, needs: Mapping[str, Sequence[str]]) -> None:

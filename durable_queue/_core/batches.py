@@ -30,11 +30,22 @@ class Batches:
     def __init__(self, source: Source, ids: Iterable[str]) -> None:
         self._source, self._ids = source, list(ids)
         self._start, self._count = 0, FIRST_BATCH
+        self._last: dict[str, StoredTask] = {}
+
+    def extend(self, ids: Iterable[str]) -> None:
+        """Add ids at the end, also during the iteration."""
+        self._ids += ids
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> tuple[list[str], dict[str, StoredTask]]:
+        if self._last and self._start < len(self._ids):
+            largest = max(
+                len(task.payload_text) + len(task.result_text or "") for task in self._last.values()
+            )
+            self._count = max(1, min(READ_BATCH, 4 * self._count, json_text.SIZE_LIMIT // (largest or 1)))
+        self._last = {}
         while batch := self._ids[self._start : self._start + self._count]:
             try:
                 found = await self._source.get_many(batch)
@@ -45,9 +56,6 @@ class Batches:
                 self._count = 1
                 continue
             self._start += len(batch)
-            if self._start < len(self._ids):
-                sizes = [len(task.payload_text) + len(task.result_text or "") for task in found.values()]
-                fitting = json_text.SIZE_LIMIT // max(sizes, default=1)
-                self._count = max(1, min(READ_BATCH, 4 * self._count, fitting))
+            self._last = found
             return batch, found
         raise StopAsyncIteration

@@ -16,7 +16,7 @@ from durable_queue._core.failures import dependency_failure, is_dependency_failu
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
-from durable_queue._core.trees import needs, walk
+from durable_queue._core.trees import needs, waits_for_turn, walk
 from durable_queue._ordering import is_expired, order_key
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
@@ -35,7 +35,7 @@ class DependencyState:
         key: its deduplication key.
         is_readable: whether its record could be read; an unreadable task counts as active.
         can_resume: whether it was cancelled only with an owner or an inherited group, or is stopping for that reason.
-        is_held_with_owner: whether it is active, and held only for such a reason.
+        is_set_aside: whether it can resume, or is active and held or delayed only for the sake of another task.
     """
 
     status: TaskStatus | None
@@ -43,7 +43,7 @@ class DependencyState:
     key: str | None = None
     is_readable: bool = True
     can_resume: bool = False
-    is_held_with_owner: bool = False
+    is_set_aside: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -96,8 +96,8 @@ def state_of(task_id: str, task: StoredTask | None) -> DependencyState:
     can_resume = task.cancelled_with_parent and (
         status is TaskStatus.CANCELLED or (status is TaskStatus.RUNNING and task.cancel_requested)
     )
-    is_held = task.held_with_owner and not status.is_terminal
-    return DependencyState(status, cause, task.deduplication_key, True, can_resume, is_held)
+    is_set_aside = can_resume or (not status.is_terminal and (task.held_with_owner or waits_for_turn(task)))
+    return DependencyState(status, cause, task.deduplication_key, True, can_resume, is_set_aside)
 
 
 async def read_states(tx: Transaction, ids: Collection[str]) -> dict[str, DependencyState]:

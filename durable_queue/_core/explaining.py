@@ -146,7 +146,9 @@ async def _explain(tx: Transaction, task: StoredTask, situation: Situation) -> E
     if task.status is TaskStatus.WAITING and reasons[0].kind is ReasonKind.DEPENDENCY:
         path, cause = await _find_bottleneck(tx, task)
         for first in path.task_ids[:1]:
-            path = attrs.evolve(path, is_for_turn=first in task.turn, is_for_output=first in task.output_ids)
+            path = attrs.evolve(
+                path, is_for_turn=first in task.added_dependencies, is_for_output=first in task.output_ids
+            )
         reasons = [path, *reasons[1:]]
     elif task.status.is_terminal and reasons and reasons[0].task_ids:
         cause = await _get_readable(tx, reasons[0].task_ids[-1])

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import NamedTuple, Protocol
 
-from durable_queue._core.holding import is_held
+from durable_queue._core.holding import is_released_with_owner
 from durable_queue._core.outputs import Records
 from durable_queue._core.trees import walk
 from durable_queue._ordering import order_key
@@ -156,7 +156,7 @@ async def holders_of(records: Relatives, held: Collection[StoredTask]) -> list[S
     """
     seen, holders, level = {task.id for task in held}, [], list(held)
     for _ in range(MAX_ANCESTORS):
-        ids = {task.id for task in level if task.held_with_owner or (task.is_owned and not is_held(task))}
+        ids = {task.id for task in level if is_released_with_owner(task)}
         takers = await _takers_of(records, ids)
         holders += [task for task in level if task.id not in takers]
         above = {one.id: one for one in takers.values() if one.id not in seen}

@@ -51,20 +51,29 @@ async def release(tx: Transaction, task_id: str | None, group: str | None) -> in
     Raises:
         TaskNotFoundError: the id is not stored.
     """
-    return await release_trees(tx, await _select(tx, task_id, group))
+    chosen = await _select(tx, task_id, group)
+    if group is not None:
+        # The hold of a member that has only inherited the group is its own only if it was put by its id.
+        chosen = [task for task in chosen if not (task.inherits_group and has_own_hold(task))]
+    return await release_trees(tx, chosen)
 
 
 async def release_trees(tx: Transaction, chosen: Sequence[StoredTask]) -> int:
     """Release some tasks and what is held with them, and return how many active tasks were held."""
-    below = walk(tx, chosen, _is_released_with_owner, lambda task: task.output_ids | task.held_spawns)
-    held = [task for task in chosen if task.held] + [task async for task in below if task.held]
+    below = walk(tx, chosen, is_released_with_owner, lambda task: task.output_ids | task.held_spawns)
+    held = [task async for task in below if task.held]
+    if not held and (parents := [task for task in chosen if task.held and task.children is not None]):
+        # An adapter may drop the facts of calls, and then cannot tell the two kinds of hold apart. Otherwise the
+        # children that `hold` has reached there would stay held.
+        held = [task async for task in walk(tx, parents, _lacks_facts) if is_held(task)]
     count = 0
-    for index, task in enumerate(held, 1):
+    for index, task in enumerate([*(task for task in chosen if task.held), *held], 1):
         if task.status.is_terminal:
             # It has ended while it was held, and would be held again after a retry.
             if task.status is not TaskStatus.COMPLETED or task.held_spawns:
                 tx.put(changed(task, held=False, held_with_owner=False, held_spawns=frozenset()))
-        # A run without a time would start at once, and only a key ends the parking of a parent.
+        # A parked parent stays parked: it waits for an encryption key, which a release does not bring.
+        # Neither is a run released whose schedule has no time yet, because it would start at once.
         elif is_held(task) or (task.hold_reason == "parked" and task.children is None):
             tx.put(transitions.end_hold(task, tx.now))
             count += 1
@@ -78,8 +87,18 @@ def is_held(task: StoredTask) -> bool:
     return task.hold_reason == "requested"
 
 
-def _is_released_with_owner(task: StoredTask) -> bool:
+def has_own_hold(task: StoredTask) -> bool:
+    """Whether a task is held on request, and not only with another."""
+    return is_held(task) and not task.held_with_owner
+
+
+def is_released_with_owner(task: StoredTask) -> bool:
+    """Whether the release of a task above it goes on through a task."""
     return task.held_with_owner or (task.is_owned and not is_held(task))
+
+
+def _lacks_facts(task: StoredTask) -> bool:
+    return task.parent_id is not None and task.call_form is None
 
 
 async def _select(tx: Transaction, task_id: str | None, group: str | None) -> Sequence[StoredTask]:

@@ -59,18 +59,30 @@ async def will_do_the_work(
         deduplicate_running: whether work that has begun counts.
         spawner: the task whose handler asks for the new one. The holder has done its work if that is a part of it.
     """
-
-    async def is_past(task: StoredTask) -> bool:
-        is_spawner = spawner is not None and task.id == spawner.id
-        return is_spawner or (not deduplicate_running and await _has_begun(tx, task))
-
-    if holder.cancel_requested or holder.outlasts or await is_past(holder):
+    if holder.cancel_requested or holder.outlasts or (spawner and await _is_in_tree(tx, spawner, holder)):
         return False
-    if not deduplicate_running or (spawner is not None and spawner.is_owned):
+    if not deduplicate_running:
+        if await _has_begun(tx, holder):
+            return False
         async for task in walk(tx, [holder]):
-            if await is_past(task):
+            if await _has_begun(tx, task):
                 return False
     return True
+
+
+async def _is_in_tree(tx: Transaction, task: StoredTask, top: StoredTask) -> bool:
+    """Whether a task is another one, or lies in its tree. It looks upwards, because every leaf of a tree may ask."""
+    current: StoredTask | None = task
+    while current is not None and current.is_owned and current.parent_id != top.id:
+        # An input does not name its user, but is stored together with it.
+        is_beside = top.takes_outputs and current.created_at == top.created_at
+        if is_beside and current.id in [one.id async for one in walk(tx, [top])]:
+            return True
+        if current.parent_id is None:
+            return False
+        await tx.keep([current.parent_id])
+        current = (await tx.get_many([current.parent_id])).get(current.parent_id)
+    return current is not None and (current.is_owned or current.id == top.id)
 
 
 async def _has_begun(tx: Transaction, task: StoredTask) -> bool:
@@ -113,6 +125,16 @@ class Successors:
                         if _can_be_deferred(task, ids):
                             tx.put(transitions.defer(task, ids, tx.now))
         return len(tx.journal) > mark
+
+
+async def succeed(tx: Transaction, task: StoredTask, holder: StoredTask) -> None:
+    """Put a reopened task and its tree behind another task with its key, except what that one needs."""
+    before = walk(tx, [holder], lambda one: not one.status.is_terminal, lambda one: one.depends_on)
+    needed = {one.id async for one in before}
+    for one in [one async for one in walk(tx, [task]) if one.id not in needed]:
+        if _can_be_deferred(one, [holder.id]):
+            tx.put(transitions.defer(one, [holder.id], tx.now))
+    tx.put(transitions.defer(task, [holder.id], tx.now))
 
 
 def _can_be_deferred(task: StoredTask, ids: Iterable[str]) -> bool:

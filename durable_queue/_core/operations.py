@@ -104,7 +104,10 @@ async def purge_batch(
     tasks = [
         task
         for task in page.tasks
-        if task.status is status and (not_after is None or task.updated_at <= not_after)
+        # A task with held spawns stays, so that its release still frees them.
+        if task.status is status
+        and not task.held_spawns
+        and (not_after is None or task.updated_at <= not_after)
     ]
     kept = await kept_for_groups(tx, tasks)
     old = [task.id for task in tasks if task.id not in kept]

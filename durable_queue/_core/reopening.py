@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from datetime import datetime
 
 from durable_queue._core import transitions
@@ -19,15 +19,14 @@ from durable_queue._core.dependencies import (
     read_states,
     settle,
     state_for,
-    state_of,
 )
 from durable_queue._core.failures import is_dependency_failure, reason_of, status_of
-from durable_queue._core.holding import release_trees
-from durable_queue._core.keys import find_holder
+from durable_queue._core.keys import find_holder, succeed
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
+from durable_queue._core.trees import walk
 from durable_queue._ordering import dependencies_first, order_key
 from durable_queue.errors import CorruptRecordError, TaskStateError
 from durable_queue.letters import DeadReason, ReplayResult
@@ -35,6 +34,8 @@ from durable_queue.retry import RetryPolicy
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
 REPLAY_BATCH = 100
+
+_AGAIN = "; to do its work again, enqueue a new task, with another key if it has one"
 
 MAX_REFUSALS = 100
 """How many refusals a `ReplayResult` lists, to bound its size."""
@@ -66,17 +67,27 @@ async def reopen(
     if task.status not in REOPENABLE:
         raise TaskStateError(
             f"task {task_id!r} is {task.status.value}; only failed or cancelled tasks can be retried, and those that "
-            "are scheduled for a retry"
+            "are scheduled for a retry" + (_AGAIN if task.status is TaskStatus.COMPLETED else "")
         )
-    causes = causes or task.children is not None
+    is_parent = task.children is not None
     if fresh and task.children is not None:
         task = await _drop_children(tx, task)
-    if causes or _is_blocked_by_inputs(task, await _states_of(tx, task)):
+    if causes or is_parent or _is_blocked_by_inputs(task, await _states_of(tx, task)):
         needed = await _with_causes(tx, [changed(task, retry_policy=retry_policy or task.retry_policy)])
-        ids = [id_ for id_ in needed if causes or dependents or id_ != task_id]
+        ids = [id_ for id_ in needed if causes or is_parent or dependents or id_ != task_id]
         cascaded = await _cascaded_from(tx, ids, without=needed)
+        mark = len(tx.journal)
+        try:
+            reopened = await _reopen_unblocked(tx, needed | cascaded, is_strict=True, one_tree=needed)
+        except TaskStateError:
+            if causes:
+                raise
+            # Another user of a shared cause cannot have its key, which is no reason to refuse this tree.
+            tx.undo(mark)
+            own = {one.id: one async for one in walk(tx, [task]) if one.id in cascaded}
+            reopened = await _reopen_unblocked(tx, needed | own, is_strict=True, one_tree=needed | own)
         # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
-        if task_id in await _reopen_unblocked(tx, needed | cascaded, is_strict=True):
+        if task_id in reopened:
             return task_id
     states = await _states_of(tx, task)
     if verdict := _obstacle(task, states):
@@ -97,16 +108,17 @@ async def reopen(
     return task_id
 
 
-def _stopped_outputs(task: StoredTask, states: Mapping[str, DependencyState]) -> list[str]:
+def _resumable_outputs(task: StoredTask, states: Mapping[str, DependencyState]) -> list[str]:
     """Return the ids of the outputs that a task still has to read, and that were cancelled without an outcome."""
-    stopped = [id_ for id_, state in states.items() if state.can_resume]
-    return stopped and list(filter(needed_outputs(task).__contains__, stopped))
+    ids = [id_ for id_, state in states.items() if state.can_resume]
+    outputs = needed_outputs(task) if ids else ()
+    return [id_ for id_ in ids if id_ in outputs]
 
 
 def _blockers(task: StoredTask, states: Mapping[str, DependencyState]) -> list[str]:
-    """Return the ids of the dependencies that keep a task from being reopened; stopped outputs come back with it."""
-    stopped = set(_stopped_outputs(task, states))
-    return [id_ for id_, state in states.items() if id_ not in stopped and blocks(task, id_, state)]
+    """Return the ids of the dependencies that keep a task from being reopened; resumable outputs come back with it."""
+    resumable = set(_resumable_outputs(task, states))
+    return [id_ for id_, state in states.items() if id_ not in resumable and blocks(task, id_, state)]
 
 
 def _obstacle(task: StoredTask, states: Mapping[str, DependencyState]) -> Blocked | None:
@@ -135,15 +147,16 @@ def _way_out(task: StoredTask) -> str:
 async def _drop_children(tx: Transaction, parent: StoredTask) -> StoredTask:
     """Cancel and detach the children that a parent has alone, reopen the keyed ones that it needs, and return it."""
     keyed = await _failed_keyed_children(tx, parent)
-    old = await tx.get_many(await cancel_trees(tx, [parent]))
+    reached = set(await cancel_trees(tx, [parent]))
+    old = [one async for one in walk(tx, [parent]) if one.id in reached or one.status.is_terminal]
     # The handler would return the same calls while the old ones still run.
     stopping = await stopping_below(tx, parent)
     record = tx.put(transitions.behind(transitions.forget_children(parent), stopping))
-    for child in old.values():
+    for child in old:
         if child.parent_id == parent.id:
             tx.put(changed(child, parent_id=None))
     # The handler will ask for the same keys, and would fail at once.
-    await _reopen_unblocked(tx, await _with_causes(tx, keyed), is_strict=False)
+    await _reopen_unblocked(tx, await _with_causes(tx, keyed))
     return record
 
 
@@ -153,9 +166,11 @@ async def _failed_keyed_children(tx: Transaction, parent: StoredTask) -> list[St
 
 
 async def _with_causes(
-    tx: Transaction, tasks: Sequence[StoredTask], *, is_strict: bool = True
+    tx: Transaction, tasks: Sequence[StoredTask], *, is_strict: bool = True, only_resumable: bool = False
 ) -> dict[str, StoredTask]:
     """Return, in order, some tasks and the dependencies at any depth that must be reopened before them.
+
+    With `only_resumable`, no dependency is followed that has an outcome of its own.
 
     Raises:
         TaskStateError: one of them is deleted, and `is_strict` is set.
@@ -167,11 +182,12 @@ async def _with_causes(
         if not dependent.depends_on:
             continue
         states = await _states_of(tx, dependent)
+        followed = _resumable_outputs(dependent, states) if only_resumable else states
         # The user of an input has the same turn, and decides whether those tasks are retried.
         ids = [
             id_
-            for id_, state in states.items()
-            if id_ not in found and id_ not in dependent.turn and blocks(dependent, id_, state)
+            for id_ in followed
+            if id_ not in found and id_ not in dependent.turn and blocks(dependent, id_, states[id_])
         ]
         blockers = await tx.get_many(ids)
         if is_strict and (missing := [id_ for id_ in ids if id_ not in blockers]):
@@ -278,7 +294,7 @@ async def reopen_group(
     needed = await _with_causes(tx, parents, is_strict=False)
     needed = chosen | {id_: task for id_, task in needed.items() if id_ not in chosen}
     cascaded = await _cascaded_from(tx, needed, without=[*needed, *(task.id for task in members)])
-    return len(chosen.keys() & await _reopen_unblocked(tx, needed | cascaded, is_strict=False)), []
+    return len(chosen.keys() & await _reopen_unblocked(tx, needed | cascaded)), []
 
 
 async def _cascaded_from(
@@ -300,8 +316,16 @@ async def _cascaded_from(
     return cascaded
 
 
-async def _reopen_unblocked(tx: Transaction, tasks: Mapping[str, StoredTask], *, is_strict: bool) -> set[str]:
+async def _reopen_unblocked(
+    tx: Transaction,
+    tasks: Mapping[str, StoredTask],
+    *,
+    is_strict: bool = False,
+    one_tree: Container[str] = (),
+) -> set[str]:
     """Reopen the tasks that no dependency blocks, dependencies first (S6.8), and return their ids.
+
+    Two tasks of `one_tree` may have one deduplication key. The second is reopened as the successor of the first.
 
     Raises:
         TaskStateError: an active task holds the key of one, and `is_strict` is set; without it that task is skipped.
@@ -314,7 +338,7 @@ async def _reopen_unblocked(tx: Transaction, tasks: Mapping[str, StoredTask], *,
             try:
                 # An earlier one may have resumed it.
                 if (tx.records.get(task.id) or task).status in REOPENABLE:
-                    await _reopen_one(tx, task, states, None)
+                    await _reopen_one(tx, task, states, None, one_tree if task.id in one_tree else ())
                 reopened.add(task.id)
             except TaskStateError:
                 if is_strict:
@@ -327,7 +351,7 @@ async def _reopen_unblocked(tx: Transaction, tasks: Mapping[str, StoredTask], *,
 
 
 async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyState]:
-    await tx.keep(task.turn)
+    await tx.keep(task.added_dependencies)
     states: dict[str, DependencyState] = {}
     for start in range(0, len(task.depends_on), EDGES_PER_SLICE):
         if start:
@@ -348,17 +372,28 @@ def _may_follow(task: StoredTask) -> bool:
 
 
 async def _reopen_one(
-    tx: Transaction, task: StoredTask, states: Mapping[str, DependencyState], policy: RetryPolicy | None
+    tx: Transaction,
+    task: StoredTask,
+    states: Mapping[str, DependencyState],
+    policy: RetryPolicy | None,
+    peers: Container[str] = (),
 ) -> None:
-    """Reopen a task that the states of its dependencies do not block."""
+    """Reopen a task that the states of its dependencies do not block. One of its `peers` may hold its key."""
+    predecessor = None
     if task.deduplication_key is not None:
         holder = await find_holder(tx, task.deduplication_key)
-        if holder and holder.id not in task.turn and not (holder.id in task.depends_on and _may_follow(task)):
+        if holder and holder.id in peers and tx.keeps_children:
+            predecessor = holder
+        elif (
+            holder
+            and holder.id not in task.behind
+            and not (holder.id in task.depends_on and _may_follow(task))
+        ):
             raise TaskStateError(
                 f"task {task.id!r} cannot be retried: the active task {holder.id!r} holds its deduplication key"
             )
-    if stopped := _stopped_outputs(task, states):
-        await _resume(tx, stopped)
+    if resumable := _resumable_outputs(task, states):
+        await resume(tx, resumable)
         states = await _states_of(tx, task)
     if isinstance(verdict := evaluate(task, states), Blocked):
         raise TaskStateError(
@@ -372,17 +407,22 @@ async def _reopen_one(
     if task.children is not None and verdict is Verdict.RELEASE:
         # Its children were retried on their own.
         await settle(tx, await complete_parent(tx, task))
+    elif predecessor is not None:
+        await succeed(tx, task, predecessor)
 
 
-async def _resume(tx: Transaction, ids: Collection[str]) -> None:
-    """Undo the cancellation of tasks that have no outcome. Otherwise a default would stand in for work never done."""
-    tasks = (await tx.get_many(ids)).values()
+async def resume(tx: Transaction, ids: Collection[str], *, with_causes: bool = True) -> None:
+    """Undo the cancellation of those of some tasks that have no outcome, and of such tasks below them (S23.14).
+
+    Otherwise a default would stand in for work that was never done. `with_causes` also reopens what else blocks them.
+    """
+    tasks = [task for task in (await tx.get_many(ids)).values() if task.cancelled_with_parent]
     for task in filter(is_stopping, tasks):
         tx.put(transitions.withdraw_cancel(task, tx.now))
     cancelled = [task for task in tasks if task.status is TaskStatus.CANCELLED]
-    found = await _with_causes(tx, cancelled, is_strict=False)
+    found = await _with_causes(tx, cancelled, is_strict=False, only_resumable=not with_causes)
     await _reopen_unblocked(
-        tx, {id_: await _without_lost_turn(tx, one) for id_, one in found.items()}, is_strict=False
+        tx, {id_: await _without_lost_turn(tx, one) for id_, one in found.items()}, one_tree=found
     )
 
 
@@ -394,27 +434,3 @@ async def _without_lost_turn(tx: Transaction, task: StoredTask) -> StoredTask:
     return changed(
         task, depends_on=tuple(id_ for id_ in task.depends_on if id_ not in lost), turn=task.turn - lost
     )
-
-
-def stopped_among(states: Mapping[str, DependencyState], *, lifts_holds: bool) -> list[str]:
-    """Return the ids of the tasks that `revive` has to change before a new task can get their outputs."""
-    return [
-        id_ for id_, state in states.items() if state.can_resume or (lifts_holds and state.is_held_with_owner)
-    ]
-
-
-async def revive(tx: Transaction, ids: Collection[str], *, lifts_holds: bool) -> None:
-    """Resume or release tasks that were stopped only with another one, because a new task needs them (S23.14)."""
-    await _resume(tx, [task.id for task in (await tx.get_many(ids)).values() if task.cancelled_with_parent])
-    if lifts_holds:
-        await release_trees(tx, [task for task in (await tx.get_many(ids)).values() if task.held_with_owner])
-
-
-async def revive_for(tx: Transaction, inserted: Collection[str]) -> None:
-    """Do for the waiting tasks that another queue has inserted what an enqueue of the consumer does at once."""
-    for task in (await tx.get_many(inserted)).values():
-        if task.status is TaskStatus.WAITING and task.takes_outputs and not task.held:
-            inputs = await tx.get_many(sorted(task.output_ids))
-            states = {id_: state_of(id_, one) for id_, one in inputs.items() if not one.is_owned}
-            if ids := stopped_among(states, lifts_holds=True):
-                await revive(tx, ids, lifts_holds=True)

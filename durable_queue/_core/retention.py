@@ -41,7 +41,7 @@ class Sweep:
         page = await tx.page(COMPLETED, size or PURGE_BATCH, after)
         old = [task for task in page.tasks if task.updated_at <= not_after]
         if not old:
-            # The rest was created later still. Reading all the young tasks each time would slow a busy queue.
+            # The others are newer. Reading all the young tasks each time would slow a busy queue.
             return None if page.tasks and page.tasks[0].created_at > not_after else page.last
         needs, least = await _needs_of_dependents(tx, {task.id for task in old})
         if not size and least > PURGE_BATCH:
@@ -49,7 +49,7 @@ class Sweep:
         needed = {task_id for ids in needs.values() for task_id in ids}
         kept = await kept_for_groups(tx, old)
         for task in old:
-            if task.id not in needed and task.id not in kept:
+            if task.id not in needed and task.id not in kept and not task.held_spawns:
                 tx.remove(task.id)
         since = old[0].created_at
         for keepers, ids in (self._keeps_from, needs.keys()), (self._members, kept.values()):

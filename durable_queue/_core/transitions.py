@@ -168,7 +168,7 @@ def forget_children(task: StoredTask) -> StoredTask:
         children=None,
         depends_on=own,
         tolerated=task.tolerated.intersection(own),
-        turn=task.turn.intersection(own),
+        behind=task.behind.intersection(own),
         result_text=None,
         result_facts=None,
     )
@@ -194,7 +194,7 @@ def behind(task: StoredTask, ids: Iterable[str]) -> StoredTask:
         task,
         depends_on=(*task.depends_on, *added),
         tolerated=task.tolerated.union(added),
-        turn=task.turn.union(added),
+        behind=task.behind.union(added),
     )
 
 
@@ -309,7 +309,7 @@ def changed(task: StoredTask, **changes: Any) -> StoredTask:
     return freeze(copy)
 
 
-def thaw(task: StoredTask) -> Any:
+def thaw(task: StoredTask) -> Any:  # noqa: PLR0915 - one statement for each field
     """Return a mutable copy to pass to `freeze`; for the main path, at half the cost of `changed`."""
     copy: Any = _Unfrozen()
     copy.id = task.id
@@ -356,6 +356,8 @@ def thaw(task: StoredTask) -> Any:
     copy.is_input = task.is_input
     copy.inherits_group = task.inherits_group
     copy.turn = task.turn
+    copy.has_turn_time = task.has_turn_time
+    copy.behind = task.behind
     copy.outlasts = task.outlasts
     copy.held_with_owner = task.held_with_owner
     copy.held_spawns = task.held_spawns

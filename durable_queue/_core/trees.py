@@ -7,15 +7,15 @@ takes, and `StoredTask.is_owned` says whether such a task belongs to its takers.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
+from durable_queue._core.batches import Batches
 from durable_queue._core.outputs import Records
-from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
+from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._ordering import order_key
-from durable_queue.tasks import StoredTask
+from durable_queue.tasks import StoredTask, TaskStatus
 
 
 async def walk(
@@ -33,19 +33,18 @@ async def walk(
         edges: the ids that are right below a task.
     """
     seen = {root.id for root in roots}
-    left: deque[str] = deque()
+    batches = Batches(records, ())
 
     def go_below(task: StoredTask) -> None:
         # Ids grow in the order of storing, so sorted ones read the fewest pages.
         if new := sorted(id_ for id_ in edges(task) if id_ not in seen):
             seen.update(new)
-            left.extend(new)
+            batches.extend(new)
 
     for root in roots:
         go_below(root)
-    while left:
-        batch = [left.popleft() for _ in range(min(len(left), READ_BATCH))]
-        for task in filter(follows, (await records.get_many(batch)).values()):
+    async for _, found in batches:
+        for task in filter(follows, found.values()):
             go_below(task)
             yield task
         await checkpoint()
@@ -54,15 +53,21 @@ async def walk(
 def needs(task: StoredTask, dependency: str) -> bool:
     """Whether a task depends on the outcome of a dependency, and does not merely wait until that has ended."""
     with_default = task.tolerated if task.children is None else task.children.tolerated
-    is_output = dependency in with_default and dependency not in task.turn
+    is_output = dependency in with_default and dependency not in task.turn and dependency not in task.behind
     return not task.outlasts and (is_output or not task.tolerates(dependency))
 
 
+def waits_for_turn(task: StoredTask) -> bool:
+    """Whether a task has not started, and has a time or dependencies that are those of its user."""
+    is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
+    return is_unstarted and (task.has_turn_time or bool(task.turn))
+
+
 class Reach(NamedTuple):
-    """The tasks that a cancel or a hold applies to, ended ones included.
+    """The tasks that a cancel or a hold applies to.
 
     Attributes:
-        tasks: the chosen ones first, then the others in order.
+        tasks: the chosen ones first, even if they have ended; then the active ones below them, in order.
         with_owner: the ids of those that are reached only with an owner, or through a group that they have inherited.
         has_spared: whether a task was left out because something outside needs it.
     """
@@ -87,26 +92,39 @@ async def reach(
         is_group: whether they are members. One that has only inherited the group may then be left out too.
         goes_on: whether a waiting task outside counts.
     """
-    below = sorted([task async for task in walk(tx, chosen)], key=order_key)
-    tasks = {task.id: task for task in (*chosen, *below)}
     named = {task.id for task in chosen if not (is_group and task.inherits_group)}
-    with_owner = tasks.keys() - named
-    if is_group and (owned := {id_ for id_ in named if tasks[id_].is_owned}):
-        with_owner.update(*(owned & task.output_ids for task in tasks.values()))
-    active = [id_ for id_ in with_owner if not tasks[id_].status.is_terminal]
+    # A member that is named and also lies in the tree of another is reached with that owner.
+    members = {task.id for task in chosen if is_group and task.is_owned and task.id in named}
+    taken: set[str] = set()
+
+    def edges(task: StoredTask) -> frozenset[str]:
+        ids = task.output_ids
+        taken.update(members & ids)
+        return ids
+
+    below = [task async for task in walk(tx, chosen, edges=edges) if not task.status.is_terminal]
+    tasks = {task.id: task for task in (*chosen, *sorted(below, key=order_key))}
+    with_owner = (tasks.keys() - named) | taken
+    active = [id_ for id_, task in tasks.items() if id_ in with_owner and not task.status.is_terminal]
     waiting = await tx.waiting_dependents(active) if active else ()
-    needed: set[str] = set()
-    left = [task for task in waiting if task.id not in tasks and goes_on(task)]
-    while left:
-        taker = left.pop()
-        for task in filter(None, map(tasks.get, taker.depends_on)):
-            if task.id not in needed and not task.status.is_terminal and _is_needed_by(taker, task):
-                needed.add(task.id)
-                left += () if task.id in named else (task,)
+    needed = _needed_by([task for task in waiting if task.id not in tasks and goes_on(task)], tasks, named)
     spared = needed - named
     return Reach(
         [task for task in tasks.values() if task.id not in spared], with_owner - needed, bool(spared)
     )
+
+
+def _needed_by(outside: list[StoredTask], tasks: Mapping[str, StoredTask], named: Container[str]) -> set[str]:
+    """Return the ids of the active tasks that some outside ones need, directly or through tasks that will go on."""
+    needed: set[str] = set()
+    while outside:
+        taker = outside.pop()
+        for task in filter(None, map(tasks.get, taker.depends_on)):
+            if task.id not in needed and not task.status.is_terminal and _is_needed_by(taker, task):
+                needed.add(task.id)
+                if task.id not in named:
+                    outside.append(task)
+    return needed
 
 
 def _is_needed_by(taker: StoredTask, task: StoredTask) -> bool:

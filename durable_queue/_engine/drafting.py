@@ -66,20 +66,17 @@ class Node:
         """Return the node of a task that is enqueued, or spawned by a task that passes some options on."""
         own = options_of(task, given)
         if not inherited:
-            return cls(name, task, own, None, None, False, False, given)
+            return cls(name, task, own, given=given)
         return cls(
             name,
             task,
             merged_options(inherited, own),
-            None,
-            None,
-            False,
-            _inherits_group(own, inherited),
-            given,
+            inherits_group=_inherits_group(own, inherited),
+            given=given,
         )
 
     def turn(self, record: StoredTask) -> Turn:
-        """Return what holds back the inputs of its record too (S23.13)."""
+        """Return what delays the inputs of its record too (S23.13)."""
         given = self.given or {}
         has_time = given.get("run_at") is not None or given.get("delay") is not None
         turn = Turn(record.next_attempt_at if has_time else None, tuple(given.get("depends_on", ())))

@@ -120,7 +120,7 @@ class Pages:
             "cause": cause,
             "explanation": explanation,
             "ancestors": await ancestors_of(records, task),
-            "needs": [one for one in task.own_dependencies if one not in task.turn],
+            "needs": [one for one in task.own_dependencies if one not in task.added_dependencies],
             "verbs": await _verbs_for(queue, task, explanation),
             "progress": progress,
             "failures": list(dict.fromkeys(filter(None, (task.last_failure, *reversed(task.failures))))),

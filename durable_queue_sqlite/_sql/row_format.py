@@ -8,7 +8,7 @@ because a malformed payload only fails its attempt (S7.3).
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from functools import lru_cache
 from operator import attrgetter
@@ -65,10 +65,13 @@ _encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 # The records of one write share a few instants.
 _micros: Final = lru_cache(maxsize=16)(to_micros)
 
+# Flags and sets of ids that most records lack: by their key, the name and the type of the field.
 _RARE_RELATIONS: Final[dict[str, tuple[str, type]]] = {
     "isInput": ("is_input", bool),
     "inheritsGroup": ("inherits_group", bool),
     "turn": ("turn", frozenset),
+    "hasTurnTime": ("has_turn_time", bool),
+    "behind": ("behind", frozenset),
     "outlasts": ("outlasts", frozenset),
     "runsOnce": ("runs_once", bool),
 }
@@ -76,6 +79,8 @@ _RARE_DETAILS: Final[dict[str, tuple[str, type]]] = {
     "heldWithOwner": ("held_with_owner", bool),
     "heldSpawns": ("held_spawns", frozenset),
 }
+_rare_relations: Final = attrgetter(*(name for name, _ in _RARE_RELATIONS.values()))
+_rare_details: Final = attrgetter(*(name for name, _ in _RARE_DETAILS.values()))
 
 fixed_fields: Final = attrgetter(
     "type",
@@ -94,11 +99,7 @@ fixed_fields: Final = attrgetter(
     "metadata_text",
     "call_form",
     "payload_facts",
-    "is_input",
-    "inherits_group",
-    "turn",
-    "outlasts",
-    "runs_once",
+    *(name for name, _ in _RARE_RELATIONS.values()),
     "depends_on",
 )
 """Returns the fields behind `fixed_columns`, to compare them without encoding."""
@@ -151,7 +152,8 @@ def _relations_of(task: StoredTask) -> str | int:
         relations["metadata"] = task.metadata_text
     if task.payload_facts is not None:
         relations["payloadFacts"] = task.payload_facts
-    relations |= _tree_relations(task)
+    if any(values := _rare_relations(task)):
+        relations |= _rare_json(_RARE_RELATIONS, values)
     if task.call_form is not None:
         if not relations:
             return _call_form_text(task.call_form)
@@ -159,19 +161,8 @@ def _relations_of(task: StoredTask) -> str | int:
     return _encode_json(relations) if relations else NO_TEXT
 
 
-def _tree_relations(task: StoredTask) -> dict[str, Any]:
-    relations: dict[str, Any] = {}
-    if task.is_input:
-        relations["isInput"] = True
-    if task.inherits_group:
-        relations["inheritsGroup"] = True
-    if task.turn:
-        relations["turn"] = sorted(task.turn)
-    if task.outlasts:
-        relations["outlasts"] = sorted(task.outlasts)
-    if task.runs_once:
-        relations["runsOnce"] = True
-    return relations
+def _rare_json(keys: Iterable[str], values: Iterable[Any]) -> dict[str, Any]:
+    return {key: value is True or sorted(value) for key, value in zip(keys, values, strict=True) if value}
 
 
 # Most tasks of a function have no relation but the form of their call, and a program has few forms.
@@ -241,10 +232,8 @@ def _details_of(task: StoredTask) -> str | None:
         details["skipped"] = True
     if task.cancelled_with_parent:
         details["cancelledWithParent"] = True
-    if task.held_with_owner:
-        details["heldWithOwner"] = True
-    if task.held_spawns:
-        details["heldSpawns"] = sorted(task.held_spawns)
+    if task.held_with_owner or task.held_spawns:
+        details |= _rare_json(_RARE_DETAILS, _rare_details(task))
     if task.attempts_reset:
         details["attemptsReset"] = True
     if task.schedule is not None:

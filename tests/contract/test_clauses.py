@@ -39,7 +39,17 @@ def test_every_key_of_the_encoding_is_on_the_page():
         *("startedAt", "attemptsReset", "name"),
         *("key", "limitKey", "parentId", "tolerated", "children", "cancelledWithParent", "metadata"),
         *("callForm", "payloadFacts", "resultFacts"),
-        *("isInput", "inheritsGroup", "turn", "outlasts", "heldWithOwner", "heldSpawns", "runsOnce"),
+        *(
+            "isInput",
+            "inheritsGroup",
+            "turn",
+            "hasTurnTime",
+            "behind",
+            "outlasts",
+            "heldWithOwner",
+            "heldSpawns",
+            "runsOnce",
+        ),
     }
 
 
@@ -65,6 +75,8 @@ def test_the_full_record_has_no_default():
         "is_input",
         "inherits_group",
         "turn",
+        "has_turn_time",
+        "behind",
         "outlasts",
         "held_with_owner",
         "held_spawns",

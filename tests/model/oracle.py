@@ -41,7 +41,9 @@ class Item:
         inherits_group: whether it got its group from its first user or from the task that added it.
         dependencies: those that it was stored with, and those that the queue has added before it became a parent.
         later: those that the queue has added since.
-        turn: the dependencies that the queue has added.
+        turn: the dependencies that it has from its user.
+        has_turn_time: whether `due` is from its user.
+        behind: the other dependencies that the queue has added.
         follows: the holder of its key that it was stored behind.
         outlasts: the tasks of its tree that it waits for before it ends.
         held_with_owner: whether its hold is not its own.
@@ -86,6 +88,8 @@ class Item:
     inherits_group: bool = False
     later: tuple[str, ...] = ()
     turn: frozenset[str] = frozenset()
+    has_turn_time: bool = False
+    behind: frozenset[str] = frozenset()
     follows: str | None = None
     outlasts: frozenset[str] = frozenset()
     held_with_owner: bool = False
@@ -149,10 +153,24 @@ class Item:
             self.node.key or self.node.deduplication_key
         )
 
+    @property
+    def waits_for_turn(self) -> bool:
+        """Whether it has not started, and has a time or dependencies from its user (S23.13)."""
+        return (
+            self.status in ("pending", "waiting")
+            and not self.children
+            and bool(self.turn or self.has_turn_time)
+        )
+
+    @property
+    def is_set_aside(self) -> bool:
+        """Whether a new user revives it (S23.14)."""
+        return self.can_resume or (self.is_active and (self.held_with_owner or self.waits_for_turn))
+
     def wait_behind(self, ids: Iterable[str]) -> None:
         """Wait until some tasks have ended, however they end."""
         added = tuple(one for one in ids if one not in self.depends_on)
-        self.turn |= set(added)
+        self.behind |= set(added)
         self.tolerated |= set(added)
         if self.children:
             self.later += added
@@ -250,14 +268,7 @@ class Oracle:
         held = by is not None and by.held
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
         stands_for, names, follows = self._fold(plan, first, by, may_settle=self._is_prompt or not elsewhere)
-        used = [*plan.returned, *(use for name in names for use in nodes[name].inputs)]
-        stored = [
-            self.items[one]
-            for one in dict.fromkeys(stands_for[use.task] for use in used)
-            if one in self.items
-        ]
-        if not elsewhere:
-            self._revive(stored, lifts_holds=not held)
+        idle = {one for one in stands_for.values() if one in self.items and self.items[one].is_set_aside}
         new: dict[str, Item] = {}
         for name in names:
             node, task_id = nodes[name], plan.ids[name]
@@ -304,14 +315,25 @@ class Oracle:
         self.events += [("TaskEnqueued", task_id) for task_id in new]
         if held:
             by.held_spawns |= {plan.ids[name] for name in plan.asked} & new.keys()
-        if elsewhere:
-            self._left_to_consumer = {item.id for item in stored if item.can_resume}
+        taken = {one for item in new.values() for one in item.taken} | {
+            stands_for[use.task] for use in plan.returned
+        }
+        if idle or elsewhere:
+            self._left_to_consumer = {one for one in idle & taken if self.items[one].can_resume}
             while self._judge(new):
                 pass
             self._left_to_consumer = set()
-            for item in new.values():
-                if item.status == "waiting":
-                    self._revive([one for one in stored if one.id in item.taken], lifts_holds=True)
+        if not elsewhere:
+            self._revive(
+                [one for one in dict.fromkeys(stands_for[use.task] for use in plan.returned) if one in idle],
+                held=held,
+            )
+            for node in (nodes[name] for name in plan.asked if stands_for[name] in idle):
+                at = node.delay and self.now + node.delay
+                self._revive([stands_for[node.name]], at, bool(node.depends_on), held=held)
+        for item in new.values():
+            if item.status == "waiting" and (elsewhere or item.taken & idle):
+                self._revive_for(item)
         return stands_for
 
     def _give_turns(
@@ -339,33 +361,79 @@ class Oracle:
             if all(item is not other for other in order):
                 order.append(item)
 
-        def pass_down(
-            user: Item, at: datetime | None, after: tuple[str, ...], behind: tuple[str, ...]
-        ) -> None:
-            inputs = [new[one] for one in dict.fromkeys(use.task for use in user.inputs) if one in left]
-            left.difference_update(item.id for item in inputs)
-            for item in reversed(inputs):
-                added = tuple(one for one in after if one not in item.depends_on)
-                item.dependencies, item.turn = added + item.dependencies, item.turn | set(added)
-                item.due = max(filter(None, (at, item.due)), default=None)
-                item.wait_behind(behind)
-                pass_down(item, at, after, behind + turns[item.id][2])
+        def needs(item: Item, other: Item) -> bool:
+            return item is other or any(needs(new[one], other) for one in item.needed if one in new)
 
+        def pass_down(
+            root: Item, user: Item, at: datetime | None, after: tuple[str, ...], behind: tuple[str, ...]
+        ) -> None:
+            inputs = [
+                new[one]
+                for one in dict.fromkeys(use.task for use in user.inputs)
+                if one in new and new[one].is_input
+            ]
+            fresh = [
+                item
+                for item in inputs
+                if first_users.setdefault(item.id, (root, after))[0] is root and item.id in left
+            ]
+            left.difference_update(item.id for item in fresh)
+            for item in reversed(inputs):
+                first, strict = first_users[item.id]
+                if any(item is one for one in fresh):
+                    added = tuple(one for one in dict.fromkeys(after + behind) if one not in item.depends_on)
+                    item.dependencies, item.turn = added + item.dependencies, frozenset(added)
+                    item.tolerated |= set(added) - set(after)
+                    item.has_turn_time = bool(at) and not item.due
+                    item.due = max(filter(None, (at, item.due)), default=None)
+                    pass_down(root, item, at, after, behind + turns[item.id][2])
+                elif (
+                    self._keeps_children
+                    and not set(strict) <= set(turns[root.id][1])
+                    and not needs(root, first)
+                ):
+                    item.tolerated |= item.turn
+                    pass_down(root, item, at, after, behind)
+
+        first_users: dict[str, tuple[Item, tuple[str, ...]]] = {}
         for one in sorted(
-            new, key=lambda one: (bool(turns[one][1] or turns[one][2]), turns[one][0] or self.now)
+            new, key=lambda one: (turns[one][0] or self.now, bool(turns[one][1] or turns[one][2]))
         ):
             visit(new[one])
         left = {item.id for item in new.values() if item.is_input}
         for item in order:
             if not item.is_input:
-                pass_down(item, *turns[item.id])
+                pass_down(item, item, *turns[item.id])
 
-    def _revive(self, outputs: Sequence[Item], *, lifts_holds: bool) -> None:
+    def _revive_for(self, item: Item) -> None:
         """S23.14."""
-        held = [item for item in outputs if item.held_with_owner and (item.is_active or item.can_resume)]
-        self._resume([item for item in outputs if item.can_resume])
-        if lifts_holds:
-            self._release_all(held)
+        ids = sorted(one for one in item.taken if self.items[one].is_set_aside)
+        if item.parent:
+            self._revive(ids, shares=item.turn | item.behind, held=item.held)
+        else:
+            others = set(item.depends_on) - item.taken
+            is_after = any(self._state(one) in ACTIVE for one in others - item.tolerated)
+            self._revive(
+                ids, item.due if item.due and item.due > self.now else None, is_after, others, held=item.held
+            )
+
+    def _revive(self, ids, at=None, is_after=False, shares=frozenset(), *, held) -> None:
+        """S23.14: for a new task that needs some tasks at a time, or after others, or else at once."""
+        items = [self.items[one] for one in ids]
+        self._resume([item for item in items if item.can_resume], with_causes=False)
+        if not held:
+            self._release_all([item for item in items if item.is_active and item.held_with_owner])
+        delayed = [item for item in items if item.waits_for_turn]
+        delayed += self._below(delayed, lambda item: item.waits_for_turn)
+        for item in delayed:
+            edges = item.turn.difference(shares, *(one.behind for one in delayed))
+            if (at or is_after) and self._keeps_children:
+                item.tolerated |= edges
+            else:
+                item.dependencies = tuple(one for one in item.dependencies if one not in edges)
+                item.tolerated, item.turn = item.tolerated - edges, item.turn - edges
+            if item.has_turn_time and item.due and not is_after:
+                item.due = at and min(at, item.due)
 
     def _will_do_the_work(self, holder: Item, node: Node, spawner: Item | None) -> bool:
         """S2.10."""
@@ -569,7 +637,13 @@ class Oracle:
 
     def release(self, task_id: str | None, group: str | None) -> int:
         """S14.7."""
-        return self._release_all(self._chosen(task_id, group))
+        return self._release_all(
+            [
+                item
+                for item in self._chosen(task_id, group)
+                if not (group and item.inherits_group and item.held and not item.held_with_owner)
+            ]
+        )
 
     def _release_all(self, chosen: Sequence[Item]) -> int:
         below = self._below(
@@ -600,7 +674,7 @@ class Oracle:
             return task_id
         if item.status not in REOPENABLE:
             raise RefusedError("TaskStateError")
-        causes = causes or bool(item.children)
+        is_strict, causes = causes, causes or bool(item.children)
         if fresh and item.children:
             self._start_afresh(item)
         blockers = self._obstacles(item)
@@ -617,20 +691,36 @@ class Oracle:
             - left
         ):
             left |= fallen
-        while left:
-            first = next(
-                one for one in self.items.values() if one.id in left and left.isdisjoint(one.depends_on)
-            )
-            left.remove(first.id)
-            if first.status not in REOPENABLE:
-                continue
-            if not self._obstacles(first):
-                self._reopen(first)
-            elif first.id == task_id or (
-                self._obstacles(first) - first.turn - self.items.keys() and first.id in needed
+        is_tree = causes or has_failed_inputs
+        before, announced = self.saved(), len(self.events)
+        try:
+            self._reopen_all(task_id, left, needed, needed if is_tree else ())
+        except RefusedError:
+            if is_strict or not is_tree:
+                raise
+            self.go_back(before, announced)
+            own = needed | (left & {one.id for one in self._below([self.items[task_id]])})
+            self._reopen_all(task_id, own, needed, own)
+        return task_id
+
+    def _reopen_all(self, task_id: str, ids: set[str], needed: set[str], one_tree: Collection[str]) -> None:
+        """Reopen each after what it depends on, and refuse if a key is held or a needed task is deleted."""
+        left = {item.id: item for item in (*self._in_order(needed), *self._in_order(ids - needed))}
+
+        def come_back(item: Item) -> None:
+            for other in item.depends_on:
+                if other in left:
+                    come_back(left.pop(other))
+            obstacles = self._obstacles(item)
+            if item.status in REOPENABLE and not obstacles:
+                self._reopen(item, one_tree)
+            elif item.status in REOPENABLE and (
+                item.id == task_id or (item.id in needed and obstacles - item.turn - self.items.keys())
             ):
                 raise RefusedError("TaskStateError")
-        return task_id
+
+        while left:
+            come_back(left.pop(next(iter(left))))
 
     def _with_causes(self, item: Item) -> set[str]:
         blockers = [self.items[one] for one in self._blockers(item) - item.turn if one in self.items]
@@ -645,17 +735,23 @@ class Oracle:
         """S6.3: what keeps a task from being reopened."""
         return self._blockers(item) - {one.id for one in self._resumable(item)}
 
-    def _resume(self, stopped: Sequence[Item]) -> None:
+    def _with_resumable(self, item: Item) -> set[str]:
+        return {item.id}.union(
+            *(self._with_resumable(one) for one in self._resumable(item) if not one.is_active)
+        )
+
+    def _resume(self, stopped: Sequence[Item], *, with_causes: bool = True) -> None:
         """S23.14."""
         for one in stopped:
             one.asked_to_stop &= not one.is_active
-        found = self._in_order(set().union(*(self._with_causes(one) for one in stopped if not one.is_active)))
+        below = self._with_causes if with_causes else self._with_resumable
+        found = self._in_order(set().union(*(below(one) for one in stopped if not one.is_active)))
         before = {item.id: (item.dependencies, item.turn) for item in found}
         for item in found:
             lost = set() if item.children else self._blockers(item) & item.turn
             item.dependencies = tuple(one for one in item.dependencies if one not in lost)
             item.turn -= lost
-        self._reopen_if_possible(found)
+        self._reopen_if_possible(found, set(before))
         for item in found:
             if item.status in REOPENABLE:
                 item.dependencies, item.turn = before[item.id]
@@ -668,7 +764,7 @@ class Oracle:
         reached = self._cancel_trees([parent])
         stopping = self._stopping_below(parent)
         parent.children = parent.later = ()
-        parent.turn &= set(parent.dependencies)
+        parent.behind &= set(parent.dependencies)
         parent.tolerated &= set(parent.dependencies)
         parent.wait_behind(sorted(stopping))
         for item in map(self.items.get, reached):
@@ -719,7 +815,7 @@ class Oracle:
         self._reopen_if_possible(left.values())
         return sum(item.status not in REOPENABLE for item in members)
 
-    def _reopen_if_possible(self, items: Iterable[Item]) -> None:
+    def _reopen_if_possible(self, items: Iterable[Item], one_tree: Collection[str] = ()) -> None:
         """Reopen each after what it depends on, unless it is blocked or its key is held."""
         left = {item.id: item for item in items}
 
@@ -729,7 +825,7 @@ class Oracle:
                     come_back(left.pop(other))
             if item.status in REOPENABLE and not self._obstacles(item):
                 with suppress(RefusedError):
-                    self._reopen(item)
+                    self._reopen(item, one_tree)
 
         while left:
             come_back(left.pop(next(iter(left))))
@@ -751,6 +847,7 @@ class Oracle:
             item.id
             for item in self.items.values()
             if item.status == status
+            and not item.held_spawns
             and not any(other.is_active for other in self._dependents(item.id))
             and not self._is_kept_for_group(item)
         ]
@@ -853,7 +950,7 @@ class Oracle:
     def dependency_results(self, task_id: str) -> dict[str, str | None] | str:
         """S5.8."""
         item = self.items[task_id]
-        own = [one for one in item.depends_on if one not in item.turn]
+        own = [one for one in item.depends_on if one not in item.turn | item.behind]
         if item.node.policy != "run" and None in map(self._state, own):
             return "TaskNotFoundError"
         return {
@@ -866,6 +963,7 @@ class Oracle:
             item.id
             for item in self.items.values()
             if item.status == "completed"
+            and not item.held_spawns
             and item.ended_at + retention <= self.now
             and all(other.status == "completed" for other in self._dependents(item.id))
             and not self._is_kept_for_group(item)
@@ -1154,12 +1252,15 @@ class Oracle:
             item.reason, item.roots, item.is_unstorable = reason, frozenset([item.id]), False
         self.events.append((f"Task{status.capitalize()}", item.id))
 
-    def _reopen(self, item: Item) -> None:
+    def _reopen(self, item: Item, one_tree: Collection[str] = ()) -> None:
+        predecessor = None
         if (key := item.node.deduplication_key) and (holder := self._holder(key)):
             may_follow = item.node.policy != "run" and (
                 item.has_started or item.reason != "DependencyFailedError"
             )
-            if holder not in item.turn and not (holder in item.depends_on and may_follow):
+            if item.id in one_tree and holder in one_tree and self._keeps_children:
+                predecessor = self.items[holder]
+            elif holder not in item.behind and not (holder in item.depends_on and may_follow):
                 raise RefusedError("TaskStateError")
         self._resume(self._resumable(item))
         if self._blockers(item):
@@ -1168,6 +1269,18 @@ class Oracle:
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
         item.due = item.expires = None
+        if predecessor and not (item.children and self._verdict(item) == "released"):
+            first = self._below([predecessor], lambda one: one.is_active, lambda one: one.depends_on)
+            for one in self._below([item]):
+                is_unstarted = one.status in ("pending", "waiting") and not one.children
+                if (
+                    is_unstarted
+                    and predecessor.id not in one.depends_on
+                    and all(one is not other for other in first)
+                ):
+                    one.wait_behind([predecessor.id])
+                    one.status = "waiting"
+            item.wait_behind([predecessor.id])
         if self._verdict(item) == "released":
             self._release(item)
 

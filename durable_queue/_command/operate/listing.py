@@ -125,7 +125,7 @@ async def show(store: Store, options: Namespace, out: Output) -> int:
     async with store.snapshot():
         task = await store.find(options.task)
         dependents = sorted(await store.records.get_dependent_ids([task.id]))
-        needs = [one for one in task.own_dependencies if one not in task.turn]
+        needs = [one for one in task.own_dependencies if one not in task.added_dependencies]
         returned = [one for one in task.depends_on if task.children and one in task.children.ids]
         ids = {
             *needs[:_MAX_RELATED],

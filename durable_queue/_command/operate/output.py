@@ -276,7 +276,7 @@ def describe_needs(task: StoredTask, related: Mapping[str, StoredTask], family: 
 
 def _turn_of(task: StoredTask, related: Mapping[str, StoredTask]) -> list[str]:
     """Return the names of the unfinished tasks that come before a task's turn."""
-    before = filter(None, map(related.get, sorted(task.turn)))
+    before = filter(None, map(related.get, sorted(task.added_dependencies)))
     return [name_of(one) for one in before if not one.status.is_terminal]
 
 

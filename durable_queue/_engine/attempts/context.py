@@ -219,13 +219,13 @@ class TaskContext:
         """
         task, stored = self._backend.task, await self._backend.read_dependencies()
         # Of the dependencies that the queue has added, only the predecessor under its key is the handler's concern.
-        key = task.deduplication_key
+        added, key = task.added_dependencies, task.deduplication_key
         stored = {
             id_: one
             for id_, one in stored.items()
-            if id_ not in task.turn or (key and one.deduplication_key == key)
+            if id_ not in added or (key and one.deduplication_key == key)
         }
-        missing = next((id_ for id_ in task.depends_on if id_ not in stored and id_ not in task.turn), None)
+        missing = next((id_ for id_ in task.depends_on if id_ not in stored and id_ not in added), None)
         if missing is not None and task.on_dependency_failure is not DependencyFailurePolicy.RUN:
             raise TaskNotFoundError(
                 missing,

@@ -10,7 +10,7 @@ from datetime import datetime
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
 from durable_queue._core.recovery import replan_batch, review
-from durable_queue._core.reopening import revive_for
+from durable_queue._core.reviving import revive_for
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome

@@ -118,7 +118,8 @@ class Handlers:
         for spawned in node.spawns:
             self._spawn(context, spawned)
         self._say(run, "returns")
-        if not node.returns:
+        # A handler that was asked to stop may add no tasks, so with a spawn its call has not completed.
+        if not node.returns and not (node.spawns and context.cancellation_requested):
             self.completed.append(run)
         return [name, *inputs, *self._outputs(node.returns, making, {})]
 

@@ -23,10 +23,16 @@ def test_trees_give_what_their_plain_calls_give(database, seeds):
         assert not outcome.broken, str(outcome)
 
 
-@pytest.mark.xfail(strict=True, reason="the turn of the input makes a cycle")
 @pytest.mark.parametrize("seed", [8, 410], ids=["failure", "default"])
 def test_a_task_can_take_the_keyed_input_of_a_task_that_waits_for_it(seed):
-    """S22.9: a shared input waits only for the turn of its first user."""
+    """S23.14: a shared input waits only for the turn of its first user."""
+    outcome = tell(draw_story(seed), memory)
+    assert not outcome.broken, str(outcome)
+
+
+@pytest.mark.parametrize("seed", [5139, 5963], ids=["in two trees", "in one tree"])
+def test_a_retry_copes_with_two_failed_tasks_of_one_deduplication_key(seed):
+    """S23.6: the root completes, and the two never work at once."""
     outcome = tell(draw_story(seed), memory)
     assert not outcome.broken, str(outcome)
 

@@ -193,3 +193,28 @@ async def test_a_retry_is_refused_while_a_stopped_input_cannot_come_back(queue):
     with pytest.raises(TaskStateError, match="cannot be resumed"):
         await queue.retry(root)
     assert await statuses(queue, [root]) == ["cancelled"]
+
+
+@atomic_only
+async def test_a_new_task_does_not_reopen_what_was_cancelled_by_its_id(queue):
+    """S23.14: it falls with the task that it cannot resume."""
+    mail = await queue.enqueue(later("mail"))
+    call = total.bind([fetch.bind("a").options(key="a", depends_on=[mail]).output_or(None)])
+    await queue.enqueue(call, group="g")
+    await queue.cancel_group("g")
+    await queue.cancel(mail)
+
+    assert_task(await run(queue, call), "cancelled", error_type="DependencyFailedError")
+    assert calls == []
+
+
+async def test_a_tree_is_retried_although_another_with_its_key_fell_with_the_same_input(queue):
+    """S23.6, S6.8: only one of them can have the key."""
+    broken.add("a")
+    call = total.bind([fetch.bind("a").options(key="a").output])
+    first, second = [(await run(queue, call, deduplication_key="k")).id for _ in range(2)]
+    broken.clear()
+
+    await queue.retry(second, dependents=True)
+
+    assert (await queue.result(second), await statuses(queue, [first])) == (1, ["cancelled"])

@@ -1,9 +1,10 @@
 """`hold` and `release` mean a call with everything below it."""
 
+import attrs
 import pytest
 
 from durable_queue.testing import advance
-from tests.queue.common import HOUR, atomic_only, settle
+from tests.queue.common import HOUR, atomic_only, memory_only, settle
 from tests.queue.functions.samples import (
     calls,
     echo,
@@ -107,3 +108,45 @@ async def test_a_held_group_keeps_no_other_task_from_a_shared_child(queue, clock
 
     assert await statuses_of(queue, fetch) == ["completed", "completed", "pending"]
     assert (await queue.result(before), await queue.result(after)) == (1, 2)
+
+
+async def test_release_of_a_group_leaves_an_input_that_was_held_by_its_id(queue):
+    """S23.12: it has only inherited the group."""
+    await queue.enqueue(join(), group="g")
+    await queue.hold((await queue.get_tasks(type=fetch))[0].id)
+    await queue.hold(group="g")
+
+    assert (await queue.release(group="g"), await held(queue)) == (2, ["a"])
+
+
+@atomic_only
+async def test_a_held_spawn_can_be_freed_by_its_spawner_and_by_its_key(queue):
+    """S23.9, S23.14: a purge keeps the spawner, and an enqueue does not vanish behind the hold."""
+
+    async def visit():
+        await gates["visit"].wait()
+        spawn(fetch.bind("a"))
+        spawn(fetch.bind("b"), deduplication_key="b")
+
+    root = await queue.enqueue(returning(visit))
+    await settle()
+    await queue.hold(root)
+    gates["visit"].set()
+    await queue.drain()
+    assert await queue.purge() == 0
+
+    await run(queue, fetch.bind("b"), deduplication_key="b")
+    assert calls == ["parent", "b"]
+    assert await queue.release(root) == 1
+
+
+@memory_only
+async def test_release_undoes_hold_on_an_adapter_that_drops_the_facts(queue, storage):
+    """S23.12, C2.12."""
+    root = await run(queue, returning(lambda: join().output))
+    await queue.hold(root.id)
+    await queue.stop()
+    for task in await storage.get_all():
+        await storage.update(attrs.evolve(task, call_form=None, held_with_owner=False))
+
+    assert (await queue.release(root.id), await held(queue)) == (4, [])

@@ -130,3 +130,44 @@ async def test_too_many_dependencies_for_the_inputs_are_refused(queue, monkeypat
     with pytest.raises(TaskStateError, match=r"makes 4 dependencies.*call\.options"):
         await queue.enqueue(report(), depends_on=ids)
     assert len(await queue.get_tasks()) == 2
+
+
+def keyed_report():
+    return total.bind([echo.bind(fetch.bind("a").output).options(key="shared").output])
+
+
+@pytest.mark.parametrize("option", ["delay", "depends_on"])
+async def test_a_later_user_of_a_keyed_input_does_not_wait_for_the_turn_of_the_first(queue, option):
+    """S23.14: nor do the inputs of that input."""
+    first = await queue.enqueue(echo.bind(1), delay=HOUR)
+    await run(queue, keyed_report(), **{option: {"delay": HOUR, "depends_on": [first]}[option]})
+    assert calls == []
+
+    assert (await run(queue, keyed_report())).result == 1
+
+
+@atomic_only
+async def test_a_link_can_return_the_keyed_input_of_the_next_link(queue):
+    """S23.14: the turn of that input would close a cycle."""
+    ids = await queue.enqueue_chain([returning(lambda: keyed_report().output), keyed_report()])
+
+    assert [await queue.result(one) for one in ids] == [1, 1]
+
+
+@atomic_only
+@pytest.mark.parametrize("is_one_graph", [False, True])
+async def test_a_shared_input_does_not_fall_with_the_turn_of_one_user(queue, clock, is_one_graph):
+    """S23.13, S23.14: the other user has a turn of its own, and the input still waits for the first."""
+    broken.add("bad")
+    bad = await queue.enqueue(fetch.bind("bad"), delay=HOUR)
+    good = await queue.enqueue(echo.bind(1), delay=2 * HOUR)
+    shared, graph = fetch.bind("a").options(key=None if is_one_graph else "a"), TaskGraph()
+    for before in bad, good:
+        graph = graph if is_one_graph else TaskGraph()
+        name = graph.add(total.bind([shared.output]), depends_on=[before])
+        if before is good or not is_one_graph:
+            second = (await queue.enqueue_graph(graph))[name]
+
+    await advance(queue, clock, 2 * HOUR)
+
+    assert (await queue.result(second), calls) == (1, ["bad", "a", "total"])
