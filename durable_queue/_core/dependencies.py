@@ -19,7 +19,7 @@ from durable_queue._core.transitions import changed
 from durable_queue._core.trees import needs, waits_for_turn, walk
 from durable_queue._ordering import is_expired, order_key
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
-from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
+from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, TaskStatus
 
 EDGES_PER_SLICE = 1000
 """How many dependencies a cascade examines between two checkpoints."""
@@ -96,7 +96,9 @@ def state_of(task_id: str, task: StoredTask | None) -> DependencyState:
     can_resume = task.cancelled_with_parent and (
         status is TaskStatus.CANCELLED or (status is TaskStatus.RUNNING and task.cancel_requested)
     )
-    is_set_aside = can_resume or (not status.is_terminal and (task.held_with_owner or waits_for_turn(task)))
+    is_set_aside = can_resume or (
+        status in ACTIVE_STATUSES and (task.held_with_owner or waits_for_turn(task))
+    )
     return DependencyState(status, cause, task.deduplication_key, True, can_resume, is_set_aside)
 
 

@@ -118,7 +118,7 @@ class Transaction:
         self.forgotten: tuple[str, ...] = ()
         self.stopping: list[tuple[str, str]] = []
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
-        self.by_dependency: dict[str, list[str]] = {}
+        self.by_dependency: dict[str, tuple[str] | list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
         self._kept: dict[str, StoredTask] = {}
         self._reads: Reads | None = None
@@ -158,14 +158,23 @@ class Transaction:
         if event is TaskEnqueued:
             self.new.add(task_id)
         before = self.records.get(task_id)
-        if before is None or before.depends_on is not task.depends_on:
-            for dependency in task.depends_on:
-                self.by_dependency.setdefault(dependency, []).append(task_id)
+        if task.depends_on and (before is None or before.depends_on is not task.depends_on):
+            self._index(task)
         if before is None and task.deduplication_key is not None:
             self._by_key.setdefault(task.deduplication_key, []).append(task_id)
         self.records[task_id] = task
         self.journal.append((task_id, task, event, duration))
         return task
+
+    def _index(self, task: StoredTask) -> None:
+        # The dependencies of a wide join share one tuple. A list for each would keep the garbage collector busy.
+        index, alone = self.by_dependency, (task.id,)
+        for dependency in task.depends_on:
+            known = index.setdefault(dependency, alone)
+            if isinstance(known, list):
+                known.append(task.id)
+            elif known is not alone:
+                index[dependency] = [*known, task.id]
 
     def finish(self, task: StoredTask, duration: timedelta | None = None) -> StoredTask:
         """Put a terminal record with the event of its status, and return it."""

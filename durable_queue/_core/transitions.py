@@ -27,6 +27,9 @@ COMPLETED = TaskStatus.COMPLETED
 FAILED = TaskStatus.FAILED
 CANCELLED = TaskStatus.CANCELLED
 
+NO_IDS: frozenset[str] = frozenset()
+"""Shared, because each empty set is one more object for the garbage collector to visit in a large transaction."""
+
 
 MOVES: dict[str, tuple[frozenset[TaskStatus], frozenset[TaskStatus]]] = {
     "claim": (frozenset({PENDING, RETRY_SCHEDULED}), frozenset({RUNNING})),
@@ -101,13 +104,13 @@ def postpone(task: StoredTask, due: datetime, now: datetime) -> StoredTask:
 def cancel(task: StoredTask, now: datetime, failure: TaskFailure | None = None) -> StoredTask:
     """Cancel a task; the default failure says that it was requested."""
     last_failure = failure or cancelled_failure(task, at=now)
-    return _move("cancel", _unparked(task), CANCELLED, now, last_failure=last_failure, outlasts=frozenset())
+    return _move("cancel", _unparked(task), CANCELLED, now, last_failure=last_failure, outlasts=NO_IDS)
 
 
 def expire(task: StoredTask, now: datetime) -> StoredTask:
     """Cancel a task that has not started in time."""
     failure = expired_failure(task, at=now)
-    return _move("expire", _unparked(task), CANCELLED, now, last_failure=failure, outlasts=frozenset())
+    return _move("expire", _unparked(task), CANCELLED, now, last_failure=failure, outlasts=NO_IDS)
 
 
 def request_cancel(task: StoredTask, now: datetime) -> StoredTask:
@@ -222,7 +225,7 @@ def hold(task: StoredTask, now: datetime, *, with_owner: bool = False) -> Stored
 
 def end_hold(task: StoredTask, now: datetime) -> StoredTask:
     """Let a held task start again."""
-    return _with_hold(task, now, held=False, held_with_owner=False, held_spawns=frozenset())
+    return _with_hold(task, now, held=False, held_with_owner=False, held_spawns=NO_IDS)
 
 
 def _with_hold(task: StoredTask, now: datetime, **changes: Any) -> StoredTask:

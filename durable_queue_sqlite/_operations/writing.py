@@ -28,6 +28,9 @@ SHORT_CHANGES: Final = 64
 SHORT_TEXT: Final = 256 * 1024
 """The most changes, and characters of payloads and results, of a write that takes about a millisecond."""
 
+_SLICE: Final = 128
+"""How many rows are looked up or updated at once. What a slice needs is freed before the garbage collector sees it."""
+
 
 def is_short(changes: Sequence[Change]) -> bool:
     """Whether a write is small enough for `run_inline`."""
@@ -100,7 +103,7 @@ class _Writer:
         known = self._look_up(changes)
         deleted: list[int] = []
         inserted: list[tuple[Known, StoredTask]] = []
-        updated: list[tuple[Known, StoredTask]] = []
+        updated: list[StoredTask] = []
         opened: list[str] = []
         closed: list[str] = []
         final = fold_changes(
@@ -115,8 +118,10 @@ class _Writer:
             self._session.links.follow(final)
         for task_id, task in final.items():
             old = known[task_id]
-            if task is not None:
-                (updated if old.row else inserted).append((old, task))
+            if task is not None and old.row:
+                updated.append(task)
+            elif task is not None:
+                inserted.append((old, task))
             elif old.row:
                 deleted.append(old.row)
             is_active = task is not None and task.status in ACTIVE_STATUSES
@@ -130,8 +135,8 @@ class _Writer:
                 self._database.execute(statement, (as_json(deleted),))
         if inserted:
             self._insert(inserted, last_row + 1)
-        if updated:
-            self._update(updated)
+        for start in range(0, len(updated), _SLICE):
+            self._update([(known[task.id], task) for task in updated[start : start + _SLICE]])
         # Edges last: whether a new one is open depends on the final status of its dependency.
         if self._edges:
             self._insert_edges()
@@ -154,9 +159,10 @@ class _Writer:
                     (new if isinstance(change, Save) else unknown).append(task_id)
         if new and self._is_any_known(new):
             unknown += new
-        if unknown:
-            rows = json.loads(self._session.fetch(sql.KNOWN, (as_json(unknown),))[0][0])
-            for task_id, (row, active, edges, result, *fixed) in zip(unknown, rows, strict=True):
+        for start in range(0, len(unknown), _SLICE):
+            ids = unknown[start : start + _SLICE]
+            rows = json.loads(self._session.fetch(sql.KNOWN, (as_json(ids),))[0][0])
+            for task_id, (row, active, edges, result, *fixed) in zip(ids, rows, strict=True):
                 known[task_id] = Known(row or 0, bool(active), bool(edges), bool(result), tuple(fixed))
         return known
 

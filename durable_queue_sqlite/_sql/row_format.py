@@ -56,6 +56,7 @@ _POLICIES: Final = (
     DependencyFailurePolicy.FAIL,
     DependencyFailurePolicy.RUN,
 )
+_SHORT: Final = 200
 _NEEDS_OUTPUTS: Final = 3
 _ENCRYPTED: Final = 6
 """What is added to the number of a policy; see the migrations."""
@@ -155,8 +156,8 @@ def _relations_of(task: StoredTask) -> str | int:
     if any(values := _rare_relations(task)):
         relations |= _rare_json(_RARE_RELATIONS, values)
     if task.call_form is not None:
-        if not relations:
-            return _call_form_text(task.call_form)
+        if len(relations) == (task.parent_id is not None):
+            return _shared_text(task.parent_id, task.call_form)
         relations["callForm"] = task.call_form
     return _encode_json(relations) if relations else NO_TEXT
 
@@ -165,14 +166,16 @@ def _rare_json(keys: Iterable[str], values: Iterable[Any]) -> dict[str, Any]:
     return {key: value is True or sorted(value) for key, value in zip(keys, values, strict=True) if value}
 
 
-# Most tasks of a function have no relation but the form of their call, and a program has few forms.
+# Most tasks of a function have no relation but their parent and the form of their call, which many share.
 @lru_cache(maxsize=256)
-def _call_form_text(form: tuple[str, ...]) -> str:
-    return _encode_json({"callForm": form})
+def _shared_text(parent_id: str | None, form: tuple[str, ...]) -> str:
+    return _encode_json(
+        {"callForm": form} if parent_id is None else {"parentId": parent_id, "callForm": form}
+    )
 
 
 @lru_cache(maxsize=256)
-def _call_form_fields(text: str) -> dict[str, Any]:
+def _shared_fields(text: str) -> dict[str, Any]:
     return {
         name: value
         for name, value in _Object(text, "relations").relations().items()
@@ -182,9 +185,10 @@ def _call_form_fields(text: str) -> dict[str, Any]:
 
 def _relation_fields(text: str) -> dict[str, Any]:
     """Return the fields in the column `relations`; the caller must not change the dict."""
-    return (
-        _call_form_fields(text) if text.startswith('{"callForm"') else _Object(text, "relations").relations()
-    )
+    # The tasks of one function, and the children of one parent, mostly have the same text.
+    if len(text) < _SHORT and text.startswith(('{"callForm"', '{"parentId"', '{"isInput"')):
+        return _shared_fields(text)
+    return _Object(text, "relations").relations()
 
 
 def state_columns(task: StoredTask, boundary: int) -> Row:
