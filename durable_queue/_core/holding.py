@@ -6,7 +6,7 @@ a task lifts only holds of the second kind below it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from durable_queue._core import transitions
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
@@ -26,8 +26,8 @@ async def hold(tx: Transaction, task_id: str | None, group: str | None) -> tuple
     """
     chosen = await _select(tx, task_id, group)
     found = await reach(tx, chosen, is_group=group is not None, goes_on=lambda task: not is_held(task))
-    count = 0
-    for index, task in enumerate(found.tasks, 1):
+    count, running = 0, [task.id for task in found.tasks if task.status is TaskStatus.RUNNING]
+    for index, task in enumerate(_consumed(found.tasks), 1):
         with_owner = task.id in found.with_owner
         if task.status.is_terminal:
             continue
@@ -39,7 +39,7 @@ async def hold(tx: Transaction, task_id: str | None, group: str | None) -> tuple
             tx.put(changed(task, held_with_owner=False))
         if index % CHECKPOINT_EVERY == 0:
             await checkpoint()
-    return count, [task.id for task in found.tasks if task.status is TaskStatus.RUNNING]
+    return count, running
 
 
 async def release(tx: Transaction, task_id: str | None, group: str | None) -> int:
@@ -95,6 +95,13 @@ def has_own_hold(task: StoredTask) -> bool:
 def is_released_with_owner(task: StoredTask) -> bool:
     """Whether the release of a task above it goes on through a task."""
     return task.held_with_owner or (task.is_owned and not is_held(task))
+
+
+def _consumed(tasks: list[StoredTask]) -> Iterator[StoredTask]:
+    """Yield some records and drop them from their list, so that a large tree is not in memory twice."""
+    tasks.reverse()
+    while tasks:
+        yield tasks.pop()
 
 
 def _lacks_facts(task: StoredTask) -> bool:

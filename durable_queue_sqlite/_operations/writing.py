@@ -28,8 +28,8 @@ SHORT_CHANGES: Final = 64
 SHORT_TEXT: Final = 256 * 1024
 """The most changes, and characters of payloads and results, of a write that takes about a millisecond."""
 
-_SLICE: Final = 128
-"""How many rows are looked up or updated at once. What a slice needs is freed before the garbage collector sees it."""
+_SLICE: Final = 512
+"""How many updates are worked on at once. What a slice needs is freed before the garbage collector visits it often."""
 
 
 def is_short(changes: Sequence[Change]) -> bool:
@@ -70,7 +70,10 @@ def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = Tr
             else:
                 request = change.request
                 session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
-        return _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
+        if len(of_tasks) <= _SLICE or Save in kinds or Delete in kinds:
+            return _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
+        slices = (of_tasks[start : start + _SLICE] for start in range(0, len(of_tasks), _SLICE))
+        return max(_Writer(session).apply(part, equal_is_saved=False) for part in slices)
 
     if changes:
         # Assigned after the commit: a row number that was rolled back may go to another connection.
@@ -103,7 +106,7 @@ class _Writer:
         known = self._look_up(changes)
         deleted: list[int] = []
         inserted: list[tuple[Known, StoredTask]] = []
-        updated: list[StoredTask] = []
+        updated: list[tuple[Known, StoredTask]] = []
         opened: list[str] = []
         closed: list[str] = []
         final = fold_changes(
@@ -118,10 +121,8 @@ class _Writer:
             self._session.links.follow(final)
         for task_id, task in final.items():
             old = known[task_id]
-            if task is not None and old.row:
-                updated.append(task)
-            elif task is not None:
-                inserted.append((old, task))
+            if task is not None:
+                (updated if old.row else inserted).append((old, task))
             elif old.row:
                 deleted.append(old.row)
             is_active = task is not None and task.status in ACTIVE_STATUSES
@@ -135,8 +136,8 @@ class _Writer:
                 self._database.execute(statement, (as_json(deleted),))
         if inserted:
             self._insert(inserted, last_row + 1)
-        for start in range(0, len(updated), _SLICE):
-            self._update([(known[task.id], task) for task in updated[start : start + _SLICE]])
+        if updated:
+            self._update(updated)
         # Edges last: whether a new one is open depends on the final status of its dependency.
         if self._edges:
             self._insert_edges()
@@ -159,10 +160,9 @@ class _Writer:
                     (new if isinstance(change, Save) else unknown).append(task_id)
         if new and self._is_any_known(new):
             unknown += new
-        for start in range(0, len(unknown), _SLICE):
-            ids = unknown[start : start + _SLICE]
-            rows = json.loads(self._session.fetch(sql.KNOWN, (as_json(ids),))[0][0])
-            for task_id, (row, active, edges, result, *fixed) in zip(ids, rows, strict=True):
+        if unknown:
+            rows = json.loads(self._session.fetch(sql.KNOWN, (as_json(unknown),))[0][0])
+            for task_id, (row, active, edges, result, *fixed) in zip(unknown, rows, strict=True):
                 known[task_id] = Known(row or 0, bool(active), bool(edges), bool(result), tuple(fixed))
         return known
 
@@ -250,7 +250,9 @@ class _Writer:
                 payloads.append((old.row, task.payload_text))
             if old.has_result and task.result_text is None:
                 without_result.append(old.row)
-            self._remember(old, old.row, task)
+            # A large write would only push its own entries out of the cache.
+            if len(tasks) < _SLICE or self._cache.get(task.id) is not None:
+                self._remember(old, old.row, task)
         self._write_rows(sql.UPDATE_FIXED, fixed)
         self._write_rows(sql.UPDATE_PAYLOADS, payloads)
         if without_result:
