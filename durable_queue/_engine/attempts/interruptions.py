@@ -41,7 +41,8 @@ class Interruptions:
     def notice_ctrl_c(self) -> None:
         """Note whether the caller, who stops the queue, is reacting to Ctrl+C."""
         handled = _linked(sys.exception(), "__context__")
-        # `asyncio.run` turns Ctrl+C into a cancellation, which only its count tells from any other.
+        # `asyncio.run` turns Ctrl+C into a cancellation, which only its count tells from any other. That attribute is
+        # private; a test with a real signal fails if a Python lacks it.
         count = getattr(asyncio_runner_of(signal.getsignal(signal.SIGINT)), "_interrupt_count", 0)
         if count or any(isinstance(error, KeyboardInterrupt) for error in handled):
             self.notice_signal()

@@ -22,8 +22,8 @@ class Completions:
         ids: those of the tasks.
         timeout: how long from now all of them may take.
         clock: measures it.
-        waits: those of the queue.
-        writer: that of the queue.
+        waits: reads the tasks, and learns when they end.
+        writer: turns the error of a closed storage into that of a closed queue.
         check: raises if the caller may not wait.
     """
 

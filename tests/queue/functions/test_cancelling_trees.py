@@ -2,7 +2,7 @@
 
 import pytest
 
-from durable_queue import TaskStateError
+from durable_queue import TaskStateError, TaskStatus
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, RUN, assert_task, atomic_only, settle, statuses
 from tests.queue.functions.samples import (
@@ -218,3 +218,17 @@ async def test_a_tree_is_retried_although_another_with_its_key_fell_with_the_sam
     await queue.retry(second, dependents=True)
 
     assert (await queue.result(second), await statuses(queue, [first])) == (1, ["cancelled"])
+
+
+@atomic_only
+async def test_a_wide_tree_is_held_cancelled_and_retried_as_a_whole(queue):
+    """S23.6, S23.7, S23.12: wider than one read, and than one slice of a write to SQLite."""
+    root = await queue.enqueue(total.bind([later("a").output for _ in range(600)]))
+
+    assert await queue.hold(root) == 601
+    await queue.cancel(root)
+    assert (await queue.counts(tree=root))[TaskStatus.CANCELLED] == 601
+    await queue.retry(root)
+    assert (await queue.drain()).held == await queue.release(root) == 601
+
+    assert await queue.result(root) == 600
