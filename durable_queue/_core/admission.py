@@ -21,7 +21,7 @@ from durable_queue._core.dependencies import (
     state_of,
 )
 from durable_queue._core.keys import Access, find_holder, will_do_the_work
-from durable_queue._core.reviving import Need, revive, revive_for
+from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import behind, changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
@@ -227,9 +227,10 @@ async def _revive(
         await revive(tx, returned, Need(is_held=is_held))
     for draft in drafts:
         if id_of[draft.name] in idle and not (draft.is_input or draft.record.parent_id):
-            is_after = len(draft.record.depends_on) > len(draft.outputs)
-            need = Need(draft.record.next_attempt_at, is_after, is_held=is_held)
-            await revive(tx, [id_of[draft.name]], need)
+            # The draft itself is not stored, but its options say when the caller wants the task.
+            others = set(draft.record.depends_on).difference(draft.outputs)
+            user = changed(draft.record, depends_on=tuple(id_of.get(one, one) for one in others))
+            await revive_as(tx, [id_of[draft.name]], user)
     takers = [
         draft.record.id
         for draft in drafts

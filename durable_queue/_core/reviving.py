@@ -9,13 +9,17 @@ from collections.abc import Collection, Iterable
 from datetime import datetime
 from typing import NamedTuple
 
-from durable_queue._core.dependencies import evaluate_waiting, read_states, settle
+from durable_queue._core.batches import Batches
+from durable_queue._core.dependencies import blocks, evaluate_waiting, read_states, settle, state_of
 from durable_queue._core.holding import release_trees
 from durable_queue._core.reopening import resume
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import waits_for_turn, walk
 from durable_queue.tasks import StoredTask, TaskStatus
+
+MAX_SHARED = 100
+"""How far the turn of a new task is followed back. Each link of a long chain may ask."""
 
 
 class Need(NamedTuple):
@@ -38,9 +42,46 @@ async def revive_for(tx: Transaction, ids: Collection[str]) -> None:
     """Revive the inputs of some new tasks that are waiting. The caller evaluates these tasks afterwards."""
     for task in (await tx.get_many(ids)).values():
         if task.status is TaskStatus.WAITING and task.takes_outputs and task.children is None:
-            states = await read_states(tx, sorted(task.output_ids))
-            if idle := [id_ for id_, state in states.items() if state.is_set_aside]:
-                await revive(tx, idle, await _need_of(tx, task))
+            idle = []
+            async for _, inputs in Batches(tx, sorted(task.output_ids)):
+                # An owned input was stored together with all its users.
+                idle += [
+                    id_ for id_, one in inputs.items() if not one.is_owned and state_of(id_, one).is_set_aside
+                ]
+            if idle:
+                await revive_as(tx, idle, task)
+
+
+async def revive_as(tx: Transaction, ids: Collection[str], user: StoredTask) -> None:
+    """Revive some tasks for the turn of a new one, unless that turn will never come."""
+    if user.parent_id is not None:
+        # The options of a child delay only that child.
+        await revive(tx, ids, Need(shares=user.added_dependencies, is_held=user.held))
+        return
+    others = frozenset(user.depends_on) - user.output_ids
+    states = await read_states(tx, others - user.tolerated)
+    if not any(blocks(user, id_, state) for id_, state in states.items()):
+        at = user.next_attempt_at if (user.next_attempt_at or tx.now) > tx.now else None
+        active = [id_ for id_, state in states.items() if state.is_active]
+        await revive(tx, ids, Need(at, bool(active), others | await _needed_by(tx, active), user.held))
+
+
+async def _needed_by(tx: Transaction, ids: Collection[str]) -> set[str]:
+    """Return the ids of the nearest tasks that some active ones cannot do without, as the earlier links of a chain."""
+    found: set[str] = set()
+
+    def edges(task: StoredTask) -> list[str]:
+        needed = (
+            [id_ for id_ in task.depends_on if not task.tolerates(id_)] if len(found) < MAX_SHARED else []
+        )
+        found.update(needed)
+        return needed
+
+    async for _ in walk(
+        tx, (await tx.get_many(ids)).values(), lambda task: not task.status.is_terminal, edges
+    ):
+        pass
+    return found
 
 
 async def revive(tx: Transaction, ids: Collection[str], need: Need) -> None:
@@ -51,16 +92,6 @@ async def revive(tx: Transaction, ids: Collection[str], need: Need) -> None:
         await release_trees(tx, [task for task in active if task.held_with_owner])
     if delayed := list(filter(waits_for_turn, (await tx.get_many(ids)).values())):
         await _advance(tx, [*delayed, *[task async for task in walk(tx, delayed, waits_for_turn)]], need)
-
-
-async def _need_of(tx: Transaction, task: StoredTask) -> Need:
-    if task.parent_id is not None:
-        # The options of a child delay only that child.
-        return Need(shares=task.turn | task.behind, is_held=task.held)
-    others = frozenset(task.depends_on) - task.output_ids
-    states = await read_states(tx, others - task.tolerated)
-    at = task.next_attempt_at if (task.next_attempt_at or tx.now) > tx.now else None
-    return Need(at, any(state.is_active for state in states.values()), others, task.held)
 
 
 async def _advance(tx: Transaction, tasks: Collection[StoredTask], need: Need) -> None:

@@ -329,8 +329,9 @@ class Oracle:
                 held=held,
             )
             for node in (nodes[name] for name in plan.asked if stands_for[name] in idle):
+                others = {stands_for.get(one, one) for one in node.depends_on}
                 at = node.delay and self.now + node.delay
-                self._revive([stands_for[node.name]], at, bool(node.depends_on), held=held)
+                self._revive_after([stands_for[node.name]], at, others, others, node.policy, held=held)
         for item in new.values():
             if item.status == "waiting" and (elsewhere or item.taken & idle):
                 self._revive_for(item)
@@ -407,15 +408,24 @@ class Oracle:
 
     def _revive_for(self, item: Item) -> None:
         """S23.14."""
-        ids = sorted(one for one in item.taken if self.items[one].is_set_aside)
+        ids = sorted(
+            one for one in item.taken if self.items[one].is_set_aside and not self.items[one].is_owned
+        )
         if item.parent:
             self._revive(ids, shares=item.turn | item.behind, held=item.held)
         else:
-            others = set(item.depends_on) - item.taken
-            is_after = any(self._state(one) in ACTIVE for one in others - item.tolerated)
-            self._revive(
-                ids, item.due if item.due and item.due > self.now else None, is_after, others, held=item.held
+            others, at = (
+                set(item.depends_on) - item.taken,
+                item.due if item.due and item.due > self.now else None,
             )
+            self._revive_after(ids, at, others, others - item.tolerated, item.node.policy, held=item.held)
+
+    def _revive_after(self, ids, at, others: set[str], awaited: set[str], policy: str, *, held: bool) -> None:
+        if policy == "run" or all(self._state(one) in (*ACTIVE, "completed") for one in awaited):
+            active = [self.items[one] for one in awaited if self._state(one) in ACTIVE]
+            before = active + self._below(active, lambda one: one.is_active, lambda one: one.needed)
+            shares = others.union(*(one.needed for one in before if not one.outlasts))
+            self._revive(ids, at, bool(active), shares, held=held)
 
     def _revive(self, ids, at=None, is_after=False, shares=frozenset(), *, held) -> None:
         """S23.14: for a new task that needs some tasks at a time, or after others, or else at once."""

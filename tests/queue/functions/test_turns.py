@@ -6,12 +6,14 @@ from durable_queue import TaskContext, TaskGraph, TaskStateError
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, atomic_only, settle, statuses
 from tests.queue.functions.samples import (
+    ALL,
     broken,
     calls,
     echo,
     fetch,
     gated,
     gates,
+    later,
     returning,
     run,
     spawn,
@@ -171,3 +173,36 @@ async def test_a_shared_input_does_not_fall_with_the_turn_of_one_user(queue, clo
     await advance(queue, clock, 2 * HOUR)
 
     assert (await queue.result(second), calls) == (1, ["bad", "a", "total"])
+
+
+@atomic_only
+@pytest.mark.parametrize("how", ["a later link", "by its key", "by its key, too late"])
+async def test_a_keyed_input_does_not_run_if_the_turn_of_no_user_comes(queue, clock, how):
+    """S23.14: the second user falls with the same task as the first."""
+    broken.add("bad")
+    bad, shared = await queue.enqueue(fetch.bind("bad"), delay=HOUR), fetch.bind("a").options(key="a")
+    first = await queue.enqueue(total.bind([shared.output]), depends_on=[bad])
+    if how == "by its key, too late":
+        await advance(queue, clock, HOUR)
+
+    if how == "a later link":
+        await queue.enqueue(total.bind([shared.output]), depends_on=[first])
+    else:
+        await queue.enqueue(shared, depends_on=[bad])
+    await advance(queue, clock, HOUR)
+
+    assert calls == ["bad"]
+
+
+@atomic_only
+async def test_a_chain_of_another_queue_keeps_the_turn_of_its_shared_input(queue, make_queue, clock):
+    """S23.13, S7.14."""
+    broken.add("bad")
+    shared = fetch.bind("a")
+    links = [later("bad"), total.bind([shared.output]), total.bind([shared.output])]
+    ids = await make_queue(tasks=ALL).enqueue_chain(links)
+    await queue.wait(await make_queue(tasks=ALL).enqueue(echo.bind(1)))
+
+    await advance(queue, clock, HOUR)
+
+    assert (calls, await statuses(queue, ids)) == (["bad"], ["failed", "cancelled", "cancelled"])
