@@ -207,8 +207,10 @@ async def test_a_hold_and_the_parking_of_a_parent_leave_each_other_alone(make, c
     await right.stop()
     [child] = await keyless.get_tasks(name="late")
 
-    for call in calls.split():
-        assert await (keyless.cancel(child.id) if call == "park" else getattr(keyless, call)(parent)) == 1
+    for index, call in enumerate(calls.split()):
+        answer = await (keyless.cancel(child.id) if call == "park" else getattr(keyless, call)(parent))
+        # A hold reaches the child too, as long as that is not cancelled.
+        assert answer == (2 if (index, call) == (0, "hold") else 1)
 
     assert "is parked" in str(await keyless.explain(parent))
     await (keyless.cancel(parent) if ending == "cancelled" else run_all(right))
