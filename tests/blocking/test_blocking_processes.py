@@ -246,7 +246,9 @@ def test_a_forked_child_can_be_ended(start):
 
     def stay():
         is_there.set()
-        multiprocessing.parent_process().join()
+        # A signal that comes just before a wait is handled only after that wait, so each is short.
+        while multiprocessing.parent_process().is_alive():
+            multiprocessing.parent_process().join(0.1)
 
     with open_queue(forever) as queue, stop_on_signals(queue) as stopping:
         child = processes.Process(target=stay)
