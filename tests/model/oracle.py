@@ -594,7 +594,8 @@ class Oracle:
                 break
             done |= {item.id for item in new}
             self._cancel(new, with_owner, force=force)
-            while self._judge(self.items):
+            has_spared = any(one.is_active and one.id not in done for one in (*chosen, *self._below(chosen)))
+            while has_spared and self._judge(self.items):
                 pass
         for item in chosen:
             if item.id in done and item.node.deduplication_key and self._keeps_children:
@@ -772,6 +773,8 @@ class Oracle:
             self.items[one] for one in self._with_causes(parent) - {parent.id} if self.items[one].node.key
         ]
         reached = self._cancel_trees([parent])
+        while self._judge(self.items):
+            pass
         stopping = self._stopping_below(parent)
         parent.children = parent.later = ()
         parent.behind &= set(parent.dependencies)
@@ -1077,6 +1080,9 @@ class Oracle:
                 continue
             item.outlasts = frozenset()
             verdict = self._verdict(item)
+            if verdict != "waits" and item in self._overdue():
+                # S8.2: a storage that is not prompt notices it now.
+                return self._expire([item])
             if verdict != "waits" and self._outlast(item):
                 continue
             if verdict == "released":
