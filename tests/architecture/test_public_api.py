@@ -138,7 +138,7 @@ SIGNATURES = {
     DurableQueue.explain: "task_id",
     DurableQueue.add_rate_limit: "name, limit, *, types, key_of",
     DurableQueue.add_gate: "name, gate",
-    DurableQueue.hold: "task_id, *, group",
+    DurableQueue.hold: "task_id, *, group, interrupt",
     DurableQueue.release: "task_id, *, group",
     DurableQueue.explain_group: "group",
     TaskContext.wait_cancelled: "",
