@@ -1297,6 +1297,7 @@ class Oracle:
                     one.wait_behind([predecessor.id])
                     one.status = "waiting"
             item.wait_behind([predecessor.id])
+            item.follows = predecessor.id
         if self._verdict(item) == "released":
             self._release(item)
 

@@ -16,7 +16,8 @@ DEPENDENCY = "DependencyFailedError"
 def enqueued_tasks_are_there(history: History, stored: Stored) -> Iterator[str]:
     """S2.1, S2.6: what was acknowledged is stored as it was asked for; of what was not, all or nothing is."""
     for task in stored.values():
-        if task.depends_on != history.needs[task.id]:
+        # A successor also waits for the holder of its key that was being cancelled (S2.10).
+        if task.depends_on != tuple(dict.fromkeys([*history.needs[task.id], *sorted(task.behind)])):
             yield f"{told(task)} depends on {task.depends_on} and not on {history.needs[task.id]}"
     names = {task.payload["name"] for task in stored.values()}
     for ask in (ask for ask in history.asks if ask.verb in ENQUEUES):
@@ -85,8 +86,9 @@ def attempts_are_counted(history: History, stored: Stored) -> Iterator[str]:
 
 
 def a_key_has_one_holder(_: History, stored: Stored) -> Iterator[str]:
-    """S2.3: two active tasks never have the same deduplication key."""
-    active = [task for task in stored.values() if not task.status.is_terminal]
+    """S2.3: two active tasks never have the same deduplication key, unless one waits behind the other (S2.10)."""
+    ids = {task.id for task in stored.values() if not task.status.is_terminal}
+    active = [stored[one] for one in ids if ids.isdisjoint(stored[one].behind)]
     for key, count in Counter(task.deduplication_key for task in active).items():
         if key is not None and count > 1:
             yield f"{count} active tasks have the key {key!r}"
