@@ -79,6 +79,8 @@ async def reopen(
         mark = len(tx.journal)
         try:
             reopened = await _reopen_unblocked(tx, needed | cascaded, is_strict=True, one_tree=needed)
+            if not causes:
+                await _check_keys_free(tx, [one for one in cascaded.values() if one.id not in reopened])
         except TaskStateError:
             if causes:
                 raise
@@ -106,6 +108,13 @@ async def reopen(
         cascaded = await _cascaded_from(tx, [task_id], without=[task_id])
         await _reopen_unblocked(tx, cascaded, is_strict=True)
     return task_id
+
+
+async def _check_keys_free(tx: Transaction, blocked: Iterable[StoredTask]) -> None:
+    """Raise TaskStateError if a task that stays ended has lost its key: parts of its tree may have been reopened."""
+    for task in blocked:
+        if task.deduplication_key is not None and await tx.key_holders(task.deduplication_key):
+            raise TaskStateError(f"another task holds the deduplication key of task {task.id!r}")
 
 
 def _resumable_outputs(task: StoredTask, states: Mapping[str, DependencyState]) -> list[str]:

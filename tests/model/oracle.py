@@ -706,6 +706,10 @@ class Oracle:
         before, announced = self.saved(), len(self.events)
         try:
             self._reopen_all(task_id, left, needed, needed if is_tree else ())
+            held = {one.node.deduplication_key for one in self.items.values() if one.is_active} - {None}
+            ended = [self.items[one] for one in left - needed if self.items[one].status in REOPENABLE]
+            if is_tree and not is_strict and any(one.node.deduplication_key in held for one in ended):
+                raise RefusedError("TaskStateError")
         except RefusedError:
             if is_strict or not is_tree:
                 raise

@@ -30,7 +30,9 @@ def test_a_task_can_take_the_keyed_input_of_a_task_that_waits_for_it(seed):
     assert not outcome.broken, str(outcome)
 
 
-@pytest.mark.parametrize("seed", [5139, 5963], ids=["in two trees", "in one tree"])
+@pytest.mark.parametrize(
+    "seed", [5139, 930666, 5963], ids=["in two trees", "one stays blocked", "in one tree"]
+)
 def test_a_retry_copes_with_two_failed_tasks_of_one_deduplication_key(seed):
     """S23.6: the root completes, and the two never work at once."""
     outcome = tell(draw_story(seed), memory)
