@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
+from datetime import datetime
 from enum import Flag, auto
 from typing import ClassVar, NamedTuple
 
@@ -40,6 +41,9 @@ class Capability(Flag):
     ENCRYPTION = auto()
     """It keeps `KeysInUse`, refuses new tasks that do not fit them, and has `rewrite_results`. Encryption works
     without it, but a wrong key is then noticed only for each task."""
+    CACHE = auto()
+    """It keeps the results of functions with ``cache=True``: it has `get_entries` and `purge_entries`, and `apply` takes
+    `SaveEntry`. Needs `ATOMIC`."""
 
 
 class Request(NamedTuple):
@@ -76,6 +80,31 @@ class ForgetSteps:
     """A change that deletes the stored steps of a task."""
 
     task_id: str
+    preconditions: ClassVar[None] = None
+
+
+class CacheEntry(NamedTuple):
+    """A remembered result of a function with ``cache=True``. It belongs to no task.
+
+    Attributes:
+        name: a digest of the function and its arguments; unique among the entries.
+        text: JSON with the result and with what the result depends on. A storage keeps it as it is.
+        stored_at: when the call has returned, aware UTC.
+    """
+
+    name: str
+    text: str
+    stored_at: datetime
+
+    def __repr__(self) -> str:
+        return f"<CacheEntry {self.name}>"
+
+
+@attrs.frozen
+class SaveEntry:
+    """A change that stores a `CacheEntry`, in place of any other with its name."""
+
+    entry: CacheEntry
     preconditions: ClassVar[None] = None
 
 

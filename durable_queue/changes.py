@@ -9,6 +9,7 @@ import attrs
 
 from durable_queue.capabilities import Answer as Answer
 from durable_queue.capabilities import ForgetSteps as ForgetSteps
+from durable_queue.capabilities import SaveEntry as SaveEntry
 from durable_queue.errors import StorageError
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -107,8 +108,8 @@ class Delete:
 TaskChange: TypeAlias = Save | Update | Delete
 """A change of one task; every storage takes these."""
 
-Change: TypeAlias = TaskChange | Answer | ForgetSteps
+Change: TypeAlias = TaskChange | Answer | ForgetSteps | SaveEntry
 """One change in a call of `QueueStorage.apply`. Its `preconditions` are about the store before the whole call.
 
-`Answer` and `ForgetSteps` go only to a storage that declares the capability for them.
+`Answer`, `ForgetSteps` and `SaveEntry` go only to a storage that declares the capability for them.
 """

@@ -9,7 +9,7 @@ from datetime import datetime
 from durable_queue._compat.adapters import EarlierNames, declared_by, listener_in
 from durable_queue._ordering import counted, is_eligible, order_key, ready_key
 from durable_queue._util.json_text import JsonText
-from durable_queue.capabilities import Capability, StorageListener
+from durable_queue.capabilities import CacheEntry, Capability, StorageListener
 from durable_queue.changes import Change, Delete, Save, Update
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageError, TaskAlreadyExistsError
 from durable_queue.health import Survey
@@ -526,6 +526,20 @@ class QueueStorage(EarlierNames, ABC):
     async def save_steps(self, steps: Sequence[StoredStep]) -> None:
         """Store steps in one commit, except those that are stored already or whose task is completed or gone."""
         raise NotImplementedError(NO_STEPS)
+
+    # Capability.CACHE
+
+    async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
+        """Return the stored entries among these names, by name; one that cannot be read is absent."""
+        raise NotImplementedError(f"{type(self).__name__} does not override get_entries")
+
+    async def purge_entries(self, not_after: datetime, limit: int) -> int:
+        """Delete at most `limit` of the entries whose `stored_at` is not after an instant, and return how many.
+
+        Raises:
+            ValueError: `limit` is below 1.
+        """
+        raise NotImplementedError(f"{type(self).__name__} does not override purge_entries")
 
     # Capability.ENCRYPTION. Each insert passes `KeysInUse.check_new` in its transaction.
 
