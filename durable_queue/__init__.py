@@ -79,6 +79,7 @@ from durable_queue.preview import Preview
 from durable_queue.queue import DurableQueue
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
+from durable_queue.script import run
 from durable_queue.serialization import Task
 from durable_queue.signals import stop_on_signals
 from durable_queue.storage import Capability, ForwardingStorage, QueueStorage
@@ -176,6 +177,7 @@ __all__ = [
     "TaskTimeoutError",
     "UnknownTaskTypeError",
     "Update",
+    "run",
     "stop_on_signals",
     "task",
 ]

@@ -89,7 +89,10 @@ class TaskFailedError(DurableQueueError):
         task: its record, with `status` and `last_failure`.
         cause: the record of the task that failed first: a child or a dependency at any depth, or else `task` itself.
             None if that record is gone.
+        advice: the end of the message, in place of the call of `retry` that it names by default; or None.
     """
+
+    advice: str | None = None
 
     def __init__(self, task: StoredTask, cause: StoredTask | None = None) -> None:
         super().__init__(task)
@@ -102,22 +105,29 @@ class TaskFailedError(DurableQueueError):
 
     def __str__(self) -> str:
         task, cause = self.task, self.cause
-        subject = f"task {task.id!r} of {task.type!r}"
         if cause is task:
-            return f"{subject} {_how_it_ended(task)}. To run it again: queue.retry({task.id!r})"
+            what = _how_it_ended(task)
+        elif cause is None:
+            what = f"has no result, because task {self._cause_id!r} is gone or cannot be read"
+        else:
+            what = f"has no result, because {cause.type!r} (task {cause.id!r}) {_how_it_ended(cause)}"
+        return f"task {task.id!r} of {task.type!r} {what}. {self.advice or self._how_to_retry()}"
+
+    def _how_to_retry(self) -> str:
+        task, cause = self.task, self.cause
+        if cause is task:
+            return f"To run it again: queue.retry({task.id!r})"
         if cause is None:
-            way_out = (
+            return (
                 "Enqueue it again"
                 if task.children is None
                 else f"To start over: queue.retry({task.id!r}, fresh=True)"
             )
-            return f"{subject} has no result, because task {self._cause_id!r} is gone or cannot be read. {way_out}"
-        why = f"{subject} has no result, because {cause.type!r} (task {cause.id!r}) {_how_it_ended(cause)}"
         if task.children is None:
-            return f"{why}. To run what has not completed: queue.retry({task.id!r}, causes=True)"
+            return f"To run what has not completed: queue.retry({task.id!r}, causes=True)"
         # The retry of a parent reopens its children without being told, and does not call the parent's function.
         return (
-            f"{why}. To run what has not completed: queue.retry({task.id!r}). "
+            f"To run what has not completed: queue.retry({task.id!r}). "
             f"To call {task.type!r} again too, add fresh=True"
         )
 

@@ -306,6 +306,18 @@ async def reopen_group(
     return len(chosen.keys() & await _reopen_unblocked(tx, needed | cascaded)), []
 
 
+async def reopen_together(tx: Transaction, ids: Collection[str]) -> None:
+    """Reopen some failed and cancelled tasks of one tree, except those that another failure blocks.
+
+    A ready task that would have taken the default in place of one of them waits for its output.
+    """
+    tasks = {id_: task for id_, task in (await tx.get_many(ids)).items() if task.status in REOPENABLE}
+    reopened = await _reopen_unblocked(tx, tasks, one_tree=tasks)
+    for reader in await tx.dependents_of(reopened, without=reopened) if reopened else ():
+        if reader.status is TaskStatus.PENDING:
+            tx.put(transitions.defer(reader, (), tx.now))
+
+
 async def _cascaded_from(
     tx: Transaction, ids: Iterable[str], *, without: Iterable[str]
 ) -> dict[str, StoredTask]:

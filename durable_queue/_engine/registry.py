@@ -43,6 +43,8 @@ class Registry:
         codecs: encode single values with it.
         types: the types by their stored names.
         registrations: how many there have been; each may let parked tasks run.
+        refusals: by the name of its declaration, the error to raise for a call of a function that is not registered.
+        why_foreign: says why a task is not this program's to run, whatever its type; None if all tasks are.
     """
 
     def __init__(
@@ -59,6 +61,8 @@ class Registry:
         self.codecs = ValueCodecs(self.converter)
         self.types: dict[str, TaskType] = {}
         self.registrations = 0
+        self.refusals: dict[str, Exception] = {}
+        self.why_foreign: Callable[[StoredTask], str | None] | None = None
         # A call from another process has only the name of its declaration.
         self._by_source: dict[type | Declaration | str, TaskType] = {}
         self._ambiguous: set[str] = set()
@@ -147,7 +151,9 @@ class Registry:
             )
         found = self._by_source.get(source)
         if found is None:
-            raise UnknownTaskTypeError(why_unknown(task, self._by_source, self.types))
+            raise self.refusals.get(str(source)) or UnknownTaskTypeError(
+                why_unknown(task, self._by_source, self.types)
+            )
         return found
 
     def result_of(self, task: StoredTask, as_type: Any) -> Any:
@@ -176,6 +182,8 @@ class Registry:
         """Return why a task has to wait for another program; None if it can run here, or is to fail (S16.5)."""
         if task.is_encrypted:
             return str(self._why_encrypted(task))
+        if self.why_foreign is not None and (reason := self.why_foreign(task)):
+            return reason
         found = self.types.get(task.type)
         if found is None or found.handler is None:
             # A type that is registered without a handler may be this program's own, which no other would ever run.

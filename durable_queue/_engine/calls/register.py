@@ -72,7 +72,7 @@ def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:
     listed = set(map(declaration_of, functions))
     found: dict[Declaration, object] = {}
     for module in given:
-        for declaration, function in _functions_of(module) if isinstance(module, ModuleType) else ():
+        for declaration, function in functions_of(module) if isinstance(module, ModuleType) else ():
             if declaration not in listed and found.setdefault(declaration, function) != function:
                 raise TypeError(
                     f"the modules in tasks have {declaration} with different decorators, and its calls cannot tell "
@@ -81,7 +81,8 @@ def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:
     return [*functions, *found.values()]
 
 
-def _functions_of(module: ModuleType) -> list[tuple[Declaration, object]]:
+def functions_of(module: ModuleType) -> list[tuple[Declaration, object]]:
+    """Return the task functions that a module defines or imports; ValueError if there are none."""
     found = []
     for value in list(vars(module).values()):
         # Statically, because any other lookup would evaluate the lazy proxies of web frameworks.

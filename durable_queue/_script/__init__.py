@@ -1,0 +1,1 @@
+"""The parts of `run`. Begin to read at `session`."""

@@ -1,0 +1,136 @@
+"""The progress bar, and the streams that keep other output from tearing it."""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from threading import RLock
+from typing import Any, TextIO
+
+from tqdm import tqdm
+
+from durable_queue.tasks import TERMINAL_STATUSES, TaskStatus
+
+_FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{remaining}{postfix}]"
+
+
+class _Meter(tqdm):  # type: ignore[misc]
+    # The thread of tqdm would draw without our lock, and outlive the run.
+    monitor_interval = 0
+
+
+class Bar:
+    """A bar on stderr. Any other output removes it, and the next `show` draws it again below that output."""
+
+    def __init__(self, title: str) -> None:
+        self._title = title
+        self._stream = sys.stderr
+        self._meter: Any = None
+        # Reentrant, because a signal handler may print.
+        self._lock = RLock()
+        self._is_drawn = self._is_inside_line = False
+
+    def show(self, counts: Mapping[TaskStatus, int], hits: int) -> None:
+        """Draw the bar for the counts of a run, and for its number of hits in the cache."""
+        done, total = sum(counts[status] for status in TERMINAL_STATUSES), sum(counts.values())
+        extras = {
+            "cached": hits,
+            "to retry": counts[TaskStatus.RETRY_SCHEDULED],
+            "failed": counts[TaskStatus.FAILED],
+            "cancelled": counts[TaskStatus.CANCELLED],
+        }
+        postfix = ", ".join(f"{count} {word}" for word, count in extras.items() if count)
+        with self._lock:
+            if self._is_inside_line:
+                return
+            if self._meter is None:
+                self._meter = self._new_meter(done, total)
+            meter, self._is_drawn = self._meter, True
+            meter.total = total
+            meter.set_postfix_str(postfix, refresh=False)
+            if done > meter.n:
+                meter.update(done - meter.n)
+            else:
+                meter.n = done
+                meter.refresh()
+
+    def _new_meter(self, done: int, total: int) -> Any:
+        return _Meter(
+            desc=self._title,
+            initial=done,
+            total=total,
+            file=self._stream,
+            bar_format=_FORMAT,
+            dynamic_ncols=True,
+            mininterval=0,
+            miniters=1,
+        )
+
+    def write(self, stream: TextIO, text: str) -> int:
+        """Write the text of somebody else to one of the terminal's streams."""
+        with self._lock:
+            if self._is_drawn and text:
+                self._is_drawn = False
+                self._meter.clear()
+                self._stream.flush()
+            if text:
+                self._is_inside_line = not text.endswith("\n")
+            return stream.write(text)
+
+    def _close(self) -> None:
+        with self._lock:
+            if self._meter is not None:
+                if self._is_inside_line:
+                    sys.stdout.flush()
+                    self._stream.write("\n")
+                self._is_drawn = False
+                self._meter.close()
+
+    @contextmanager
+    def on_screen(self) -> Iterator[None]:
+        """Lead `print`, warnings and the log past the bar, and leave the bar standing at the end."""
+        with ExitStack() as stack:
+            stack.callback(self._close)
+            for name in ("stdout", "stderr"):
+                stream = getattr(sys, name)
+                if stream is self._stream or (stream is not None and stream.isatty()):
+                    stack.enter_context(_replaced(name, _PastBar(self, stream)))
+            yield
+
+
+class _PastBar:
+    """Stands for a stream that shares its screen with a bar."""
+
+    def __init__(self, bar: Bar, stream: TextIO) -> None:
+        self._bar = bar
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        return self._bar.write(self._stream, text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+@contextmanager
+def _replaced(name: str, replacement: Any) -> Iterator[None]:
+    """Replace a stream of `sys`, also in the log handlers that hold it."""
+    stream = getattr(sys, name)
+    setattr(sys, name, replacement)
+    _replace_in_log(stream, replacement)
+    try:
+        yield
+    finally:
+        _replace_in_log(replacement, stream)
+        if getattr(sys, name) is replacement:
+            setattr(sys, name, stream)
+
+
+def _replace_in_log(old: object, new: object) -> None:
+    for logger in [logging.root, *logging.root.manager.loggerDict.values()]:
+        for handler in getattr(logger, "handlers", ()):
+            # Some handlers look the stream up in `sys` each time, through a property that cannot be set.
+            if isinstance(handler, logging.StreamHandler) and vars(handler).get("stream") is old:
+                handler.setStream(new)

@@ -1,0 +1,83 @@
+"""How a storage remembers its run: by one entry in the metadata of the root, which every other task inherits.
+
+The entry tells the tasks of a run from those of an application, and its value says which call the run is of. When
+`run` returns, it replaces that value on the root. Completed tasks alone would not say as much, because the last of
+them may complete while Ctrl+C is ending the script.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from functools import lru_cache
+from hashlib import blake2b
+from itertools import count
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
+from durable_queue._engine.calls.enqueue import one_node
+from durable_queue._engine.drafting import Drafter, Drafting
+from durable_queue._engine.registry import Registry
+from durable_queue._util import json_text
+from durable_queue.calls import Call
+from durable_queue.clock import QueueClock
+from durable_queue.tasks import StoredTask
+
+ENTRY = "durable_queue.run"
+"""The name of the entry in the metadata."""
+
+ROOT_KEY = "run"
+"""The key of the root, by which a person can name it in a command."""
+
+RETURNED = "returned"
+"""The value of the entry on the root of a run that has returned its result."""
+
+
+class Identity(NamedTuple):
+    """What a run is known by: a digest of its function and arguments, and one of its working directory."""
+
+    call: str
+    folder: str
+
+    def __str__(self) -> str:
+        return f"{self.call} {self.folder}"
+
+
+def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Identity:
+    """Return the identity of a run of this call; raise what `enqueue` would raise for the call."""
+    ids = map(str, count(1))
+    drafts = Drafting(Drafter(registry, clock, lambda: next(ids)), one_node(call, {}), clock.now())
+    calls = [(one.record.type, one.record.payload_text, one.record.payload_facts) for one in drafts]
+    return Identity(_digest(calls), _digest(os.path.normcase(Path.cwd())))
+
+
+def _digest(value: object) -> str:
+    return blake2b(json.dumps(value).encode(), digest_size=8).hexdigest()
+
+
+def mark_of(task: StoredTask) -> str | None:
+    """Return the value of a task's entry; None for a task that is not of a run, or that does not decrypt."""
+    return None if task.metadata_text is None else _mark_in(task.metadata_text)
+
+
+@lru_cache(maxsize=16)
+def _mark_in(metadata_text: str) -> str | None:
+    metadata = json_text.decode(metadata_text)
+    return metadata.get(ENTRY) if isinstance(metadata, dict) else None
+
+
+def why_foreign(task: StoredTask) -> str | None:
+    """Return why `run` must not start a task that another program has enqueued; None for a task of a run."""
+    return (
+        "a script is using this storage for its run, and starts no other task"
+        if mark_of(task) is None
+        else None
+    )
+
+
+async def mark_returned(tx: Transaction, root_id: str) -> None:
+    """Note on the root that its run has returned."""
+    root = await tx.require(root_id)
+    tx.put(changed(root, metadata_text=json_text.encode(root.metadata | {ENTRY: RETURNED}, sort_keys=True)))

@@ -1,0 +1,230 @@
+"""One call of `run`: it prepares the storage while the queue is paused, lets the queue work, and concludes.
+
+Each change of the storage is one write: deleting the last run, enqueueing the root, retrying, and marking the run as
+returned. A crash between two of them therefore leaves a whole run or none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from functools import partial
+from types import ModuleType
+from typing import Any, TypeVar, cast
+
+from durable_queue._core.reopening import reopen_together
+from durable_queue._core.transaction import Transaction
+from durable_queue._display import describe_count, describe_explanation, label, visible
+from durable_queue._engine.unknown import why_unknown
+from durable_queue._script import marks, messages
+from durable_queue._script.functions import register_functions
+from durable_queue._script.messages import Messages, say
+from durable_queue._script.progress import Progress, Tick, showing
+from durable_queue._script.storages import storage_for
+from durable_queue._script.stored_run import StoredRun
+from durable_queue._script.waiting import Waiting
+from durable_queue._sentences import Style
+from durable_queue._util.checks import check_kind
+from durable_queue.blocking import BlockingQueue
+from durable_queue.calls import Call, Output, declaration_of
+from durable_queue.errors import QueueClosedError, QueueStateError, TaskFailedError
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+
+T = TypeVar("T")
+
+_REFUSED_OPTIONS = {
+    "retention": "it deletes the tasks of the last run itself",
+    "standby": "a storage holds one run at a time",
+}
+
+_FIRST_TASKS = 20
+"""How many tasks are looked at before the queue is started, which would recover the tasks of an application."""
+
+
+def run_to_end(
+    call: Call[T],
+    storage: object,
+    *,
+    tasks: Iterable[object] | ModuleType | None,
+    fresh: bool,
+    progress: Progress,
+    options: Mapping[str, Any],
+) -> T:
+    """Do what `run` promises."""
+    _check_arguments(call, fresh, progress, options)
+    opened, file = storage_for(storage)
+    queue = BlockingQueue(opened, tasks=() if tasks is None else tasks, **options)
+    session = Session(queue, file, options)
+    try:
+        return cast(T, session.run(call, finds_functions=tasks is None, fresh=fresh, progress=progress))
+    except QueueClosedError as error:
+        # A task that calls `sys.exit` ends the script, as the plain function would.
+        if isinstance(error.__cause__, SystemExit | KeyboardInterrupt):
+            raise error.__cause__ from None
+        raise
+    except KeyboardInterrupt:
+        # The running tasks have ended by now, unless this is the second Ctrl+C.
+        queue.close(grace=0)
+        raise
+    finally:
+        queue.close(grace=options.get("stop_grace"))
+
+
+def _check_arguments(call: object, fresh: object, progress: object, options: Mapping[str, Any]) -> None:
+    if isinstance(call, Output):
+        raise TypeError(why_unknown(call, (), ()))
+    if not isinstance(call, Call):
+        name = getattr(call, "__name__", "function")
+        advice = "" if declaration_of(call) else ", with @task above the function"
+        raise TypeError(
+            f"run takes a call, not {type(call).__name__}; write run({name}.bind(...), ...){advice}"
+        )
+    if call.enqueue_options.get("key") is not None:
+        raise TypeError("a run is known by its function and arguments; leave out the key")
+    check_kind(fresh, bool, "fresh", "a bool")
+    if not (progress is None or isinstance(progress, bool) or callable(progress)):
+        raise TypeError(f"progress must be a bool or a function of the counts, not {type(progress).__name__}")
+    for name, reason in _REFUSED_OPTIONS.items():
+        if options.get(name) is not None and options[name] is not False:
+            raise TypeError(f"run takes no {name}, because {reason}")
+
+
+class Session:
+    """One call of `run`.
+
+    Args:
+        queue: made for it, and not started.
+        file: what stands for the storage in a command.
+        options: those that the queue was made with.
+    """
+
+    def __init__(self, queue: BlockingQueue, file: str, options: Mapping[str, Any]) -> None:
+        inner = queue.asynchronous
+        # These have no public form: an application neither forgets active tasks nor disowns stored ones.
+        self._registry, self._writer, self._clock = inner._registry, inner._writer, inner._clock  # noqa: SLF001
+        self._registry.why_foreign = marks.why_foreign
+        self._queue = queue
+        self._stop_grace = options.get("stop_grace")
+        self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
+        self._waiting = Waiting(queue, self._registry, self._clock, options.get("gates") or {})
+        self._has_explained_wait = False
+
+    def run(self, call: Call[Any], *, finds_functions: bool, fresh: bool, progress: Progress) -> Any:
+        """Return the result of a call."""
+        queue = self._queue
+        if finds_functions:
+            register_functions(queue, self._registry, call)
+        # First, so that a call which cannot be stored leaves the last run as it is.
+        identity = marks.identity_of(call, self._registry, self._clock)
+        # A task that does not decrypt is left to `start`, whose error names the missing key.
+        self._refuse_foreign(task for task in queue.get_tasks(limit=_FIRST_TASKS) if not task.is_encrypted)
+        queue.start(paused=True)
+        last = StoredRun(queue.get_tasks(), self._registry)
+        self._refuse_foreign(last.tasks.values())
+        if last.root is None or last.has_ended or fresh or not self._goes_on(last, last.root, identity):
+            return self._finish(self._begin_anew(last, call, identity), progress, hits=0)
+        self._write(partial(reopen_together, ids=[task.id for task in last.to_retry()]))
+        completed = [task for task in last.tasks.values() if task.status is TaskStatus.COMPLETED]
+        say(messages.continuing(last.root, len(completed), len(last.tasks)))
+        try:
+            return self._finish(last.root.id, progress, hits=sum(task.skipped for task in completed))
+        except Exception as error:
+            error.add_note(messages.ABOUT_FRESH)
+            raise
+
+    def _refuse_foreign(self, tasks: Iterable[StoredTask]) -> None:
+        for task in tasks:
+            if marks.mark_of(task) is None:
+                raise self._messages.foreign_storage(task)
+
+    def _goes_on(self, last: StoredRun, root: StoredTask, identity: marks.Identity) -> bool:
+        """Whether an unfinished run is continued and not replaced; raise if it can be neither."""
+        mark = marks.mark_of(root) or ""
+        if mark == str(identity):
+            return not last.is_cheap_to_repeat() or (not last.is_cached(root) and self._have_steps([root]))
+        completed = last.completed_uncached()
+        if completed or self._have_steps(last.tasks.values()):
+            kept = describe_count(len(completed), "completed task") if completed else "its finished steps"
+            raise self._messages.other_run(root, kept, is_elsewhere=not mark.endswith(identity.folder))
+        return False
+
+    def _have_steps(self, tasks: Collection[StoredTask]) -> bool:
+        async def look(tx: Transaction) -> bool:
+            for task in tasks:
+                if task.status is not TaskStatus.COMPLETED and await tx.step_names(task):
+                    return True
+            return False
+
+        return self._write(look)
+
+    def _begin_anew(self, last: StoredRun, call: Call[Any], identity: marks.Identity) -> str:
+        async def forget(tx: Transaction) -> None:
+            for task_id in last.tasks:
+                tx.remove(task_id)
+
+        if last.tasks:
+            self._write(forget)
+        return self._queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: str(identity)})
+
+    def _write(self, rule: Callable[[Transaction], Awaitable[T]]) -> T:
+        return self._queue.call(self._writer.change(rule))
+
+    def _finish(self, root_id: str, progress: Progress, *, hits: int) -> Any:
+        root = self._queue.get_task(root_id)
+        with showing(progress, self._queue, visible(root.type if root else ""), hits) as tick:
+            self._work(tick)
+        counts = self._queue.counts()
+        if counts[TaskStatus.COMPLETED] < sum(counts.values()):
+            self._report(StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry))
+        result = self._queue.result(root_id)
+        self._write(partial(marks.mark_returned, root_id=root_id))
+        return result
+
+    def _work(self, tick: Tick) -> None:
+        queue = self._queue
+        try:
+            tick()
+            queue.resume()
+            self._waiting.until_still(tick, self._explain_wait)
+        except KeyboardInterrupt:
+            # Before any other call: the failures that the signal causes must not count against their tasks.
+            queue.asynchronous._lifecycle.notice_ctrl_c()  # noqa: SLF001 - only this thread sees the interrupt
+            queue.pause()
+            if running := queue.health().slots_used:
+                say(messages.interrupted(running))
+            queue.stop(grace=self._stop_grace)
+            tick()
+            raise
+        tick()
+
+    def _explain_wait(self, task: StoredTask) -> None:
+        """Say once why nothing runs, so that a long wait does not look like a hang."""
+        if not self._has_explained_wait and task.hand_off_reference is None:
+            self._has_explained_wait = True
+            say(self._explanation(task))
+
+    def _explanation(self, task: StoredTask) -> str:
+        return describe_explanation(self._queue.explain(task.id), {}, Style(names={task.id: label(task)}))
+
+    def _report(self, run: StoredRun) -> None:
+        """List the tolerated failures of a run that has come to rest, and raise unless all its tops have completed."""
+        if tolerated := run.tolerated_failures():
+            say(self._messages.tolerated(tolerated))
+        unfinished = [task for task in run.tops if task.status is not TaskStatus.COMPLETED]
+        if unfinished:
+            error = self._error_for(min(unfinished, key=lambda task: task.status not in ACTIVE_STATUSES))
+            for note in self._messages.fatal(run, run.fatal_failures()):
+                error.add_note(note)
+            raise error
+
+    def _error_for(self, top: StoredTask) -> Exception:
+        if top.status in ACTIVE_STATUSES:
+            stuck = self._messages.stuck(self._explanation(top))
+            for name, refusal in self._registry.refusals.items():
+                stuck.add_note(f"{name} could not be registered: {refusal}")
+            return stuck
+        try:
+            self._queue.result(top.id, timeout=0)
+        except TaskFailedError as error:
+            error.advice = "Run the script again to go on from there"
+            return error
+        return QueueStateError(f"task {top.id!r} was retried while the run was ending; run the script again")

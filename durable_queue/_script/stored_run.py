@@ -1,0 +1,118 @@
+"""What the stored tasks of a run say: whether it can go on, what to retry, and what has gone wrong."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+
+from durable_queue._core.operations import REOPENABLE
+from durable_queue._engine.registry import Registry
+from durable_queue._script.marks import RETURNED, ROOT_KEY, mark_of
+from durable_queue.tasks import StoredTask, TaskStatus, kind_of
+
+
+class StoredRun:
+    """The tasks of one run, as they were read at one moment.
+
+    Args:
+        tasks: oldest first.
+        registry: the functions as they are declared now.
+
+    Attributes:
+        tasks: by id, oldest first.
+        tops: the root and the spawned tasks. All others are there only because a task takes their output.
+        root: the task of the call; None if there was no run, or if somebody has deleted that task.
+    """
+
+    def __init__(self, tasks: Iterable[StoredTask], registry: Registry) -> None:
+        self._registry = registry
+        self.tasks = {task.id: task for task in tasks}
+        self.tops = [task for task in self.tasks.values() if task.parent_id is None and not task.is_input]
+        self.root = next((task for task in self.tops if task.key == ROOT_KEY), None)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether nothing is left to go on with, so that the next run begins anew."""
+        return self.root is None or mark_of(self.root) == RETURNED
+
+    def is_cached(self, task: StoredTask) -> bool:
+        """Whether the function of a task is safe to call again."""
+        found = self._registry.types.get(task.type)
+        return found is not None and found.cache
+
+    def completed_uncached(self) -> list[StoredTask]:
+        """Return the tasks whose work a new beginning would repeat."""
+        return [
+            one
+            for one in self.tasks.values()
+            if one.status is TaskStatus.COMPLETED and not self.is_cached(one)
+        ]
+
+    def is_cheap_to_repeat(self) -> bool:
+        """Whether it has cached calls, and no uncached task except the root has started."""
+        uncached = [task for task in self.tasks.values() if not self.is_cached(task)]
+        return len(uncached) < len(self.tasks) and not any(
+            self.needs_a_person(task) if task is self.root else _has_started(task) for task in uncached
+        )
+
+    def needs_a_person(self, task: StoredTask) -> bool:
+        """Whether a task was interrupted and is not safe to repeat, so that only `retry` may run it again."""
+        return (
+            task.status in REOPENABLE
+            and kind_of(task.last_failure) in ("interrupted", "stopped")
+            and self._registry.interruption_of(task).uses_attempt
+        )
+
+    def to_retry(self) -> list[StoredTask]:
+        """Return the failed and cancelled tasks that the run still has a use for."""
+        needed = self._below_tops(lambda task, id_: not (task.tolerates(id_) and id_ in self._read_as_failed))
+        return [task for task in needed if task.status in REOPENABLE and not self.needs_a_person(task)]
+
+    def fatal_failures(self) -> list[StoredTask]:
+        """Return the failures that keep the root or a spawned task from completing."""
+        return list(filter(_has_own_failure, self._below_tops(lambda task, id_: not task.tolerates(id_))))
+
+    def tolerated_failures(self) -> list[StoredTask]:
+        """Return the other failures."""
+        fatal = {task.id for task in self.fatal_failures()}
+        return [task for task in self.tasks.values() if _has_own_failure(task) and task.id not in fatal]
+
+    @cached_property
+    def _read_as_failed(self) -> set[str]:
+        """The ids of the tasks whose default a reader has got, or would have got if they had failed."""
+        found: set[str] = set()
+        for task in self.tasks.values():
+            if task.status is TaskStatus.COMPLETED:
+                found.update(task.depends_on)
+            elif _has_started(task):
+                found.update(task.own_dependencies)
+        return found
+
+    def _below_tops(self, follows: Callable[[StoredTask, str], bool]) -> Iterator[StoredTask]:
+        """Yield, oldest first, the tops that have not completed and the dependencies that they still wait for."""
+        left = [task for task in self.tops if task.status is not TaskStatus.COMPLETED]
+        found = {task.id for task in left}
+        while left:
+            task = left.pop()
+            added = task.added_dependencies
+            for id_ in task.depends_on:
+                below = self.tasks.get(id_)
+                if below is None or below.status is TaskStatus.COMPLETED or id_ in found:
+                    continue
+                if task.waits_for(id_) and id_ not in added and follows(task, id_):
+                    found.add(id_)
+                    left.append(below)
+        return (task for task in self.tasks.values() if task.id in found)
+
+
+def _has_started(task: StoredTask) -> bool:
+    return task.started_at is not None or task.status is TaskStatus.COMPLETED
+
+
+def _has_own_failure(task: StoredTask) -> bool:
+    """Whether a task has failed or was cancelled, and not merely because of another task."""
+    return (
+        task.status in REOPENABLE
+        and kind_of(task.last_failure) != "dependency"
+        and not task.cancelled_with_parent
+    )
