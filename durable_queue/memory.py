@@ -26,6 +26,7 @@ from durable_queue.changes import Change, Delete, Preconditions, Save, WriteConf
 from durable_queue.clock import check_instant
 from durable_queue.errors import TaskAlreadyExistsError, TaskNotFoundError
 from durable_queue.storage import (
+    CacheEntry,
     Capability,
     ForgetSteps,
     KeyHeads,
@@ -33,11 +34,13 @@ from durable_queue.storage import (
     QueueStorage,
     ReadyHead,
     Rewrite,
+    SaveEntry,
     StoredMarker,
     StoredStep,
     Survey,
     Update,
     check_limit,
+    fold_entries,
 )
 from durable_queue.tasks import (
     ACTIVE_STATUSES,
@@ -101,6 +104,7 @@ class MemoryQueueStorage(QueueStorage):
         | Capability.CHILDREN
         | Capability.METADATA
         | Capability.ENCRYPTION
+        | Capability.CACHE
     )
 
     def __init__(self) -> None:
@@ -109,6 +113,8 @@ class MemoryQueueStorage(QueueStorage):
         self._keys_in_use = KeysInUse()
         self._markers: dict[tuple[str, str], Marker] = {}
         self._steps: dict[tuple[str, datetime], dict[str, JsonText]] = {}
+        self._entries: dict[str, CacheEntry] = {}
+        self._entries_by_age = SortedList()  # rows: (stored_at, name)
         self._sequences = SortedList()
         self._by_status = {status: SortedList() for status in TaskStatus}  # rows: `order_key`
         self._by_expiry = SortedList()  # rows: (expires_at, id)
@@ -163,6 +169,7 @@ class MemoryQueueStorage(QueueStorage):
         # Check the whole list before the first write. None stands for a deleted record.
         outcome: dict[str, StoredTask | None] = {}
         forgotten: tuple[str, ...] = ()
+        has_entries = False
         for change in changes:
             if change.preconditions is not None:
                 self._check(change.preconditions)
@@ -171,6 +178,8 @@ class MemoryQueueStorage(QueueStorage):
                     outcome[change.task_id] = None
                 elif isinstance(change, ForgetSteps):
                     forgotten += (change.task_id,)
+                elif isinstance(change, SaveEntry):
+                    has_entries = True
                 continue
             task = change.task
             stored = outcome[task.id] if task.id in outcome else self._tasks.get(task.id)
@@ -187,6 +196,8 @@ class MemoryQueueStorage(QueueStorage):
         for task_id in forgotten:
             if stored := self._tasks.get(task_id):
                 self._steps.pop((task_id, stored.created_at), None)
+        if has_entries:
+            self._save_entries(changes)
 
     def _check(self, preconditions: Preconditions) -> None:
         if conflicts := preconditions.find_conflicts(
@@ -421,6 +432,20 @@ class MemoryQueueStorage(QueueStorage):
         for step in steps:
             self._save_step(step)
 
+    async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
+        """Return the stored entries among these names, by name."""
+        return {name: self._entries[name] for name in names if name in self._entries}
+
+    async def purge_entries(self, not_after: datetime, limit: int) -> int:
+        """Delete at most `limit` of the entries that were stored by an instant, and return how many."""
+        check_limit(limit)
+        not_after = check_instant(not_after, "not_after")
+        rows = list(islice(takewhile(lambda row: row[0] <= not_after, self._entries_by_age), limit))
+        del self._entries_by_age[: len(rows)]
+        for _, name in rows:
+            del self._entries[name]
+        return len(rows)
+
     async def get_keys_in_use(self) -> KeysInUse:
         """Return the ids of the keys that texts may be encrypted with."""
         return self._keys_in_use
@@ -456,6 +481,13 @@ class MemoryQueueStorage(QueueStorage):
         if is_new := step.name not in results:
             results[step.name] = step.result_text
         return is_new
+
+    def _save_entries(self, changes: Sequence[Change]) -> None:
+        for name, entry in fold_entries(changes, keys=self._keys_in_use).items():
+            if (old := self._entries.get(name)) is not None:
+                self._entries_by_age.remove((old.stored_at, name))
+            self._entries[name] = entry
+            self._entries_by_age.add((entry.stored_at, name))
 
     def _records(self, rows: Iterable[tuple[Any, ...]]) -> list[StoredTask]:
         return [self._tasks[_row_id(row)] for row in rows]

@@ -19,6 +19,7 @@ from durable_queue.clock import check_instant
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageClosedError
 from durable_queue.serialization import JsonText
 from durable_queue.storage import (
+    CacheEntry,
     Capability,
     ExternalChanges,
     KeyHeads,
@@ -36,7 +37,7 @@ from durable_queue_sqlite import _compat
 from durable_queue_sqlite._connection import Connection
 from durable_queue_sqlite._file.opening import MEMORY, identity, resolve
 from durable_queue_sqlite._mailbox import SqliteMailbox, ask_to_compact
-from durable_queue_sqlite._operations import encrypting, maintenance, reading, step_rows, writing
+from durable_queue_sqlite._operations import encrypting, entry_rows, maintenance, reading, step_rows, writing
 from durable_queue_sqlite._operations.maintenance import Backup, Checkpointer
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, row_format
@@ -45,7 +46,7 @@ _Result = TypeVar("_Result")
 _Ts = TypeVarTuple("_Ts")
 
 _SHORT_IDS = 16
-"""The most records of a read for `run_inline`."""
+"""The most records or entries of a read for `run_inline`."""
 
 _CAPABILITIES = (
     Capability.ATOMIC
@@ -56,6 +57,7 @@ _CAPABILITIES = (
     | Capability.CHILDREN
     | Capability.METADATA
     | Capability.ENCRYPTION
+    | Capability.CACHE
 )
 
 
@@ -463,6 +465,17 @@ class SqliteQueueStorage(QueueStorage):
     async def save_steps(self, steps: Sequence[StoredStep]) -> None:
         """Store the steps that are new, of tasks that may still run, in one transaction."""
         await self._consume("save_steps", step_rows.save, list(steps))
+
+    async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
+        """Return the stored entries among these names, by name; one that cannot be read is absent."""
+        wanted = frozenset(names)
+        return await self._run("get_entries", entry_rows.get, wanted, is_short=len(wanted) <= _SHORT_IDS)
+
+    async def purge_entries(self, not_after: datetime, limit: int) -> int:
+        """Delete at most `limit` of the entries that were stored by an instant, and return how many."""
+        check_limit(limit)
+        instant = to_micros(check_instant(not_after, "not_after"))
+        return await self._consume("purge_entries", entry_rows.purge, instant, limit)
 
     async def get_keys_in_use(self) -> KeysInUse:
         """Return the ids of the keys that texts may be encrypted with."""

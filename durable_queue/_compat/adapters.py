@@ -161,6 +161,9 @@ def _infer_capabilities(storage: Any, base: type) -> Capability:
         (Capability.REQUESTS, storage.consumer_mailbox is not None),
     ):
         found = found | capability if has_it else found & ~capability
+    if not is_atomic or _overrides(storage, base, "apply", "forget_steps"):
+        # Its `apply` knows three kinds of change, and `SaveEntry` is none of them.
+        found &= ~Capability.CACHE
     return found
 
 
@@ -189,7 +192,10 @@ def capabilities_of(storage: Any) -> Capability:
     found = storage.capabilities
     if isinstance(found, Capability):
         # Tests set `atomic` on an object to take the other path.
-        return found if vars(storage).get("atomic", True) else found & ~Capability.ATOMIC
+        if Capability.ATOMIC in found and vars(storage).get("atomic", True):
+            return found
+        # A class that hides `ATOMIC` and all that needs it may have been written before `CACHE` was among that.
+        return found & ~(Capability.ATOMIC | Capability.CACHE)
     is_misspelt = isinstance(found, Collection) and any(isinstance(one, Capability) for one in found)
     if is_misspelt or (base := _earlier_base(storage)) is None:
         raise TypeError(

@@ -33,6 +33,11 @@ def step_place(task_id: str, name: str) -> Place:
     return Place("step", f"{task_id}\0{name}")
 
 
+def entry_place(name: str) -> Place:
+    """Return the place of an entry of the cache, by the name that the queue knows."""
+    return Place("entry", name)
+
+
 class Cipher:
     """Encrypts with one key, and decrypts with that or any other of its keys.
 
@@ -68,6 +73,10 @@ class Cipher:
         place = Place("marker", f"{task_type}\0{idempotency_key}")
         keys = {key_id: _derived(key, "\0".join(place)) for key_id, key in self._keys.items()}
         return MarkerCipher(Cipher(keys, self.key_id, self.accepts_plain), place)
+
+    def digest(self, place: Place) -> str:
+        """Return a name for a place that cannot be computed without the key that encrypts."""
+        return _derived(self._keys[self.key_id], "\0".join(("name", *place))).hex()
 
     def encrypt(self, text: str, place: Place, readable: Mapping[str, Any] | None = None) -> JsonText:
         """Return the stored form of a text; `readable` has keys that stand beside it, and are bound to it too."""

@@ -7,23 +7,26 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, ParamSpec, TypeVar, cast
 
 import attrs
 
 from durable_queue._compat import adapters
 from durable_queue._encryption import agreement, records
-from durable_queue._encryption.cipher import Cipher, decrypt_if_encrypted, step_place
+from durable_queue._encryption.cipher import Cipher, decrypt_if_encrypted, entry_place, step_place
 from durable_queue._encryption.records import Pair
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import DecryptionError, EncryptionError
 from durable_queue.storage import (
+    CacheEntry,
     Capability,
     Change,
     ForwardingStorage,
     QueueStorage,
     ReadyHead,
     Save,
+    SaveEntry,
     StoredStep,
     Update,
 )
@@ -124,6 +127,12 @@ class EncryptedStorage(ForwardingStorage):
         return attrs.evolve(step, result_text=text)
 
     def _encrypted_change(self, change: Change) -> Change:
+        if isinstance(change, SaveEntry):
+            name, text, stored_at = change.entry
+            place = entry_place(name)
+            return SaveEntry(
+                CacheEntry(self.cipher.digest(place), self.cipher.encrypt(text, place), stored_at)
+            )
         if not isinstance(change, (Save, Update)) or (task := change.task).is_encrypted:
             return change
         stored = records.encrypt(self.cipher, task, self._recent.take(task.id))
@@ -166,6 +175,15 @@ class EncryptedStorage(ForwardingStorage):
         text = await super().get_step(records.without_contents(task), name)
         return text and decrypt_if_encrypted(self.cipher, text, step_place(task.id, name), task.id)
 
+    async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
+        cipher, found = self.cipher, {}
+        by_digest = {cipher.digest(entry_place(name)): name for name in names}
+        for digest, entry in (await super().get_entries(list(by_digest))).items():
+            name = by_digest[digest]
+            with suppress(DecryptionError):
+                found[name] = CacheEntry(name, cipher.decrypt(entry.text, entry_place(name)), entry.stored_at)
+        return found
+
     def error_of(self, task: StoredTask) -> DecryptionError | None:
         """Return why a record does not decrypt."""
         try:
@@ -191,6 +209,8 @@ class EncryptedStorage(ForwardingStorage):
 
 
 def _is_plain_write(change: Change) -> bool:
+    if isinstance(change, SaveEntry):
+        return True
     return isinstance(change, (Save, Update)) and not change.task.is_encrypted
 
 

@@ -11,7 +11,15 @@ The numbered clauses are in ``docs/reference/storage-contract.md``; `contract_te
 
 from durable_queue._ordering import can_be_claimed, can_expire, ready_since
 from durable_queue._util.exports import set_module
-from durable_queue.capabilities import Answer, Capability, ExternalChanges, ForgetSteps, StorageListener
+from durable_queue.capabilities import (
+    Answer,
+    CacheEntry,
+    Capability,
+    ExternalChanges,
+    ForgetSteps,
+    SaveEntry,
+    StorageListener,
+)
 from durable_queue.changes import (
     Change,
     Delete,
@@ -23,7 +31,7 @@ from durable_queue.changes import (
     WriteConflictError,
 )
 from durable_queue.health import Survey
-from durable_queue.storage._folding import fold_changes
+from durable_queue.storage._folding import fold_changes, fold_entries
 from durable_queue.storage._forwarding import ForwardingStorage
 from durable_queue.storage._inline import run_inline
 from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
@@ -34,6 +42,7 @@ from durable_queue.tasks import Children
 __all__ = [
     "PAGE_SIZE",
     "Answer",
+    "CacheEntry",
     "Capability",
     "Change",
     "Children",
@@ -49,6 +58,7 @@ __all__ = [
     "ReadyHead",
     "Rewrite",
     "Save",
+    "SaveEntry",
     "StorageListener",
     "StoredMarker",
     "StoredStep",
@@ -61,6 +71,7 @@ __all__ = [
     "can_expire",
     "check_limit",
     "fold_changes",
+    "fold_entries",
     "pages",
     "ready_since",
     "run_inline",

@@ -1,10 +1,11 @@
-"""`fold_changes`: the rules of `QueueStorage.apply` for a list of changes, without a store."""
+"""`fold_changes` and `fold_entries`: the rules of `QueueStorage.apply` for a list of changes, without a store."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from durable_queue.changes import Change, Delete, Save, Update
+from durable_queue.capabilities import CacheEntry
+from durable_queue.changes import Change, Delete, Save, SaveEntry, Update
 from durable_queue.errors import TaskAlreadyExistsError, TaskNotFoundError
 from durable_queue.storage._keys import KeysInUse
 from durable_queue.tasks import StoredTask
@@ -47,3 +48,18 @@ def fold_changes(
         elif isinstance(change, Delete):
             final[change.task_id] = None
     return final
+
+
+def fold_entries(changes: Iterable[Change], *, keys: KeysInUse) -> dict[str, CacheEntry]:
+    """Return the entry that a list stores under each name (C20.2, C20.5).
+
+    Args:
+        changes: in order; all but `SaveEntry` are passed over.
+        keys: those in use. An entry that does not fit them is left out, because a refusal would also take back the
+            outcome of its task.
+    """
+    return {
+        change.entry.name: change.entry
+        for change in changes
+        if isinstance(change, SaveEntry) and keys.admits(change.entry.text)
+    }

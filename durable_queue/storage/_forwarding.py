@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, Self, TypeVar
 
 from durable_queue._compat import adapters
 from durable_queue._util.json_text import JsonText
-from durable_queue.capabilities import Capability
+from durable_queue.capabilities import CacheEntry, Capability
 from durable_queue.changes import Change
 from durable_queue.errors import CorruptRecordError
 from durable_queue.health import Survey
@@ -283,6 +283,12 @@ class ForwardingStorage(QueueStorage):
     async def save_steps(self, steps: Sequence[StoredStep]) -> None:
         self._check_steps()
         return await self.forward("save_steps", self.inner.save_steps, steps)
+
+    async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
+        return await self.forward("get_entries", self.inner.get_entries, names)
+
+    async def purge_entries(self, not_after: datetime, limit: int) -> int:
+        return await self.forward("purge_entries", self.inner.purge_entries, not_after, limit)
 
     async def get_keys_in_use(self) -> KeysInUse:
         return await self.forward("get_keys_in_use", self.inner.get_keys_in_use)

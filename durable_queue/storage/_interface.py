@@ -533,13 +533,16 @@ class QueueStorage(EarlierNames, ABC):
         """Return the stored entries among these names, by name; one that cannot be read is absent."""
         raise NotImplementedError(f"{type(self).__name__} does not override get_entries")
 
-    async def purge_entries(self, not_after: datetime, limit: int) -> int:
+    async def purge_entries(self, not_after: datetime, limit: int) -> int:  # noqa: ARG002
         """Delete at most `limit` of the entries whose `stored_at` is not after an instant, and return how many.
+
+        Only the consumer calls it. The default has no entries to delete.
 
         Raises:
             ValueError: `limit` is below 1.
         """
-        raise NotImplementedError(f"{type(self).__name__} does not override purge_entries")
+        check_limit(limit)
+        return 0
 
     # Capability.ENCRYPTION. Each insert passes `KeysInUse.check_new` in its transaction.
 

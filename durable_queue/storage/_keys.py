@@ -22,9 +22,14 @@ class KeysInUse:
     retired: frozenset[str] = frozenset()
     has_plain_results: bool = False
 
+    def admits(self, text: str) -> bool:
+        """Whether a new text may be stored: the store is not encrypted, or the text has a current key."""
+        return not self.current or key_id_of(text) in self.current
+
     def check(self, text: str, task_id: str | None = None) -> None:
         """Raise EncryptionError unless a new text may be stored; given a `task_id`, the error parks that attempt."""
-        if self.current and (key_id := key_id_of(text)) not in self.current:
+        if not self.admits(text):
+            key_id = key_id_of(text)
             error = self.refusal([] if key_id is None else [key_id])
             error.task_id = task_id
             raise error

@@ -15,7 +15,17 @@ _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 WRITES = frozenset(
-    {"save", "update", "delete", "apply", "save_steps", "forget_steps", "set_keys_in_use", "rewrite_results"}
+    {
+        "save",
+        "update",
+        "delete",
+        "apply",
+        "save_steps",
+        "forget_steps",
+        "purge_entries",
+        "set_keys_in_use",
+        "rewrite_results",
+    }
 )
 """The operations of a storage that change it, for `FlakyStorage`."""
 

@@ -7,10 +7,10 @@ from collections.abc import Mapping, Sequence
 from itertools import chain
 from typing import Final
 
-from durable_queue.changes import Change, Delete, ForgetSteps, Save, TaskChange, Update
+from durable_queue.changes import Answer, Change, Delete, ForgetSteps, Save, SaveEntry, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, StorageError
-from durable_queue.storage import fold_changes
-from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+from durable_queue.storage import fold_changes, fold_entries
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus, to_micros
 from durable_queue_sqlite._operations import preconditions
 from durable_queue_sqlite._operations.reading import as_json, get
 from durable_queue_sqlite._session import Session
@@ -26,7 +26,7 @@ from durable_queue_sqlite._sql.row_format import (
 
 SHORT_CHANGES: Final = 64
 SHORT_TEXT: Final = 256 * 1024
-"""The most changes, and characters of payloads and results, of a write that takes about a millisecond."""
+"""The most changes, and characters of payloads, results and entries, of a write that takes about a millisecond."""
 
 _SLICE: Final = 512
 """How many updates are worked on at once. What a slice needs is freed before the garbage collector visits it often."""
@@ -38,6 +38,8 @@ def is_short(changes: Sequence[Change]) -> bool:
     for change in changes[:SHORT_CHANGES]:
         if isinstance(change, (Save, Update)):
             text += len(change.task.payload_text) + len(change.task.result_text or "")
+        elif isinstance(change, SaveEntry):
+            text += len(change.entry.text)
     return len(changes) <= SHORT_CHANGES and text <= SHORT_TEXT
 
 
@@ -67,13 +69,17 @@ def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = Tr
                 of_tasks.append(change)
             elif isinstance(change, ForgetSteps):
                 session.database.execute(sql.DELETE_STEPS, (as_json([change.task_id]),))
-            else:
+            elif isinstance(change, Answer):
                 request = change.request
                 session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
         if len(of_tasks) <= _SLICE or Save in kinds or Delete in kinds:
-            return _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
-        slices = (of_tasks[start : start + _SLICE] for start in range(0, len(of_tasks), _SLICE))
-        return max(_Writer(session).apply(part, equal_is_saved=False) for part in slices)
+            last_row = _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
+        else:
+            slices = (of_tasks[start : start + _SLICE] for start in range(0, len(of_tasks), _SLICE))
+            last_row = max(_Writer(session).apply(part, equal_is_saved=False) for part in slices)
+        if SaveEntry in kinds:
+            _Writer(session).save_entries(changes)
+        return last_row
 
     if changes:
         # Assigned after the commit: a row number that was rolled back may go to another connection.
@@ -146,6 +152,11 @@ class _Writer:
         if closed:
             self._database.execute(sql.CLOSE_EDGES, (as_json(closed),))
         return last_row + len(inserted)
+
+    def save_entries(self, changes: Sequence[Change]) -> None:
+        """Write the entries among some changes; call it after `apply`, which reads the keys in use."""
+        entries = fold_entries(changes, keys=self._session.keys_in_use).values()
+        self._write_rows(sql.PUT_ENTRIES, [(one.name, to_micros(one.stored_at), one.text) for one in entries])
 
     def _look_up(self, changes: Sequence[TaskChange]) -> dict[str, Known]:
         """Return what is stored under each id, from the cache where possible."""

@@ -398,6 +398,11 @@ STEP_NAMES: Final = 'SELECT "row", name FROM remembered_steps WHERE task_id = ? 
 
 GET_STEP: Final = "SELECT result FROM remembered_steps WHERE task_id = ? AND created_at = ? AND name = ?"
 
+GET_ENTRIES: Final = """
+SELECT entry.name, entry.text, entry.stored_at
+FROM json_each(?) AS wanted CROSS JOIN remembered_calls AS entry ON entry.name = wanted.value
+"""
+
 SURVEY: Final = """
 SELECT
     (SELECT count(*) FROM tasks INDEXED BY by_readiness WHERE stage = 1),

@@ -171,6 +171,12 @@ _ENCRYPTION: Final = (
     "CREATE TABLE encryption_keys (id TEXT PRIMARY KEY, state INTEGER NOT NULL) STRICT, WITHOUT ROWID",
 )
 
+_ENTRIES: Final = (
+    # The entries of the cache. The long name for the same reason as that of the markers.
+    "CREATE TABLE remembered_calls (name TEXT PRIMARY KEY, stored_at INTEGER NOT NULL, text TEXT NOT NULL) STRICT",
+    "CREATE INDEX remembered_calls_by_age ON remembered_calls (stored_at)",
+)
+
 MIGRATIONS: Final[tuple[Sequence[str], ...]] = (
     _FIRST,
     _MARKERS,
@@ -179,6 +185,7 @@ MIGRATIONS: Final[tuple[Sequence[str], ...]] = (
     _STEPS,
     _OUTPUTS_AND_KEYS,
     _ENCRYPTION,
+    _ENTRIES,
 )
 """The statements that lead from each version to the next; append only.
 
@@ -198,7 +205,7 @@ _ADD_MIGRATION: Final = "INSERT INTO migrations VALUES (?)"
 _PREFIX: Final = "durable_queue_"
 _NAMES: Final = re.compile(
     r"\b(?=(?:tasks|payloads|results|edges|migrations)\b"
-    r"|completion_markers|consumer_requests|remembered_steps|encryption_keys|by_)"
+    r"|completion_markers|consumer_requests|remembered_steps|remembered_calls|encryption_keys|by_)"
 )
 """Where a name of a table or an index begins."""
 

@@ -236,6 +236,17 @@ ON CONFLICT DO NOTHING
 
 DELETE_STEPS: Final = "DELETE FROM remembered_steps WHERE task_id IN (SELECT value FROM json_each(?))"
 
+PUT_ENTRIES: Final = _for_rows(
+    "(?, ?, ?)",
+    "INSERT INTO remembered_calls (name, stored_at, text) VALUES",
+    "ON CONFLICT (name) DO UPDATE SET stored_at = excluded.stored_at, text = excluded.text",
+)
+
+PURGE_ENTRIES: Final = """
+DELETE FROM remembered_calls
+WHERE rowid IN (SELECT rowid FROM remembered_calls INDEXED BY remembered_calls_by_age WHERE stored_at <= ? LIMIT ?)
+"""
+
 ADD_MARKER: Final = """
 INSERT INTO completion_markers (type, idempotency_key, task_id, made_at, result)
 SELECT task.type, ?, task.id, ?, ? FROM tasks AS task WHERE task.id = ?
