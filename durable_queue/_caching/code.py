@@ -1,0 +1,73 @@
+"""The digest of a function's code, and of the values that this code reads.
+
+The function is the root of a graph: it leads to its constants and globals, a global helper leads to its own, a list to
+its items. `code_values` describes one node, and this module walks the graph in an order that every process repeats.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from durable_queue._caching.code_definitions import homes_of
+from durable_queue._caching.code_objects import is_a
+from durable_queue._caching.code_values import Describer
+
+_NODES_FOR_ORDER = (64, 16, 0)
+"""How far the members of a set are compared to sort them. A tie can cause a needless miss, but no stale hit."""
+
+
+def code_digest(function: Callable[..., Any]) -> str:
+    """Return a digest that changes when the function may behave differently.
+
+    It covers the loaded code of the function, the functions and classes of its module that it uses, and the plain data
+    that they read from globals and closures. Comments, line numbers and the process do not count, but the minor
+    version of Python does. No function of the application is called, and nothing is raised.
+    """
+    return _Walk(function).digest(function).hex()
+
+
+class _Walk:
+    def __init__(self, function: object) -> None:
+        self._describer = Describer(homes_of(function), self._order)
+        self._depth_of_sets = 0
+
+    def digest(self, root: object, limit: int = sys.maxsize) -> bytes:
+        """Return the digest of the first `limit` nodes that the root leads to, nearest first."""
+        digest = hashlib.sha256(repr(sys.version_info[:2]).encode())
+        # The values are kept, so that no later one gets the same address.
+        seen: dict[int, tuple[int, object]] = {}
+        waiting = deque([root])
+        while waiting and limit:
+            limit -= 1
+            value = waiting.popleft()
+            if id(value) in seen:
+                digest.update(b"again %d;" % seen[id(value)][0])
+                continue
+            try:
+                label, parts = self._describer.describe(value)
+            except Exception:  # noqa: BLE001 - a global can be anything, such as a released buffer
+                label, parts = "unreadable", (type(value),)
+            # Whether two equal constants are one object depends on how the module was loaded.
+            if parts and not is_a(value, self._describer.without_identity):
+                seen[id(value)] = len(seen), value
+            encoded = label.encode("utf-8", "surrogatepass") if isinstance(label, str) else label
+            digest.update(b"%d %d;" % (len(encoded), len(parts)))
+            digest.update(encoded)
+            waiting += parts
+        return digest.digest()
+
+    def _order(self, member: object) -> bytes:
+        """Return the key by which a member of a set is sorted.
+
+        A member may lead back to its set, so the sets inside a member are sorted by less, and theirs not at all.
+        """
+        limit = _NODES_FOR_ORDER[self._depth_of_sets]
+        self._depth_of_sets += 1
+        try:
+            return self.digest(member, limit)
+        finally:
+            self._depth_of_sets -= 1

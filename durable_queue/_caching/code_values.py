@@ -1,0 +1,230 @@
+"""Describe any value: plain data by its content, and the rest, such as a lock or a connection, by its class."""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import date, time, timedelta, timezone
+from enum import Enum
+from functools import partial
+from pathlib import PurePath
+from types import (
+    BuiltinFunctionType,
+    CodeType,
+    FunctionType,
+    GenericAlias,
+    GetSetDescriptorType,
+    MappingProxyType,
+    MethodType,
+    MethodWrapperType,
+    ModuleType,
+    NoneType,
+    UnionType,
+)
+from typing import Any
+
+from durable_queue._caching.code_definitions import (
+    Description,
+    Homes,
+    describe_class,
+    describe_code,
+    describe_function,
+    named_in,
+)
+from durable_queue._caching.code_objects import (
+    attributes_of,
+    inherited,
+    is_a,
+    lineage_of,
+    loaded,
+    module_name,
+    module_of,
+)
+from durable_queue.calls import Declaration
+
+_SCALARS = frozenset({NoneType, bool, int, float, complex, str, bytes})
+_SHOWN = (
+    "builtins.float builtins.complex builtins.range decimal.Decimal fractions.Fraction uuid.UUID "
+    "ipaddress.IPv4Address ipaddress.IPv6Address ipaddress.IPv4Network ipaddress.IPv6Network "
+    "zoneinfo.ZoneInfo typing._SpecialForm pydantic.networks._BaseUrl pydantic_core.Url"
+)
+"""Classes whose `repr` says all."""
+_REDUCED = "builtins.slice operator.itemgetter operator.attrgetter operator.methodcaller datetime.datetime"
+"""Classes whose ``__reduce__`` says all."""
+_RECORDS = (
+    "argparse.Namespace types.SimpleNamespace types.MethodType functools.partial functools.partialmethod "
+    "builtins.property builtins.staticmethod builtins.classmethod builtins.BaseException string.Template "
+    "collections.UserDict collections.UserList collections.UserString collections.ChainMap "
+    "configparser.RawConfigParser typing.NewType dataclasses.Field dataclasses._DataclassParams dataclasses.InitVar "
+    "attr.Attribute attr.Factory attr.Converter pydantic.main.BaseModel pydantic.fields.FieldInfo "
+    "pydantic.fields.ModelPrivateAttr pydantic.types._SecretBase pydantic._internal._fields.PydanticMetadata"
+)
+"""Classes whose attributes say all, as those of dataclasses and attrs classes do."""
+_PARTS = {
+    "typing.TypeVar": ("__name__", "__bound__", "__constraints__"),
+    "typing.TypeAliasType": ("__name__", "__value__"),
+    "typing.ForwardRef": ("__forward_arg__",),
+    "annotationlib.ForwardRef": ("__forward_arg__",),
+    "typing._BaseGenericAlias": ("__origin__", "__args__", "__metadata__"),
+    "types.GenericAlias": ("__origin__", "__args__"),
+    "types.UnionType": ("__args__",),
+    "pydantic._internal._decorators.Decorator": ("func", "info"),
+}
+"""The attributes that count in the objects of annotations and validators. The others are caches or addresses."""
+
+
+class Describer:
+    """Describes values one level deep.
+
+    Args:
+        homes: the modules whose functions and classes are taken apart.
+        order: a key for the members of a set that is the same in every process.
+    """
+
+    def __init__(self, homes: Homes, order: Callable[[object], bytes]) -> None:
+        self._homes = homes
+        self._order = order
+        self._shown = (timedelta, *loaded(*_SHOWN.split()))
+        self._reduced = (date, time, timezone, *loaded(*_REDUCED.split()))
+        self._records = loaded(*_RECORDS.split())
+        self._parts = [(kind, names) for name, names in _PARTS.items() for kind in loaded(name)]
+        self._arrays = loaded("numpy.ndarray", "numpy.generic")
+        self._dtypes = loaded("numpy.dtype")
+        self._tables = loaded("pandas.DataFrame", "pandas.Series")
+        self._buffers = (bytes, bytearray, memoryview, *loaded("array.array"))
+        aliases = (GenericAlias, UnionType, *loaded("typing._BaseGenericAlias"))
+        self.without_identity = (tuple, frozenset, bytes, complex, CodeType, *aliases)
+
+    def describe(self, value: Any) -> Description:
+        """Return a label for the value, and the values that it consists of."""
+        kind = type(value)
+        if kind is tuple:
+            return _sequence(value)
+        if kind is str:
+            return b"str " + value.encode("utf-8", "surrogatepass"), ()
+        if kind is int:
+            return hex(value), ()
+        if value is None or kind is bool or kind is float:
+            return repr(value), ()
+        if kind is CodeType:
+            return describe_code(value)
+        if kind is FunctionType:
+            return describe_function(value, self._homes)
+        if is_a(value, type):
+            return describe_class(value, self._homes)
+        if is_a(value, ModuleType):
+            return f"module {module_name(attributes_of(value).get('__name__'))}", ()
+        if is_a(value, Declaration):
+            return "task", (value.options.get("version"),)
+        label, content = self._content(value)
+        return label, (kind, *content, *self._attributes(value))
+
+    def _content(self, value: Any) -> Description:
+        """Describe what an instance holds outside its attributes, without the methods that a subclass overrides."""
+        base: Any
+        for base in (list, tuple, deque):
+            if is_a(value, base):
+                return "sequence", (tuple(base.__iter__(value)), value.maxlen if base is deque else None)
+        for base in (OrderedDict, dict, MappingProxyType):
+            if is_a(value, base):
+                return "mapping", (tuple(base.keys(value)), tuple(base.values(value)))
+        for base in (set, frozenset):
+            if is_a(value, base):
+                return "set", (self._sorted(tuple(base.__iter__(value))),)
+        if is_a(value, str):
+            return "text", (str.__str__(value),)
+        if is_a(value, int):
+            return "number", (int.__int__(value),)
+        if is_a(value, self._arrays):
+            return ("objects", (value.tolist(),)) if value.dtype.hasobject else _array(value)
+        if is_a(value, self._dtypes):
+            return repr(value), ()
+        if is_a(value, self._tables):
+            columns = value.items() if value.ndim == 2 else [(value.name, value)]
+            return "table", (value.index.to_numpy(), *((n, str(c.dtype), c.to_numpy()) for n, c in columns))
+        if is_a(value, self._buffers):
+            view = memoryview(value)
+            return view.tobytes(), (view.format, view.shape)
+        if is_a(value, PurePath):
+            return "path", (PurePath.__str__(value),)
+        if is_a(value, re.Pattern):
+            return "pattern", (value.pattern, value.flags)
+        if is_a(value, (BuiltinFunctionType, MethodWrapperType)):
+            return value.__qualname__, (getattr(value, "__module__", None), value.__self__)
+        for base in lineage_of(type(value)):
+            if base in self._shown:
+                return base.__repr__(value), ()
+            if base in self._reduced:
+                return "reduced", (base.__reduce__(value)[1],)
+        for kind, names in self._parts:
+            if is_a(value, kind):
+                parts = tuple(getattr(value, name, None) for name in names)
+                texts = (text for part in parts for text in (part if type(part) is tuple else (part,)))
+                return "annotation", (parts, *(named_in(text, self._homes) for text in texts))
+        if callable(value) and type(name := inherited(type(value), "__name__")) is GetSetDescriptorType:
+            # A function that is written in C, such as those of numpy.
+            return "callable", (name.__get__(value),)
+        return "object", ()
+
+    def _attributes(self, value: object) -> tuple[Any, ...]:
+        """Return the names and values of the attributes that count."""
+        kind = type(value)
+        if any(is_a(value, known) for known, _ in self._parts):
+            return ()
+        attributes = attributes_of(value)
+        if is_a(value, Enum):
+            names = [name for name in attributes if name in ("_name_", "_value_") or not name.endswith("_")]
+        elif is_a(value, PurePath):
+            names = [name for name in attributes if not name.startswith("_")]
+        elif self._is_record(kind):
+            names = [name for name in attributes if name not in _NO_DATA]
+        elif callable(value) or inherited(kind, "__get__") is not None:
+            # It may be what a decorator, such as `lru_cache`, has made of a function.
+            names = [
+                name
+                for name, held in attributes.items()
+                if name == "__wrapped__" or is_a(held, (FunctionType, MethodType, partial))
+            ]
+        else:
+            names = ["default_factory"] if is_a(value, dict) and "default_factory" in attributes else []
+        return tuple((name, attributes[name]) for name in names)
+
+    def _is_record(self, kind: type) -> bool:
+        return (
+            issubclass(kind, self._records)
+            or any(module_of(base) in self._homes for base in lineage_of(kind))
+            or any(inherited(kind, mark) is not None for mark in ("__dataclass_fields__", "__attrs_attrs__"))
+        )
+
+    def _sorted(self, members: tuple[object, ...]) -> tuple[object, ...]:
+        if _are_scalars(members):
+            with suppress(ValueError):  # An integer has too many digits to be shown.
+                return tuple(sorted(members, key=repr))
+        return tuple(sorted(members, key=self._order))
+
+
+_NO_DATA = {
+    "__module__",
+    "__vectorcalloffset__",
+    "__dictoffset__",
+    "__weaklistoffset__",
+    "_attrs_cached_hash",
+}
+
+
+def _are_scalars(values: tuple[object, ...]) -> bool:
+    return _SCALARS.issuperset(map(type, values))
+
+
+def _sequence(values: tuple[object, ...]) -> Description:
+    """Describe a tuple. One label for all its scalars is ten times as fast as one for each."""
+    if _are_scalars(values):
+        with suppress(ValueError):  # An integer has too many digits to be shown.
+            return repr(values), ()
+    return "tuple", values
+
+
+def _array(array: Any) -> Description:
+    return array.tobytes(), (array.dtype, array.shape)
