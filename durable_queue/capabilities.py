@@ -42,8 +42,8 @@ class Capability(Flag):
     """It keeps `KeysInUse`, refuses new tasks that do not fit them, and has `rewrite_results`. Encryption works
     without it, but a wrong key is then noticed only for each task."""
     CACHE = auto()
-    """It keeps the results of functions with ``cache=True``: it has `get_entries` and `purge_entries`, and `apply` takes
-    `SaveEntry`. Needs `ATOMIC`."""
+    """It keeps the results of functions with ``cache=True``: it has `get_entries` and `purge_entries`, and `apply`
+    takes `SaveEntry`. Needs `ATOMIC`."""
 
 
 class Request(NamedTuple):

@@ -115,6 +115,7 @@ class TaskCompleted(TaskEvent):
         attempt: which attempt completed, from 1.
         duration: how long it took, on the monotonic clock; None where it was not measured (external work).
         result_text: the result as JSON text, or None. Not compared.
+        skipped: whether nothing was called; see `StoredTask`. Not compared.
     """
 
     attempt: int
@@ -122,6 +123,7 @@ class TaskCompleted(TaskEvent):
     result_text: JsonText | None = attrs.field(
         alias="result", default=None, converter=optional_text, repr=False, eq=False
     )
+    skipped: bool = attrs.field(default=False, repr=False, eq=False)
 
     @property
     def result(self) -> Any:

@@ -105,7 +105,7 @@ class Explanation:
         max_attempts: how many it may have.
         expires_at: when it is cancelled unless it has started; None if it cannot expire, or no longer can.
         cancel_requested: whether it was asked to stop while it ran.
-        skipped: whether it was completed without running, because its effect was found done.
+        skipped: whether it was completed without running, because its result was cached or its effect found done.
         child_count: how many of its children are stored, their inputs included; a lower bound without `child_statuses`.
         counts_inputs: whether it is no parent, so that `child_count` and `child_statuses` count its inputs instead.
         child_statuses: how many of them have each status that occurs; empty if there are more than about 10,000.

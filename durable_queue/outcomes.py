@@ -8,6 +8,7 @@ from typing import TypeAlias
 import attrs
 
 from durable_queue._util.json_text import JsonText
+from durable_queue.capabilities import CacheEntry
 from durable_queue.tasks import StoredTask, TaskFailure
 
 
@@ -18,14 +19,16 @@ class Completed:
     Attributes:
         result_text: the encoded result, or None.
         duration: how long the attempt took; None where it was not measured.
-        skipped: whether nothing was called, because the effect had been marked as done.
+        skipped: whether nothing was called, because the effect had been marked as done or the cache had the result.
         result_facts: see `StoredTask`.
+        entry: what the cache is to remember, in the transaction that stores this outcome; or None.
     """
 
     result_text: JsonText | None = attrs.field(default=None, repr=False)
     duration: timedelta | None = None
     skipped: bool = False
     result_facts: str | None = attrs.field(default=None, repr=False)
+    entry: CacheEntry | None = None
 
 
 @attrs.frozen(kw_only=True)

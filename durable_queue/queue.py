@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack
 import attrs
 import cattrs
 
+from durable_queue._compat.adapters import capabilities_of
 from durable_queue._core import explaining, scheduling
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import failure_of
@@ -88,6 +89,7 @@ from durable_queue._util.frames import public_coroutines_without_our_frames, wit
 from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
+from durable_queue.capabilities import Capability
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, TimerHandle
 from durable_queue.errors import (
     HandOffError,
@@ -326,6 +328,7 @@ class DurableQueue:
         migrate: Migrate | None = None,
         replace: bool = False,
         run_in: RunIn = "thread",
+        cache: bool = False,
     ) -> None:
         """Register a task function, or a task class with its handler.
 
@@ -361,6 +364,11 @@ class DurableQueue:
                 type name, as when a cell of a notebook is run again. Running tasks keep the old ones.
             run_in: where a plain function runs: in a "thread", in a "process" of a pool, or on the cluster of a
                 `durable_queue.dask.DaskRunner`.
+            cache: declares that the result of a function depends only on its code, its arguments and its files. A call
+                is then skipped if it has returned before, and none of these has changed. The files are each `Path`
+                among the arguments and in the result, so return each file that the function writes. The code includes
+                the functions, classes and plain globals of its module that it uses; raise `version` after any other
+                change.
 
         Raises:
             DuplicateTaskTypeError: the type name is registered already and `replace` is false, or the class is
@@ -388,6 +396,7 @@ class DurableQueue:
             limit_by=limit_by,
             version=version,
             migrate=migrate,
+            cache=cache,
             replace=replace,
             accept=partial(self._accept, run_in),
         )
@@ -1128,10 +1137,11 @@ class DurableQueue:
 
         Args:
             statuses: which terminal statuses.
-            older_than: only tasks that ended so long ago, or before that instant.
+            older_than: only tasks that ended so long ago, or before that instant. Together with completed tasks, the
+                entries of the cache that are so old are deleted too.
 
         Returns:
-            How many were deleted.
+            How many tasks were deleted.
 
         Raises:
             ValueError: a status is not terminal.
@@ -1139,7 +1149,9 @@ class DurableQueue:
         """
         not_after = instant_before(self._clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
-        return await self._call(operations.Purge(statuses, not_after)) if statuses else 0
+        has_entries = not_after is not None and TaskStatus.COMPLETED in statuses
+        purge = operations.Purge(statuses, not_after, has_entries=has_entries)
+        return await self._call(purge) if statuses else 0
 
     async def reencrypt(self) -> int:
         """Move all that is stored, plain records too, to the newest key, so that the older keys can go.
@@ -1508,6 +1520,11 @@ class DurableQueue:
 
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
         runner = None if task_type.handler is None else self._runner_for(run_in)
+        if task_type.cache and Capability.CACHE not in capabilities_of(self._storage):
+            raise TypeError(
+                f"{task_type.name!r} has cache=True, and this storage does not declare Capability.CACHE; "
+                "use a built-in storage, or register the function with cache=False"
+            )
         if task_type.is_plain:
             check_synchronous(self._hooks.middleware, task_type.name)
         if runner is not None:
@@ -1518,6 +1535,8 @@ class DurableQueue:
             runner.check(self._host, task_type)
         self._worker.limiter.add_type(task_type)
         self._worker.runners.assign(task_type.name, runner, self._host)
+        if self._worker.is_started:
+            self._worker.results.add(task_type)
 
     def _runner_for(self, run_in: RunIn) -> Runner | None:
         if isinstance(run_in, Runner):

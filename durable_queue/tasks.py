@@ -265,7 +265,7 @@ class StoredTask:
         payload_version: the version of its payload's form.
         failures: the last failures, oldest first, where the queue keeps them; see `DurableQueue`.
         held: whether it is kept from starting.
-        skipped: whether it was completed without running because its effect was found done.
+        skipped: whether it was completed without running, because its result was cached or its effect found done.
         schedule: for the next run of a schedule, the rule that it hands on when it starts; None otherwise.
         started_at: the start of the latest attempt; None before the first, or if the storage drops it. Not compared.
         name: a label for people; None without one, or if the storage drops it. Not compared.

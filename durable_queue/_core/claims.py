@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
+from itertools import takewhile
 from typing import Protocol
 
 from durable_queue._compat.adapters import capabilities_of
 from durable_queue._core import transitions
+from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.keys import Successors
@@ -16,6 +18,7 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.capabilities import Capability
 from durable_queue.events import TaskStarted
+from durable_queue.outcomes import Completed
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
 
@@ -27,6 +30,9 @@ MAX_HIDDEN = 100
 
 MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
 """How many tasks are read ahead: enough for some rounds of all slots, within bounds."""
+
+HITS_PER_WRITE = 128
+"""How many hits in the cache of results share one write at most."""
 
 _NO_LONGER_READY = frozenset({TaskStatus.RUNNING, TaskStatus.CANCELLED})
 
@@ -131,6 +137,33 @@ async def claim_next(
         elif len(skipped) == skipped_before:
             break
     return claimed
+
+
+class Hits(Protocol):
+    """The part of the cache of results that judges ready tasks."""
+
+    def may_hit(self, task: StoredTask) -> bool:
+        """Whether it is worth asking about a task."""
+
+    async def leading_hits(self, tasks: Sequence[StoredTask]) -> list[Completed]:
+        """Return the outcomes of the first of these tasks, as far as the cache has their results."""
+
+
+async def complete_hits(tx: Transaction, cache: ReadyCache, hits: Hits) -> bool:
+    """Complete the next ready tasks as far as the cache has their results; return whether more hits may follow."""
+    head = await _next_ready(tx, cache, 1, set(), None)
+    if not (head and _starts_plainly(head[0]) and hits.may_hit(head[0])):
+        return False
+    ready = list(takewhile(_starts_plainly, await _next_ready(tx, cache, HITS_PER_WRITE, set(), None)))
+    outcomes = await hits.leading_hits(ready) if ready else []
+    pairs = zip(ready, outcomes, strict=False)
+    await settle(tx, [conclude(tx, claim(tx, task), outcome, at=tx.now) for task, outcome in pairs])
+    return len(outcomes) == HITS_PER_WRITE
+
+
+def _starts_plainly(task: StoredTask) -> bool:
+    """Whether no rule of `claim_next` but the limits can keep a ready task from starting."""
+    return task.expires_at is None and task.deduplication_key is None
 
 
 def claim(tx: Transaction, task: StoredTask) -> StoredTask:

@@ -64,6 +64,9 @@ def conclude(
         record = transitions.complete(
             task, outcome.result_text, at, result_facts=outcome.result_facts, skipped=outcome.skipped
         )
+        # A function that was asked to stop may have returned a part of its result.
+        if outcome.entry is not None and not task.cancel_requested:
+            tx.entries[task.id] = outcome.entry
         return tx.finish(record, outcome.duration)
     event: type[QueueEvent] | None = TaskRetryScheduled
     duration: timedelta | None = None

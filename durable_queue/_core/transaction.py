@@ -16,7 +16,7 @@ from durable_queue._core.reads import Reads
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transitions import changed
 from durable_queue._ordering import dependencies_first, is_expired, order_key
-from durable_queue.capabilities import Answer, Capability, ForgetSteps
+from durable_queue.capabilities import Answer, CacheEntry, Capability, ForgetSteps, SaveEntry
 from durable_queue.changes import Change, Delete, KnownDependents, Preconditions, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
 from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
@@ -78,6 +78,7 @@ class Transaction:
         by_dependency: for an id, the changed records that depend on it.
         used_runs: the planned runs that it starts or ends, until `scheduling.plan_next_runs` replaces them.
         requests: the requests that the transaction answers or advances, by id.
+        entries: what the cache is to remember, by the id of the task that completes with it.
         forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
         stopping: pairs of a deduplication key that a cancel has freed, and a task that still runs for it.
     """
@@ -90,6 +91,7 @@ class Transaction:
         "_reads",
         "_sequences",
         "by_dependency",
+        "entries",
         "forgotten",
         "journal",
         "new",
@@ -115,6 +117,7 @@ class Transaction:
         self.journal: list[Entry] = []
         self.used_runs: list[tuple[ScheduleRule, StoredTask]] = []
         self.requests: dict[str, Request] = {}
+        self.entries: dict[str, CacheEntry] = {}
         self.forgotten: tuple[str, ...] = ()
         self.stopping: list[tuple[str, str]] = []
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
@@ -200,6 +203,7 @@ class Transaction:
                 part.remove(task_id)
             else:
                 part.put(task, event, duration)
+        part.entries = {id_: entry for id_, entry in self.entries.items() if id_ in part.records}
         return part
 
     def undo(self, mark: int) -> None:
@@ -231,8 +235,13 @@ class Transaction:
         changes += deletes
         if changes and self._reads and (needed := self.preconditions()):
             changes[0] = attrs.evolve(changes[0], preconditions=needed)
-        if self.requests or self.forgotten:
-            return [*changes, *map(Answer, self.requests.values()), *map(ForgetSteps, self.forgotten)]
+        if self.requests or self.forgotten or self.entries:
+            return [
+                *changes,
+                *map(Answer, self.requests.values()),
+                *map(ForgetSteps, self.forgotten),
+                *map(SaveEntry, self.entries.values()),
+            ]
         return changes
 
     def preconditions(self) -> Preconditions | None:
@@ -437,7 +446,13 @@ def _event(kind: type[QueueEvent], task: StoredTask, duration: timedelta | None,
         case events.TaskStarted:
             return events.TaskStarted(**about, attempt=task.attempts)
         case events.TaskCompleted:
-            return TaskCompleted(**about, attempt=task.attempts, duration=duration, result=task.result_text)
+            return TaskCompleted(
+                **about,
+                attempt=task.attempts,
+                duration=duration,
+                result=task.result_text,
+                skipped=task.skipped,
+            )
         case events.TaskFailed if failure:
             return TaskFailed(**about, attempt=task.attempts, failure=failure, duration=duration)
         case events.TaskCancelled:

@@ -70,7 +70,7 @@ def complete(
     result_facts: str | None = None,
     skipped: bool = False,
 ) -> StoredTask:
-    """Complete a running task; `skipped` if its effect was already marked as done."""
+    """Complete a running task; `skipped` if nothing had to be called."""
     copy = _begin_move("complete", task, COMPLETED, now)
     copy.result_text, copy.result_facts, copy.skipped = result_text, result_facts, skipped
     return freeze(copy)

@@ -157,6 +157,18 @@ RESULT_IS_UNDECLARED = Notice(
     "so queue.result cannot read such a task; annotate the function with the type of that result",
 )
 
+FOLDER_IS_NOT_CACHED = Notice(
+    "folder",
+    "a call of {} is not cached, because it takes or returns the path of a folder, or of something else that is not a "
+    "file; pass the file that it reads or writes, or drop cache=True",
+)
+
+CHANGED_FILE_IS_NOT_RETURNED = Notice(
+    "changed file",
+    "a call of {} is not cached, because a file among its arguments changed while it ran; if the function writes that "
+    "file, return its path",
+)
+
 MARKER_LOSES_FACTS = Notice(
     "marker",
     "an effect marker of {} does not keep which fields of a pydantic model were unset; "

@@ -158,18 +158,23 @@ class Registry:
 
     def result_of(self, task: StoredTask, as_type: Any) -> Any:
         """Return the result of a completed task as a type; with None, as its function says, or as JSON."""
-        found = self.types.get(task.type)
+        return self.decode_result(task.type, task.result_text, task.result_facts, as_type)
+
+    def decode_result(self, name: str, text: str | None, facts_text: str | None, as_type: Any = None) -> Any:
+        """Do what `result_of` does, for the stored texts of a result of the type `name`."""
+        found = self.types.get(name)
+        data = json_text.decode(text or "null")
         annotation = as_type if as_type is not None or found is None else found.returns
         if annotation is None or is_anything(annotation):
-            return task.result
-        returns_of = partial(returns_of_maker, self.types, found.notices if found else Notices(task.type))
-        data, facts = json_text.decode(task.result_text or "null"), facts_from(task.result_facts)
+            return data
+        returns_of = partial(returns_of_maker, self.types, found.notices if found else Notices(name))
+        facts = facts_from(facts_text)
         try:
             result = self.codecs.read(data, annotation, facts, returns_of)
         except PayloadError as error:
             if as_type is not None:
                 raise
-            advice = f"by the return annotation of {task.type!r}; as_type=object gives what is stored"
+            advice = f"by the return annotation of {name!r}; as_type=object gives what is stored"
             raise PayloadError(f"{error.reason}, {advice}", error.path) from None
         self.codecs.note_delivered(result, annotation, facts)
         return result

@@ -103,6 +103,7 @@ class TaskType:
     defer_on: ErrorGates = attrs.field(factory=dict)
     version: int = 1
     migrate: Migrate | None = None
+    cache: bool = False
     is_plain: bool = attrs.field(init=False)
     gates: frozenset[str] = attrs.field(init=False)
     notices: Notices = attrs.field(init=False)
@@ -155,6 +156,12 @@ class TaskType:
         )
         check_count(self.version, "version", at_least=1, at_most=MAX_VERSION)
         check_plain(self.migrate, "migrate")
+        if not isinstance(self.cache, bool):
+            raise TypeError(f"cache must be True or False, not {type(self.cache).__name__}")
+        if self.cache and self.signature is None:
+            raise TypeError(
+                "cache=True is for task functions; write the handler as one, with @task(cache=True)"
+            )
         if self.migrate is not None and not _takes_two_arguments(self.migrate):
             raise TypeError("migrate must take two arguments: migrate(payload, version)")
 

@@ -6,7 +6,7 @@ import inspect
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 from durable_queue._engine.calls.register import functions_of
 from durable_queue._engine.registry import Registry
@@ -35,8 +35,7 @@ def register_functions(queue: BlockingQueue, registry: Registry, call: Call[Any]
                     f"the module has {declaration} with different decorators, and its calls cannot tell them apart; "
                     "list the one that is to run in tasks=[...]"
                 )
-            function = functions[0] if functions else declaration.decorated
-            queue.register(function)
+            queue.register(functions[0] if functions else cast(Any, declaration.decorated))
         except (DurableQueueError, TypeError, ValueError) as error:
             registry.refusals[str(declaration)] = error
 

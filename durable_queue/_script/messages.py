@@ -19,7 +19,9 @@ from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 MOST_LISTED = 10
 """How many failed tasks are named."""
 
-ABOUT_FRESH = "This run has kept the plan and the results of an earlier one. To begin anew, pass fresh=True to run."
+ABOUT_FRESH = (
+    "This run has kept the plan and the results of an earlier one. To begin anew, pass fresh=True to run."
+)
 
 
 def say(text: str) -> None:

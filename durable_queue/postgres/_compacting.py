@@ -15,7 +15,7 @@ from durable_queue.postgres._connection import Connection
 PATIENCE = 15.0
 """Seconds that it waits for older transactions. A replica reports its own every ten."""
 
-_TABLES: Final = "tasks, edges, key_locks, steps, markers, requests"
+_TABLES: Final = "tasks, edges, key_locks, steps, markers, requests, entries"
 _EACH_TABLE: Final = f"pg_class WHERE oid = ANY ('{{{_TABLES}}}'::regclass[])"
 
 _OWNS_TABLES: Final = f"SELECT bool_and(pg_has_role(relowner, 'USAGE')) FROM {_EACH_TABLE}"

@@ -261,6 +261,20 @@ FROM json_array_elements(%(steps)s) AS step
 WHERE (SELECT fence(%(tenure)s) FROM set_config('lock_timeout', %(lock_timeout)s, true))
 """
 
+GET_ENTRIES: Final = """
+SELECT name, text, stored_at FROM entries WHERE name = ANY (ARRAY(SELECT json_array_elements_text(%(names)s)))
+"""
+PURGE_ENTRIES: Final = """
+WITH deleted AS (
+    DELETE FROM entries
+    WHERE (SELECT fence(%(tenure)s)) AND name = ANY (ARRAY(
+        SELECT name FROM entries WHERE stored_at <= %(not_after)s ORDER BY stored_at LIMIT %(limit)s
+    ))
+    RETURNING name
+)
+SELECT count(*) FROM deleted
+"""
+
 POLL: Final = "SELECT news(%(seen)s::uuid[]) WHERE fence(%(tenure)s, holds => false)"
 FORGET_ARRIVALS: Final = "DELETE FROM arrivals WHERE (SELECT fence(%(tenure)s))"
 

@@ -16,7 +16,7 @@ from durable_queue.errors import SchemaTooNewError, StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._link import Row
 
-VERSION = 1
+VERSION = 2
 
 _OLDEST_SERVER: Final = 15
 

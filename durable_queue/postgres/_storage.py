@@ -31,6 +31,7 @@ from durable_queue.postgres._rows import (
 from durable_queue.postgres._writing import Write
 from durable_queue.serialization import JsonText
 from durable_queue.storage import (
+    CacheEntry,
     Capability,
     Change,
     Delete,
@@ -46,7 +47,7 @@ from durable_queue.storage import (
     Update,
     check_limit,
 )
-from durable_queue.tasks import StoredTask, TaskStatus, effect_key
+from durable_queue.tasks import StoredTask, TaskStatus, effect_key, from_micros, to_micros
 
 MAX_AHEAD_BYTES: Final = 4 * 1024 * 1024
 """Reading ahead stops after so much payload."""
@@ -84,6 +85,7 @@ class PostgresQueueStorage(QueueStorage):
         | Capability.CHILDREN
         | Capability.METADATA
         | Capability.ENCRYPTION
+        | Capability.CACHE
     )
 
     def __init__(self, dsn: str, *, schema: str = DEFAULT_SCHEMA, migrate: bool = True) -> None:
@@ -580,6 +582,32 @@ class PostgresQueueStorage(QueueStorage):
             client.lock.last_write = number or client.lock.last_write
 
         await client.write("save_steps", save)
+
+    # The cache
+
+    async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
+        """Return the stored entries among these names, by name."""
+        rows = await self._client().connection.query(
+            "get_entries", queries.GET_ENTRIES, names=to_json(list(names))
+        )
+        return {name: CacheEntry(name, text, from_micros(stored_at)) for name, text, stored_at in rows}
+
+    async def purge_entries(self, not_after: datetime, limit: int) -> int:
+        """Delete at most `limit` of the entries that were stored by an instant, and return how many."""
+        check_limit(limit)
+        client, values = (
+            self._client(),
+            {"not_after": to_micros(check_instant(not_after, "not_after")), "limit": limit},
+        )
+
+        deleted = 0
+
+        async def purge(tenure: str | None) -> None:
+            nonlocal deleted
+            [(deleted,)] = await client.connection.fetch(queries.PURGE_ENTRIES, {**values, "tenure": tenure})
+
+        await client.write("purge_entries", purge)
+        return deleted
 
     # Encryption
 

@@ -35,11 +35,13 @@ from durable_queue.storage import (
     KeysInUse,
     Preconditions,
     Save,
+    SaveEntry,
     Update,
     WriteConflictError,
     fold_changes,
+    fold_entries,
 )
-from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus, to_micros
 
 MAX_WRITE_BYTES = 2**30 - 2**20
 """The server takes no larger value."""
@@ -114,12 +116,17 @@ class Write:
             await self._look()
 
     async def _send(self, *texts: str) -> Any:
+        function = "write_changes"
+        if any(isinstance(change, SaveEntry) for change in self._changes):
+            entries = fold_entries(self._changes, keys=self.keys).values()
+            rows = [(entry.name, to_micros(entry.stored_at), entry.text) for entry in entries]
+            function, texts = "write_with_entries", (*texts, to_json(rows), to_json(keys_to_text(self.keys)))
         if (size := sum(map(len, texts))) > MAX_WRITE_BYTES:
             raise StorageError(
                 f"a write of {size >> 20} MiB is more than PostgreSQL takes at once; "
                 "enqueue, cancel or retry fewer tasks in a call"
             )
-        return (await self._call("write_changes", *texts))[0][0]
+        return (await self._call(function, *texts))[0][0]
 
     async def _look(self) -> None:
         self._stored = await self._read(self._ids)

@@ -17,6 +17,7 @@ from durable_queue._core.failures import no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._engine.attempts.backend import HandlerReturn, current_backend, timeout_error
+from durable_queue._engine.attempts.cache import Miss
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.errors import (
     failed_outcome,
@@ -200,6 +201,13 @@ class Attempt:
             else None
         )
         instance = task_type.decode(task, results)
+        found = (
+            await self._services.cache.look_up(task, task_type, instance, results)
+            if task_type.cache
+            else None
+        )
+        if isinstance(found, Completed):
+            return found
         if self._start is not None and self._start.is_late:
             return Requeued(has_started=False)
         self._in_handler = True
@@ -207,17 +215,31 @@ class Attempt:
         backend.has_returned = True
         self._check_finished(value)
         self._in_handler = False
+        outcome: Outcome
         if backend.requested is None and not (backend.spawned or backend.taken) and type(value) in SCALARS:
-            return task_type.completed(value, self._elapsed())
-        outcome, self.new_tasks = await ending_of(
-            task,
-            task_type,
-            value if type(value) is HandlerReturn else backend.returned(value),
-            self._services.drafter,
-            requested=backend.requested,
-            duration=self._elapsed(),
-        )
+            outcome = task_type.completed(value, self._elapsed())
+        else:
+            returned = value if type(value) is HandlerReturn else backend.returned(value)
+            value = returned.value
+            outcome, self.new_tasks = await ending_of(
+                task,
+                task_type,
+                returned,
+                self._services.drafter,
+                requested=backend.requested,
+                duration=self._elapsed(),
+            )
+        if found is not None:
+            await self._remember(found, value, outcome)
         return outcome
+
+    async def _remember(self, miss: Miss, value: object, outcome: Outcome) -> None:
+        cache = self._services.cache
+        if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
+            cache.handed_off[self.task.id] = miss
+        # A function that was stopped may have returned a part of its result.
+        elif self.new_tasks is None and not self._stop_reasons:
+            await cache.remember(miss, value, outcome)
 
     async def _invoke(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Any:
         """Call the handler where it runs, and return its value."""

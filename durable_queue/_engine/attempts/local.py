@@ -15,6 +15,7 @@ import cattrs
 
 from durable_queue._core.outputs import argument_results
 from durable_queue._engine.attempts.backend import Backend, calling_backend
+from durable_queue._engine.attempts.cache import Cache
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.attempts.references import default_reference
 from durable_queue._engine.attempts.running_step import RunningStep
@@ -80,6 +81,12 @@ class Services:
     is_started: Callable[[], bool]
     threads: HandlerThreads = attrs.Factory(HandlerThreads)
     _step_store: StepStore | None = None
+    cache: Cache = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.cache = Cache(
+            self.storage, self.drafter.registry, self.clock, self.faults, self.threads, self.is_started
+        )
 
     def steps_of(self, task: StoredTask, cancel_requested: asyncio.Event) -> Steps:
         """Return the steps of a new attempt."""

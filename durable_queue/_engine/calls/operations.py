@@ -9,7 +9,7 @@ with the transaction, so that the next consumer goes on there after a crash. Nam
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, ClassVar, Generic, Literal, TypeVar
 
@@ -233,11 +233,14 @@ class Purge(Operation[int]):
     so_far: int = 0
     after: StoredTask | None = None
     is_request: bool = False
+    has_entries: bool = False
 
     async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
         self.is_request = True
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
+        if self.has_entries and self.not_after and await operations.purge_entries(tx.storage, self.not_after):
+            return attrs.evolve(self)
         status, *others = self.statuses
         # A request may go on long after a crash, and must not delete what has ended since.
         bound = self.not_after or (tx.now if self.is_request else None)
@@ -376,6 +379,9 @@ class Reencrypt(Operation[int]):
         storage, rest = encrypting.layer, attrs.evolve(self)
         rotation = Rotation(storage, self.key_id)
         await rotation.check(is_first=self.stage == "keys")
+        # Entries cannot be moved: each is named by a digest with its key, and the name behind that is not stored.
+        if self.stage == "keys" and await operations.purge_entries(storage, datetime.max.replace(tzinfo=UTC)):
+            return rest
         if self.stage == "results":
             rest.after_result = await rotation.rewrite_results(self.after_result, body_of)
         else:

@@ -50,6 +50,7 @@ class RegisterOptions(TypedDict, total=False):
     migrate: Migrate | None
     replace: bool
     run_in: RunIn
+    cache: bool
 
 
 def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from datetime import timedelta
 
 from durable_queue._core.children import conclude_with
-from durable_queue._core.claims import ReadyCache, claim, claim_next
+from durable_queue._core.claims import ReadyCache, claim, claim_next, complete_hits
 from durable_queue._core.dependencies import settle
 from durable_queue._core.keys import Successors
 from durable_queue._core.scheduling import plan_next_runs
@@ -71,6 +71,7 @@ class Worker:
         logs_tracebacks: whether each failed attempt is logged with its text and traceback.
         failed: the writes that the storage has refused.
         threads: where plain functions run.
+        results: the cache of the functions with ``cache=True``.
         refresh_at: when `refresh` is due at the latest, on the monotonic clock.
         storage: what transactions read through.
         runners: where the handlers of some types run.
@@ -134,6 +135,7 @@ class Worker:
             lambda: self.is_started,
         )
         self.threads = self._services.threads
+        self.results = self._services.cache
         self._hooks = drafter.hooks
         self._wake = wake
         self._is_atomic = Capability.ATOMIC in reads.capabilities
@@ -155,6 +157,7 @@ class Worker:
         self.loop, self._process = asyncio.get_running_loop(), Process.current
         self.housekeeping.start()
         self.limiter.start()
+        self.results.start()
         self.runners.start()
         self.invalidate()
 
@@ -260,6 +263,7 @@ class Worker:
             timers.may_be_ready
             and (is_atomic or not tx.records)
             and (slots := self._claimable(len(batch.attempts))) > 0
+            and not (self.results.is_used and await self._complete_hits(tx))
         ):
             limits = self.limits(batch.attempts) if self.limiter.is_limited else None
             batch.claimed = await claim_next(
@@ -279,6 +283,11 @@ class Worker:
                 timers.nothing_is_ready(tx.now)
         if tx.used_runs:
             await plan_next_runs(tx, self.housekeeping.factories)
+
+    async def _complete_hits(self, tx: Transaction) -> bool:
+        """Complete the cached tasks that are next in turn; return whether the next transaction may find more."""
+        # After a refused write, tasks are tried one by one.
+        return not self.failed.waiting and await complete_hits(tx, self.cache, self.results)
 
     async def _find_keys_in_use(self, tx: Transaction) -> None:
         """Give the running tasks their keys: a storage may drop them, and a type may be registered again."""

@@ -1,0 +1,89 @@
+"""The files that a cached call depends on: how they are found in a value, and what is compared of each."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import deque
+from collections.abc import Iterable, Mapping
+from datetime import date, time, timedelta
+from pathlib import Path, PurePath
+from types import FunctionType, ModuleType
+from typing import NamedTuple
+
+from durable_queue._caching.code_objects import attributes_of
+from durable_queue._util.json_text import SCALARS
+
+_WITHOUT_PATHS = (str, bytes, int, float, date, time, timedelta, PurePath, type, FunctionType, ModuleType)
+
+
+class FileState(NamedTuple):
+    """What is compared of a file.
+
+    Attributes:
+        path: as the function has got or returned it.
+        resolved: where that leads from the working directory, through any links.
+        size: None if nothing is there.
+        modified: the modification time in nanoseconds; None if nothing is there.
+    """
+
+    path: str
+    resolved: str
+    size: int | None
+    modified: int | None
+
+
+class NoFileError(OSError):
+    """A path leads to a folder, a pipe or a device, whose size and time say nothing about its contents."""
+
+
+def paths_in(root: object) -> list[str]:
+    """Return each `Path` at any depth of a value, once."""
+    found: dict[str, None] = {}
+    # The values are kept, so that no later one gets the same address.
+    seen: dict[int, object] = {}
+    left = [root]
+    while left:
+        value = left.pop()
+        if type(value) in SCALARS or id(value) in seen:
+            continue
+        seen[id(value)] = value
+        if isinstance(value, Path):
+            found[os.fspath(value)] = None
+        elif isinstance(value, Mapping):
+            left += [*value.keys(), *value.values()]
+        elif isinstance(value, list | tuple | set | frozenset | deque):
+            left += value
+        elif not isinstance(value, _WITHOUT_PATHS):
+            left += attributes_of(value).values()
+    return list(found)
+
+
+def states_of(paths: Iterable[str]) -> list[FileState]:
+    """Return the state of some files now. It may block as long as their disk does.
+
+    Raises:
+        NoFileError: one is not a regular file.
+        OSError: one cannot be looked at.
+        ValueError: one is no possible path.
+    """
+    return [_state_of(path) for path in paths]
+
+
+def _state_of(path: str) -> FileState:
+    resolved = os.path.realpath(path)
+    try:
+        found = os.stat(path)  # noqa: PTH116 - making a Path takes longer than the call
+    except (FileNotFoundError, NotADirectoryError):
+        return FileState(path, resolved, None, None)
+    if not stat.S_ISREG(found.st_mode):
+        raise NoFileError
+    return FileState(path, resolved, found.st_size, found.st_mtime_ns)
+
+
+def are_unchanged(states: list[FileState]) -> bool:
+    """Whether some files are still in these states; False if that cannot be told."""
+    try:
+        return states_of(state.path for state in states) == states
+    except (OSError, ValueError):
+        return False
