@@ -61,10 +61,11 @@ def run_to_end(
         if isinstance(error.__cause__, SystemExit | KeyboardInterrupt):
             raise error.__cause__ from None
         raise
-    except KeyboardInterrupt:
+    except KeyboardInterrupt as interrupt:
         # The running tasks have ended by now, unless this is the second Ctrl+C.
         queue.close(grace=0)
-        raise
+        # Where this thread was waiting says nothing about the script.
+        raise interrupt.with_traceback(None) from None
     finally:
         queue.close(grace=options.get("stop_grace"))
 

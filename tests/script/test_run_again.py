@@ -1,0 +1,260 @@
+"""What `run` does with the last run of its storage."""
+
+from pathlib import Path
+
+import pytest
+
+from durable_queue import (
+    BlockingQueue,
+    ManualGate,
+    PayloadError,
+    QueueStateError,
+    TaskCancelledError,
+    TaskFailedError,
+    TaskStatus,
+    run,
+    task,
+)
+from durable_queue.encryption import Keys, new_key
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.script import world
+from tests.script.functions import (
+    each,
+    join,
+    sentence,
+    sizes,
+    sizes_after_step,
+    sizes_and_word,
+    spawner,
+    upper,
+    with_step,
+)
+
+
+def fail(call, store, *broken, **options):
+    """Run a call while some of its tasks are broken, mend them, and return the error."""
+    world.broken.update(broken)
+    with pytest.raises(TaskFailedError) as raised:
+        run(call, store, **options)
+    world.broken.clear()
+    world.taken()
+    return raised.value
+
+
+@pytest.fixture
+def folder():
+    Path("data").mkdir()
+    for name in ("a", "bb"):
+        Path("data", name).write_text(name)
+    return Path("data")
+
+
+def test_a_run_that_has_returned_is_replaced(store):
+    """S30.2: the same call runs again, another one gives its own result, and only the last run is stored."""
+    assert run(each.bind(["a", "b"]), store) == run(each.bind(["a", "b"]), store) == ["A", "B"]
+    assert world.taken() == ["a", "a", "b", "b", "each", "each"]
+    assert run(upper.bind("c"), store) == "C"
+    with BlockingQueue(store) as queue:
+        assert [one.type for one in queue.get_tasks()] == ["upper"]
+
+
+def test_the_keys_of_the_last_run_are_forgotten(store):
+    """S30.2."""
+    for word in "ab":
+        assert run(join.bind([upper.bind(word).options(key="word").output]), store) == word.upper()
+
+
+def test_a_failed_run_goes_on(store, capsys):
+    """S30.3: only the failed task runs again."""
+    fail(each.bind(["a", "b", "c"]), store, "b")
+    assert run(each.bind(["a", "b", "c"]), store) == ["A", "B", "C"]
+    assert world.taken() == ["b"]
+    assert capsys.readouterr().err.endswith(": 2 of 4 tasks are done\n")
+
+
+def test_a_call_with_inputs_goes_on(store):
+    """S30.2, S30.3: the arguments of the inputs are part of what the run is known by."""
+
+    def call(*words):
+        return join.bind([upper.bind(word).output for word in words])
+
+    fail(call("a", "b"), store, "b")
+    with pytest.raises(QueueStateError, match="another call"):
+        run(call("c", "b"), store)
+    assert run(call("a", "b"), store) == "A B"
+    assert world.taken() == ["b", "join"]
+
+
+def test_a_cancelled_run_goes_on(store):
+    """S30.3."""
+
+    def give_up():
+        raise TaskCancelledError
+
+    world.hooks["a"] = give_up
+    with pytest.raises(TaskFailedError):
+        run(each.bind(["a", "b"]), store)
+    world.reset()
+    assert run(each.bind(["a", "b"]), store) == ["A", "B"]
+    assert world.taken() == ["a"]
+
+
+def test_a_second_failure_mentions_fresh(store):
+    """S30.3."""
+    first, second = (fail(each.bind(["a", "b"]), store, "b") for _ in range(2))
+    assert "fresh=True" not in "".join([str(first), *first.__notes__])
+    assert "fresh=True" in second.__notes__[-1]
+
+
+def test_fresh_begins_anew(store):
+    """S30.2."""
+    fail(each.bind(["a", "b"]), store, "b")
+    assert run(each.bind(["a", "b"]), store, fresh=True) == ["A", "B"]
+    assert world.taken() == ["a", "b", "each"]
+
+
+def test_a_failed_spawn_is_retried_although_the_root_has_completed(store):
+    """S30.3, S30.6."""
+    assert fail(spawner.bind(["a", "b"]), store, "b").task.type == "upper"
+    assert run(spawner.bind(["a", "b"]), store) == "spawned"
+    assert world.taken() == ["b"]
+
+
+def test_a_tolerated_failure_is_retried_if_its_reader_has_not_started(store):
+    """S30.3."""
+    fail(sentence.bind(["a"], ["b"]), store, "a", "b")
+    assert run(sentence.bind(["a"], ["b"]), store) == "A B"
+
+
+def test_a_ready_reader_waits_for_the_retry_of_a_tolerated_failure(store):
+    """S30.3: the reader would otherwise start beside that retry, and get the default."""
+    world.broken.add("a")
+    gate = ManualGate(is_open=False)
+    with pytest.raises(QueueStateError, match="cannot go on"):
+        run(gated_join.bind([upper.bind("a").output_or("?")]), store, gates={"door": gate})
+    world.reset()
+    gate.open()
+    again = gated_join.bind([upper.bind("a").output_or("?")])
+    assert run(again, store, gates={"door": gate}, max_concurrent_tasks=2) == "A"
+
+
+def test_a_tolerated_failure_stays_if_its_reader_has_started(store):
+    """S30.3."""
+    fail(sentence.bind(["a"], ["b"]), store, "b", "join")
+    assert run(sentence.bind(["a"], ["b"]), store) == "A ?"
+    assert world.taken() == ["join"]
+
+
+def test_a_run_that_was_stopped_after_its_last_task_returns_that_result(store):
+    """S30.2, S30.3: it has completed, and has not returned."""
+
+    def interrupt_at_the_end(counts):
+        if counts[TaskStatus.COMPLETED] == 1:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        run(upper.bind("a"), store, progress=interrupt_at_the_end)
+    assert run(upper.bind("a"), store) == "A"
+    assert world.taken() == ["a"]
+
+
+def test_a_run_of_cached_calls_begins_anew_and_sees_added_and_deleted_files(store, folder, capsys):
+    """S30.4."""
+    fail(sizes.bind(folder), store, "bb")
+    (folder / "bb").unlink()
+    (folder / "ccc").write_text("ccc")
+    assert run(sizes.bind(folder), store) == [1, 3]
+    assert world.taken() == ["ccc", "sizes"]
+    assert "Continuing" not in capsys.readouterr().err
+
+
+def test_a_run_keeps_its_plan_once_an_uncached_task_has_started(store, folder):
+    """S30.3, S30.4."""
+    fail(sizes_and_word.bind(folder), store, "bb")
+    (folder / "ccc").write_text("ccc")
+    assert run(sizes_and_word.bind(folder), store) == ("WORD", [1, 2])
+    assert world.taken() == ["bb"]
+
+
+def test_a_step_of_the_root_is_not_repeated(store, folder):
+    """S30.4."""
+    fail(sizes_after_step.bind(folder), store, "bb")
+    assert run(sizes_after_step.bind(folder), store) == [1, 2]
+    assert world.taken() == ["bb"]
+
+
+def test_another_call_replaces_a_run_that_has_nothing_to_lose(store, folder):
+    """S30.5: neither a failed task nor a cached one is work that would be forgotten."""
+    fail(each.bind(["a"]), store, "a")
+    fail(sizes.bind(folder), store, "bb")
+    assert run(upper.bind("b"), store) == "B"
+
+
+@pytest.mark.parametrize(
+    ("call", "kept"),
+    [(each.bind(["a", "b"]), "1 completed task"), (with_step.bind("b"), "its finished steps")],
+)
+def test_another_call_is_refused_if_work_would_be_forgotten(store, call, kept):
+    """S30.5: the run can still be finished afterwards."""
+    fail(call, store, "b")
+    with pytest.raises(
+        QueueStateError, match=f"another call: .*forget {kept}.*again.*fresh=True.*another file"
+    ):
+        run(upper.bind("c"), store)
+    run(call, store)
+    assert world.taken() == ["b"]
+
+
+def test_the_same_call_in_another_folder_is_another_run(store, folder, monkeypatch):
+    """S30.2, S30.5."""
+    fail(each.bind(["a", "b"]), store, "b")
+    monkeypatch.chdir(folder)
+    with pytest.raises(QueueStateError, match="in another working directory"):
+        run(each.bind(["a", "b"]), store)
+
+
+def test_a_call_that_cannot_be_stored_leaves_the_last_run(store):
+    """S30.2."""
+    fail(each.bind(["a", "b"]), store, "b")
+    with pytest.raises(PayloadError):
+        run(upper.bind(object()), store, fresh=True)
+    run(each.bind(["a", "b"]), store)
+    assert world.taken() == ["b"]
+
+
+def test_an_encrypted_run_goes_on_after_a_rotation_and_shows_no_argument():
+    """S30.2, S30.3, S30.6: the file has neither the arguments nor a digest of them."""
+    old, new = new_key(), new_key()
+    call = join.bind([upper.bind("telltale").output, number.bind(4711).output])
+    error = fail(call, "run.db", "4711", encryption=Keys([old]))
+    assert "4711" not in "".join(error.__notes__).replace(error.cause.id[-8:], "")
+    assert b"telltale" not in Path("run.db").read_bytes()
+    assert b"durable_queue.run" not in Path("run.db").read_bytes()
+    with BlockingQueue(SqliteQueueStorage("run.db"), encryption=Keys([new, old])) as queue:
+        queue.reencrypt()
+    assert run(call, "run.db", encryption=Keys([new])) == "TELLTALE 4711"
+    assert world.taken() == ["4711", "join"]
+
+
+@pytest.mark.slow
+def test_a_hundred_runs_leave_the_file_as_large_as_three(folder):
+    """S30.2, S29.8."""
+    for index in range(30):
+        (folder / f"file{index}").write_text("x")
+    found = []
+    for index in range(100):
+        (folder / "a").write_text("a" * index)
+        run(sizes.bind(folder), SqliteQueueStorage("run.db", synchronous="NORMAL"), max_concurrent_tasks=4)
+        found.append(sum(file.stat().st_size for file in Path().glob("run.db*")))
+    assert found[-1] <= 1.1 * found[2]
+
+
+@task(requires=["door"])
+def gated_join(words: list[str]) -> str:
+    return " ".join(words)
+
+
+@task
+def number(value: int) -> str:
+    world.enter(str(value))
+    return str(value)

@@ -1,0 +1,169 @@
+"""`run` in a real process: signals, a terminal, and a notebook."""
+
+import contextlib
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.platforms import not_on_windows
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+TOOL = [sys.executable, str(Path(__file__).with_name("tool.py"))]
+
+
+def calls():
+    return Path("calls").read_text().split() if Path("calls").exists() else []
+
+
+def finish(*names):
+    return subprocess.run([*TOOL, *names], capture_output=True, text=True, check=False)
+
+
+@contextlib.contextmanager
+def blocked_in(name, *names, **streams):
+    """Start the tool, and enter the block once the task with this name is running."""
+    Path(f"block {name}").touch()
+    streams = streams or {"stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
+    with subprocess.Popen([*TOOL, *names], text=True, **streams) as process:
+        try:
+            until(lambda: name in calls())
+            yield process
+        finally:
+            process.kill()
+            process.wait()
+            Path(f"block {name}").unlink(missing_ok=True)
+
+
+def test_a_killed_run_goes_on_and_a_pipe_gets_no_bar():
+    """S30.3, S30.9."""
+    with blocked_in("b", "a", "b", "c"):
+        pass
+    done = finish("a", "b", "c")
+    assert done.stdout.splitlines() == ["a b c", "False"]
+    assert re.fullmatch(r"Continuing the run of [-\d :]+: 1 of 4 tasks is done\n", done.stderr)
+    assert calls() == ["a", "b", "b", "c"]
+
+
+def test_a_second_process_is_refused():
+    """S30.7."""
+    with blocked_in("a", "a"):
+        assert "QueueInUseError" in finish("a").stderr
+    assert calls() == ["a"]
+
+
+def test_a_task_that_must_not_run_twice_waits_for_the_command_that_the_error_names():
+    """S30.3."""
+    with blocked_in("once", "once", "b"):
+        pass
+    for _ in range(2):
+        error = finish("once", "b").stderr
+        assert calls() == ["once", "b"]
+    [command] = re.findall(r"durable-queue (retry .*)", error)
+    subprocess.run([sys.executable, "-m", "durable_queue", *shlex.split(command)], check=True)
+    assert finish("once", "b").stdout.startswith("once b\n")
+    assert calls() == ["once", "b", "once"]
+
+
+@not_on_windows("a console is needed for Ctrl+C")
+def test_ctrl_c_waits_for_the_running_task():
+    """S30.8: its result is kept, and no other task starts."""
+    with blocked_in("a", "a", "b") as process:
+        process.send_signal(signal.SIGINT)
+        assert (
+            process.stderr.readline() == "Waiting for 1 running task. Press Ctrl+C again to stop at once.\n"
+        )
+        Path("block a").unlink()
+        assert process.stderr.read().endswith("KeyboardInterrupt\n")
+        assert process.wait() == -signal.SIGINT
+    assert calls() == ["a"]
+    assert finish("a", "b").stdout.startswith("a b\n")
+    assert calls() == ["a", "b"]
+
+
+@not_on_windows("a console is needed for Ctrl+C")
+@pytest.mark.parametrize(("name", "runs_again"), [("a", True), ("once", False)])
+def test_a_second_ctrl_c_does_not_wait(name, runs_again):
+    """S30.8, S30.3: the task is still blocked when the process has ended."""
+    with blocked_in(name, name) as process:
+        process.send_signal(signal.SIGINT)
+        assert "Waiting" in process.stderr.readline()
+        process.send_signal(signal.SIGINT)
+        assert process.stderr.read().count("Traceback") == 1
+        assert process.wait() == -signal.SIGINT
+    assert (finish(name).returncode == 0, len(calls())) == (runs_again, 1 + runs_again)
+
+
+class Terminal:
+    """A pseudo-terminal, and what a terminal would show for it."""
+
+    def __init__(self):
+        import pty  # noqa: PLC0415 - not on Windows
+        import termios  # noqa: PLC0415
+
+        import pyte  # noqa: PLC0415 - not in the extra `test`
+
+        self._outer, self.inner = pty.openpty()
+        termios.tcsetwinsize(self.inner, (24, 200))
+        os.set_blocking(self._outer, False)
+        self._screen = pyte.Screen(200, 24)
+        self._stream = pyte.ByteStream(self._screen)
+
+    def lines(self):
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                self._stream.feed(os.read(self._outer, 65536))
+        return [line.rstrip() for line in self._screen.display if line.strip()]
+
+    def close(self):
+        os.close(self._outer)
+        os.close(self.inner)
+
+
+@pytest.mark.integration
+@not_on_windows("it has no pseudo-terminals")
+def test_a_terminal_gets_one_bar_below_all_other_output():
+    """S30.9."""
+    finish("cached")
+    names = "cached", "first", "noisy", "last"
+    with (
+        contextlib.closing(Terminal()) as terminal,
+        blocked_in("first", *names, stdout=terminal.inner, stderr=terminal.inner) as process,
+    ):
+        until(lambda: any(" 1/5 " in line for line in terminal.lines()))
+        Path("block first").unlink()
+        until(lambda: terminal.lines()[-1] == "True")
+        assert process.wait() == 0
+        printed, warning, _, logged, bar, summary, result, _ = terminal.lines()
+    assert (printed, logged, result) == ("a printed line", "a log line", " ".join(names))
+    assert re.fullmatch(r"\S*tool.py:\d+: UserWarning: a warning", warning)
+    assert re.fullmatch(r"each: 100%\|\S+\| 5/5 \[[\d:<]+, 1 cached\]", bar)
+    assert summary == "5 tasks completed, 1 of them from the cache"
+
+
+@pytest.mark.integration
+def test_a_notebook_gets_a_bar_and_may_define_its_functions_again():
+    """S30.9, S30.10, S29.4: a real kernel, which also keeps the old function under the name `_`."""
+    define = (
+        "from durable_queue import run, task\n@task(cache=True)\ndef add(a: int) -> int: return a + {}\nadd"
+    )
+    root = "@task\ndef both() -> list[int]: return [add.bind(1).output, add.bind(2).output]"
+    call = "print(run(both.bind(), 'notebook.db'))"
+    cells = [define.format(10), root, call, call, define.format(20) + ";", call]
+    driver = (
+        "import sys\nfrom jupyter_client.manager import run_kernel\n"
+        "def show(message): print(message['content'].get('text', message['content'].get('evalue', '')), end='')\n"
+        "with run_kernel() as kernel:\n"
+        "    for cell in sys.argv[1:]: kernel.execute_interactive(cell, output_hook=show)"
+    )
+    done = subprocess.run([sys.executable, "-c", driver, *cells], capture_output=True, text=True, check=True)
+    assert re.findall(r"\[\d+, \d+\]", done.stdout) == ["[11, 12]", "[11, 12]", "[21, 22]"]
+    assert done.stdout.count("2 of them from the cache") == 1
+    assert "both: 100%" in done.stdout

@@ -1,0 +1,49 @@
+"""A script for the tests that need a real process. Its tasks wait for files, so that a test chooses each moment."""
+
+import logging
+import sys
+import time
+import warnings
+from pathlib import Path
+
+from durable_queue import run, task
+
+
+def note(name):
+    with Path("calls").open("a") as calls:
+        calls.write(f"{name}\n")
+    while Path(f"block {name}").exists():
+        time.sleep(0.01)
+
+
+@task
+def plain(name: str) -> str:
+    note(name)
+    if name == "noisy":
+        print("a printed", "line")
+        warnings.warn("a warning", stacklevel=1)
+        logging.getLogger("tool").warning("a log line")
+    return name
+
+
+@task(rerun_interrupted=False)
+def once(name: str) -> str:
+    note(name)
+    return name
+
+
+@task(cache=True)
+def cached(name: str) -> str:
+    note(name)
+    return name
+
+
+@task
+def each(names: list[str]) -> list[str]:
+    return [{"once": once, "cached": cached}.get(name, plain).bind(name).output for name in names]
+
+
+if __name__ == "__main__":
+    logging.basicConfig(format="%(message)s")
+    print(*run(each.bind(sys.argv[1:]), "tool.db"))
+    print("tqdm" in sys.modules)
