@@ -37,7 +37,7 @@ help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Of your own files: `make run FOLDER=~/code`.
-run: $(RUN_READY) ## Count the lines of Python's library, kill the program, and watch it resume
+run: $(RUN_READY) ## Count the lines of Python's library: kill the program, resume it, and run it again
 	@$(BIN)/python docs/examples/kill_and_resume.py $(if $(FOLDER),"$(patsubst ~/%,$(HOME)/%,$(FOLDER))")
 
 # Some of them, with their slow ones: `make test TESTS=tests/queue`. One after the other: `make test WORKERS=0`.

@@ -1,16 +1,16 @@
-"""Counts the lines of the text files in a folder. Kill it and start it again: it goes on where it was.
+"""Counts the lines of the text files in a folder.
 
-python docs/examples/count_lines.py FOLDER lines.db
+    python docs/examples/count_lines.py FOLDER lines.db
+
+After a kill it goes on where it was. A later run reads only the files that have changed.
 """
 
 import sys
 from collections import Counter
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from durable_queue import BlockingQueue, task
-from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue import run, task
 
 SKIPPED = {".git", ".venv", "__pycache__", "node_modules", "site-packages"}
 
@@ -23,7 +23,7 @@ class Tally:
     lines: Counter[str]
 
 
-@task
+@task(cache=True)
 def count(file: Path) -> Tally:
     """Count one file; a binary one has no lines."""
     with file.open("rb") as opened:
@@ -52,26 +52,9 @@ def scan(folder: Path) -> Tally:
 
 def main(folder: Path, database: str) -> None:
     """Count a folder, or go on counting it."""
-    with BlockingQueue(
-        SqliteQueueStorage(database), tasks=[count, add, scan], max_concurrent_tasks=4
-    ) as queue:
-        root = queue.enqueue(scan.bind(folder), key=folder.as_uri(), name="total")
-        shown = -1
-        while True:
-            counts = queue.counts()
-            done, known = sum(counts[status] for status in counts if status.is_terminal), sum(counts.values())
-            if 10 * done // known > shown:
-                shown = 10 * done // known
-                print(f"{done:>7} of {known} tasks done", flush=True)
-            with suppress(TimeoutError):
-                total = queue.result(root, timeout=0.1)
-                break
-        unread = len(queue.dead_letters(limit=10_000))
-    print(
-        f"\n{total.files:,} files with {total.lines.total():,} lines"
-        + f"; {unread} could not be read" * bool(unread)
-    )
-    for suffix, lines in total.lines.most_common(5):
+    total = run(scan.bind(folder), database, max_concurrent_tasks=4)
+    print(f"{total.files:,} files with {total.lines.total():,} lines")
+    for suffix, lines in total.lines.most_common(3):
         print(f"{lines:>12,}  {suffix}")
 
 

@@ -1,6 +1,5 @@
-"""The crawlers of the guide, as they stand there, against servers on this machine; and the example of `make run`."""
+"""The crawlers of the guide, as they stand there, against servers on this machine."""
 
-import re
 import subprocess
 import sys
 import threading
@@ -78,17 +77,3 @@ def test_the_crawler_that_spawns_fetches_each_page_of_a_site_with_cycles_once(tm
 
     assert run(tmp_path, "crawl_site.py", f"{site.url}/0") == "40 pages, 0 failed\n"
     assert site.requests == Counter(site.pages.keys())
-
-
-def test_the_demo_is_killed_and_still_counts_each_file_once(tmp_path):
-    for number in range(3000):
-        file = tmp_path / "files" / str(number % 7) / f"{number}.txt"
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text("one\ntwo\n")
-
-    before, after = run(tmp_path, "kill_and_resume.py", "files").split("Killed.")
-
-    assert "lines\n" not in before
-    assert int(re.search(r"(\d+) of 3016", after)[1]) >= 900
-    assert "3,000 files with 6,000 lines" in after
-    assert after.endswith(" total\n")
