@@ -1,6 +1,7 @@
 """Every example of the documentation runs and passes ``mypy --strict``.
 
-The Python blocks of a page share a namespace and run in order, in an empty folder; then the tests that they define run.
+The Python blocks of a page share a namespace and run in order, in an empty folder; then the tests that they define run,
+which may ask for ``tmp_path``.
 A block with a title shows a part of the file of that name and must stand there. A console block behind
 ``<!-- run -->`` is run line by line, in a folder that holds a copy of ``docs``.
 """
@@ -77,10 +78,13 @@ def run_page(tmp_path, monkeypatch, request):
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
-def test_the_python_of_a_page_runs(page, run_page):
+def test_the_python_of_a_page_runs(page, run_page, tmp_path_factory):
     for name, value in list(vars(run_page(page)).items()):
         if name.startswith("test_"):
-            asyncio.run(value()) if inspect.iscoroutinefunction(value) else value()
+            folder = (
+                [tmp_path_factory.mktemp(name)] if "tmp_path" in inspect.signature(value).parameters else []
+            )
+            asyncio.run(value(*folder)) if inspect.iscoroutinefunction(value) else value(*folder)
 
 
 def test_the_services_work(run_page):

@@ -159,8 +159,9 @@ def stderr_of(folder, script):
 @pytest.mark.slow
 def test_the_program_of_the_readme_ends_with_the_line_that_has_raised(tmp_path):
     """S22.18: on one screen, and without a frame of the library."""
-    program = blocks(ROOT / "README.md")[0].code.replace("@task(retries=3)", "@task")
-    printed = stderr_of(tmp_path, program.replace("return len(line.split())", 'raise ValueError("bad line")'))
+    program = blocks(ROOT / "README.md")[0].code.replace(", retries=3", "")
+    broken = program.replace("return len(file.read_bytes().split())", 'raise ValueError("bad line")')
+    printed = stderr_of(tmp_path, broken)
 
     assert 'in count\n    raise ValueError("bad line")\nValueError: bad line\n' in printed
     assert files_in(printed) == {str(tmp_path / "script.py")}
