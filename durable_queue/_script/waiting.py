@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from time import sleep
 
 from durable_queue._engine.registry import Registry
 from durable_queue._script.marks import mark_of
@@ -58,7 +58,7 @@ class Waiting:
             if awaited is not None:
                 if not self._skip_time(awaited):
                     on_long_wait(awaited)
-                    sleep(TICK)
+                    self._queue.call(asyncio.sleep(TICK))
             elif not (left.scheduled or left.handed_off) or self._is_drained():
                 return
 

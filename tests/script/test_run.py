@@ -218,7 +218,7 @@ def test_all_other_work_is_done_before_it_raises(store):
 
 
 def test_many_failures_are_counted_and_their_texts_are_not_shown():
-    """S30.6, S1.8."""
+    """S30.6, S30.12."""
     words = [f"token{index}" for index in range(12)]
     world.broken.update(words)
     with pytest.raises(TaskFailedError) as raised:

@@ -223,7 +223,7 @@ def test_a_call_that_cannot_be_stored_leaves_the_last_run(store):
 
 
 def test_an_encrypted_run_goes_on_after_a_rotation_and_shows_no_argument():
-    """S30.2, S30.3, S30.6: the file has neither the arguments nor a digest of them."""
+    """S30.2, S30.3, S30.12: the file has neither the arguments nor a digest of them."""
     old, new = new_key(), new_key()
     call = join.bind([upper.bind("telltale").output, number.bind(4711).output])
     error = fail(call, "run.db", "4711", encryption=Keys([old]))
