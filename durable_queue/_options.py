@@ -2,6 +2,8 @@
 
 An option is declared in one of the bases of `EnqueueOptions`, and `fields_of` checks it. `DurableQueue.enqueue`
 documents it.
+
+Classes are named through the package, which loads them on first use: defining a task function must not load attrs.
 """
 
 from __future__ import annotations
@@ -10,6 +12,8 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, TypedDict
 
+import durable_queue
+from durable_queue._times import Duration, check_instant, later
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
     AUTOMATIC,
@@ -20,13 +24,10 @@ from durable_queue._util.checks import (
     storable,
 )
 from durable_queue._util.json_text import JsonText
-from durable_queue.clock import Duration, check_instant, later
 from durable_queue.errors import (
     PayloadError,
     TaskNotFoundError,
 )
-from durable_queue.retry import RetryPolicy
-from durable_queue.tasks import DependencyFailurePolicy
 
 PRIORITY_BOUND = 2**31
 
@@ -38,10 +39,10 @@ METADATA_LIMIT = 8 * 1024
 
 
 class _CommonOptions(TypedDict, total=False):
-    retry_policy: RetryPolicy | None
+    retry_policy: durable_queue.RetryPolicy | None
     priority: int
     depends_on: Iterable[str]
-    on_dependency_failure: DependencyFailurePolicy
+    on_dependency_failure: durable_queue.DependencyFailurePolicy
     group: str | None
     run_at: datetime | None
     delay: Duration | None
@@ -71,9 +72,9 @@ class EnqueueOptions(SharedOptions, NodeOptions, total=False):
 
 def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
     """Check the options of a task, and return the fields of the record that they set."""
-    check_kind(options.get("retry_policy"), RetryPolicy, "retry_policy", "a RetryPolicy")
-    on_failure = options.get("on_dependency_failure", DependencyFailurePolicy.CANCEL)
-    if not isinstance(on_failure, DependencyFailurePolicy):
+    check_kind(options.get("retry_policy"), durable_queue.RetryPolicy, "retry_policy", "a RetryPolicy")
+    on_failure = options.get("on_dependency_failure", durable_queue.DependencyFailurePolicy.CANCEL)
+    if not isinstance(on_failure, durable_queue.DependencyFailurePolicy):
         raise TypeError("on_dependency_failure must be a DependencyFailurePolicy")
     if options.get("key") is not None and options.get("deduplication_key") is not None:
         raise ValueError(

@@ -23,6 +23,7 @@ from durable_queue._engine.calls.register import RegisterOptions, handler_decora
 from durable_queue._engine.calls.waits import MIN_READ_SECONDS
 from durable_queue._options import EnqueueOptions, SharedOptions
 from durable_queue._util.checks import check_name, check_optional_delay
+from durable_queue._util.exports import set_module
 from durable_queue._util.fork import Process
 from durable_queue._util.frames import without_our_frames
 from durable_queue.adaptive import ConcurrencyDecision
@@ -480,3 +481,6 @@ class BlockingQueue:
 
 # After all imports, so that it runs before the exit handlers of the modules that a closing queue needs.
 atexit.register(close_unclosed)
+
+
+set_module("durable_queue", BlockingSubscription)

@@ -12,14 +12,15 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Container
 from datetime import UTC, datetime, timedelta
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeVar
 
-Duration: TypeAlias = timedelta | float
-"""A length of time as an argument: a timedelta, or a number of seconds."""
-
-EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-MAX_WAIT = timedelta(days=365)
-"""The longest delay of any kind."""
+from durable_queue._times import EPOCH as EPOCH
+from durable_queue._times import MAX_WAIT as MAX_WAIT
+from durable_queue._times import Duration as Duration
+from durable_queue._times import as_timedelta as as_timedelta
+from durable_queue._times import check_instant as check_instant
+from durable_queue._times import check_span as check_span
+from durable_queue._times import later as later
 
 LONGEST_WAIT = MAX_WAIT
 """An earlier name of `MAX_WAIT`."""
@@ -29,8 +30,6 @@ FAKE_START = datetime(2030, 1, 1, tzinfo=UTC)
 _ZERO = timedelta(0)
 # A Qt timer under qasync overflows at 25 days, and a cancelled one is kept until it is due.
 _MAX_LOOP_TIMER = 60.0
-# A thousand years: any date of our time can be moved by that much.
-_MAX_SECONDS = 1000 * MAX_WAIT.total_seconds()
 T = TypeVar("T")
 
 
@@ -352,64 +351,6 @@ def _raise(errors: list[Exception]) -> None:
         raise errors[0]
     if errors:
         raise ExceptionGroup("several timers failed", errors)
-
-
-def as_timedelta(value: object, what: str) -> timedelta:
-    """Return the `Duration` that was given for the argument `what` as a timedelta (S22.3).
-
-    Raises:
-        TypeError: it is neither a timedelta nor a number, or is a bool.
-        ValueError: it is NaN, infinite, or a number beyond a thousand years.
-    """
-    if isinstance(value, timedelta):
-        return value
-    if isinstance(value, bool) or not isinstance(value, int | float):
-        raise TypeError(f"{what} must be a timedelta or a number of seconds, not {type(value).__name__}")
-    if not abs(value) <= _MAX_SECONDS:
-        raise ValueError(f"{what} is out of range: it must be a finite number of seconds, and not a huge one")
-    return timedelta(seconds=value)
-
-
-def check_span(value: object, what: str) -> timedelta:
-    """Return an interval after checking that it is above zero and at most 365 days.
-
-    Raises:
-        TypeError: it is not a `Duration`.
-        ValueError: it is out of range.
-    """
-    span = as_timedelta(value, what)
-    if not timedelta(0) < span <= MAX_WAIT:
-        raise ValueError(f"{what} must be above zero and at most 365 days")
-    return span
-
-
-def check_instant(value: object, what: str) -> datetime:
-    """Return an aware datetime converted to UTC (S1.7).
-
-    Raises:
-        TypeError: it is not a datetime.
-        ValueError: it is naive, or out of range in UTC.
-    """
-    if not isinstance(value, datetime):
-        raise TypeError(f"{what} must be a datetime, not {type(value).__name__}")
-    if value.tzinfo is UTC:
-        return value
-    if value.utcoffset() is None:
-        raise ValueError(
-            f"{what} is a naive datetime; give it a time zone, for example datetime.now(timezone.utc)"
-        )
-    try:
-        return value.astimezone(UTC)
-    except OverflowError:
-        raise ValueError(f"{what} is out of the range of datetimes in UTC") from None
-
-
-def later(instant: datetime, delay: timedelta) -> datetime:
-    """Return `instant + delay`, capped at `datetime.max`."""
-    try:
-        return instant + delay
-    except OverflowError:
-        return datetime.max.replace(tzinfo=UTC)
 
 
 async def within(clock: QueueClock, timeout: timedelta | None, awaited: Awaitable[T], late: str) -> T:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
-from durable_queue._engine.attempts.context import TaskContext
-from durable_queue._engine.calls.register import RegisterOptions
+import durable_queue
 from durable_queue._methods import TaskMethod
+from durable_queue._register_options import RegisterOptions
 from durable_queue._util.checks import check_option_names, is_coroutine_function, is_generator_function
 from durable_queue.calls import Call, Declaration
 
@@ -113,7 +113,7 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
     decorated = _wrapped(function)
     declaration = vars(decorated)["bind"] = Declaration(function, decorated, options)
     for parameter in declaration.signature.parameters.values():
-        if parameter.annotation in (TaskContext, "TaskContext"):
+        if _is_context(parameter.annotation):
             raise TypeError(
                 f"a task function takes only its data; drop the parameter {parameter.name!r} of {declaration}, "
                 "and call TaskContext.current() in it"
@@ -122,6 +122,13 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
     is_in_class = bool(owner) and not owner.endswith("<locals>") and hasattr(function, "__get__")
     is_method = is_in_class and next(iter(declaration.signature.parameters), None) == "self"
     return TaskMethod(decorated) if is_method else decorated
+
+
+def _is_context(annotation: object) -> bool:
+    if isinstance(annotation, type):
+        # The name first, because asking the package for the class loads asyncio.
+        return annotation.__name__ == "TaskContext" and annotation is durable_queue.TaskContext
+    return annotation == "TaskContext"
 
 
 def _wrapped(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -48,11 +48,11 @@ from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.register import (
     RegisterOptions,
-    RunIn,
     handler_decorator,
     task_functions,
     with_declared_options,
 )
+from durable_queue._engine.calls.register import RunIn as RunIn
 from durable_queue._engine.calls.tree_counts import TreeCounts
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.drafting import Drafter, Node

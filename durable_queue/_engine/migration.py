@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from copy import deepcopy
-from typing import Any, TypeAlias
+from typing import Any
 
+from durable_queue._register_options import Migrate as Migrate
 from durable_queue._util import json_text
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import (
     PayloadError,
 )
 from durable_queue.tasks import StoredTask
-
-Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
-"""Takes a payload and its version and returns the payload of the next version."""
 
 
 def migrated(task: StoredTask, payload: Any, newest: int, migrate: Migrate | None) -> Any:

@@ -9,6 +9,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Self, TypeVar, cast
 
+from durable_queue._util.exports import set_module
 from durable_queue.events import EventsMissed, QueueEvent
 
 if TYPE_CHECKING:
@@ -100,3 +101,6 @@ class Subscription(Generic[Event_co]):
     def _wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+
+
+set_module("durable_queue", Subscription)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
 from functools import partial
 from hashlib import blake2b
-from typing import Any, TypeAlias
+from typing import Any
 
 import attrs
 
@@ -19,6 +19,7 @@ from durable_queue._engine.arguments import Passing, taking_arguments
 from durable_queue._engine.migration import Migrate, migrated
 from durable_queue._engine.notices import Notices
 from durable_queue._engine.reported import check_reported
+from durable_queue._register_options import ErrorGates as ErrorGates
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
     check_count,
@@ -56,10 +57,6 @@ from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
 
 logger = logging.getLogger("durable_queue")
-
-
-ErrorGates: TypeAlias = Mapping[type[BaseException], str]
-"""Maps exception classes to the gates that they close."""
 
 
 NO_LIMIT, BROKEN_KEY = "none", "error"

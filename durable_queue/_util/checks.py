@@ -5,7 +5,6 @@ Text is checked where it enters: a NUL cuts a string short in C code, and a lone
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import inspect
 import sys
@@ -13,7 +12,7 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
-from durable_queue.clock import MAX_WAIT, Duration, as_timedelta, check_instant
+from durable_queue._times import MAX_WAIT, Duration, as_timedelta, check_instant
 
 ERROR_TEXT_LIMIT = 4_000
 """Characters kept of an error's text."""
@@ -133,9 +132,11 @@ def _is_kind(function: Any, is_it: Callable[[Any], bool]) -> bool:
 
 
 def _is_coroutine(function: Any) -> bool:
-    if sys.version_info < (3, 12) and asyncio.iscoroutinefunction(function):
-        # Python 3.11 has no `inspect.markcoroutinefunction`; libraries mark plain functions for asyncio instead.
-        return True
+    # Python 3.11 has no `inspect.markcoroutinefunction`; libraries mark plain functions for asyncio instead.
+    if sys.version_info < (3, 12) and "asyncio" in sys.modules:
+        import asyncio  # noqa: PLC0415 - slow to load, and no function has its mark before it is loaded
+
+        return asyncio.iscoroutinefunction(function)
     return inspect.iscoroutinefunction(function)
 
 

@@ -14,9 +14,10 @@ from datetime import datetime, timedelta
 from enum import Enum
 from typing import Any
 
+from durable_queue._times import check_instant
 from durable_queue._util import envelope
 from durable_queue._util.checks import has_lone_surrogate
-from durable_queue.clock import check_instant
+from durable_queue._util.exports import set_module
 from durable_queue.errors import CorruptRecordError, PayloadError
 
 DEPTH_LIMIT = 100
@@ -53,6 +54,9 @@ class JsonText(str):
     """JSON text that is already canonical; what a `StoredTask` holds as payload and result."""
 
     __slots__ = ()
+
+
+set_module("durable_queue.serialization", JsonText)
 
 
 def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> JsonText:

@@ -7,8 +7,6 @@ from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, ClassVar
 
-import attrs
-
 from durable_queue._util.json_text import SCALARS
 
 _CONTAINERS = frozenset({list, tuple, dict, Counter, OrderedDict, defaultdict})
@@ -50,8 +48,9 @@ def parts_of(value: Any) -> Iterable[object]:
         return dict.values(value)
     if isinstance(value, list | tuple):
         return value
-    if attrs.has(type(value)):
-        return [getattr(value, field.name, None) for field in attrs.fields(type(value))]
+    # Not `attrs.fields`, because defining a task function must not load attrs.
+    if (attributes := getattr(type(value), "__attrs_attrs__", None)) is not None:
+        return [getattr(value, field.name, None) for field in attributes]
     if dataclasses.is_dataclass(value):
         return [getattr(value, field.name, None) for field in dataclasses.fields(value)]
     fields = getattr(value, "__dict__", None) if hasattr(type(value), "__pydantic_fields_set__") else None

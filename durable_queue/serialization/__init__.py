@@ -17,4 +17,4 @@ from durable_queue.serialization._codec import (
 
 __all__ = ["JsonText", "PayloadCodec", "Task", "encode_result", "make_converter", "task_type_name"]
 
-set_module(__name__, JsonText, PayloadCodec)
+set_module(__name__, PayloadCodec)

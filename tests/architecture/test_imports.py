@@ -32,8 +32,14 @@ def asks_datetime(node):
 @pytest.mark.parametrize(
     ("statement", "absent"),
     [
-        ("import durable_queue", ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis", "freezegun"]),
-        ("import durable_queue_sqlite", ["cronsim", "zoneinfo", "filelock", "sqlalchemy"]),
+        (
+            "from durable_queue import *",
+            ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis", "freezegun"],
+        ),
+        (
+            "import durable_queue_sqlite; from durable_queue import *",
+            ["cronsim", "zoneinfo", "filelock", "sqlalchemy"],
+        ),
         (
             "import durable_queue_sqlite",
             ["durable_queue._engine.attempts.steps", "multiprocessing", "distributed", "starlette"],

@@ -26,8 +26,8 @@ PICKLES_CALLS = {
 }
 """For `run_in`: they unpickle only what the program's own processes or cluster send, never anything stored."""
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}
-IMPORTS_BY_NAME = ["durable_queue._command.work.loading: __import__"]
-"""For the command `work`: the name is its argument, never anything stored."""
+IMPORTS_BY_NAME = ["durable_queue: import_module", "durable_queue._command.work.loading: __import__"]
+"""The package loads the modules of its own table, and the command `work` its argument; never anything stored."""
 
 
 def test_no_data_can_become_code():

@@ -11,7 +11,7 @@ PROGRAM = """
 import asyncio
 from dataclasses import dataclass
 
-from durable_queue import BlockingQueue
+from durable_queue import BlockingQueue, run, task
 from durable_queue.web import dashboard
 from durable_queue_sqlite import SqliteQueueStorage
 
@@ -22,6 +22,14 @@ class Add:
 
 def add(task, context):
     return sum(task.numbers)
+
+@task
+def square(number: int) -> int:
+    return number * number
+
+@task
+def squares(count: int) -> list[int]:
+    return [square.bind(number).output for number in range(count)]
 
 async def status_of(page, path):
     sent = asyncio.Queue()
@@ -37,13 +45,16 @@ with BlockingQueue(SqliteQueueStorage("queue.db")) as queue:
     queue.register(Add, add)
     print(queue.wait(queue.enqueue(Add([1, 2]))).result)
     print(*(asyncio.run(status_of(dashboard(queue), path)) for path in ("/", "/static/page.css")))
+
+print(run(squares.bind(4), "script.db", progress=True))
 """
 # Installed for other tests; their analysis would take most of the time.
 UNUSED = ("distributed", "dask", "trio", "pytest", "_pytest", "setuptools")
 
 
 @pytest.mark.timeout(600)
-def test_a_frozen_program_runs_tasks_and_serves_the_dashboard(tmp_path, monkeypatch):
+def test_a_frozen_program_runs_tasks_and_a_script_and_serves_the_dashboard(tmp_path, monkeypatch):
+    """One test, because the build takes most of the time. The bar of `run` needs tqdm, which is loaded late."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYINSTALLER_CONFIG_DIR", str(tmp_path))
     (tmp_path / "app.py").write_text(PROGRAM)
@@ -51,6 +62,9 @@ def test_a_frozen_program_runs_tasks_and_serves_the_dashboard(tmp_path, monkeypa
     options = [f"--paths={ROOT}", *(f"--exclude-module={name}" for name in UNUSED)]
     subprocess.run([sys.executable, "-m", "PyInstaller", *options, "app.py"], check=True)
 
-    refusal, *answers = subprocess.check_output([tmp_path / "dist" / "app" / "app"], text=True).splitlines()
+    done = subprocess.run([tmp_path / "dist" / "app" / "app"], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    refusal, *answers = done.stdout.splitlines()
     assert 'use "thread" in a frozen program' in refusal
-    assert answers == ["3", "200 200"]
+    assert answers == ["3", "200 200", "[0, 1, 4, 9]"]
+    assert "5/5" in done.stderr

@@ -18,6 +18,7 @@ from durable_queue._engine.attempts.backend import Backend, Spawned, current_bac
 from durable_queue._engine.attempts.progress import check_fraction, check_message
 from durable_queue._options import EnqueueOptions, known_options
 from durable_queue._util.checks import check_name, check_optional_delay
+from durable_queue._util.exports import set_module
 from durable_queue.calls import Call, snapshot
 from durable_queue.clock import Duration
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskNotFoundError
@@ -277,3 +278,6 @@ def call_handler(handler: Callable[..., Any], task: object, backend: Backend) ->
 def backend_of(context: TaskContext) -> Backend:
     """Return the attempt behind a context, for the markers of effects."""
     return context._backend  # noqa: SLF001 - hidden from handlers
+
+
+set_module("durable_queue", TaskContext)

@@ -1,27 +1,19 @@
-"""The options of `register`, and its form as a decorator.
-
-An option is a keyword of `DurableQueue.register`, which documents it, a key here, and a field of `TaskType`, which
-checks it.
-"""
+"""What `register` takes: task functions, modules and declared options; and its form as a decorator."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from types import ModuleType
-from typing import Any, Literal, TypeAlias, TypedDict, TypeVar, cast, get_origin
+from typing import Any, Literal, TypeAlias, TypeVar, cast, get_origin
 
 from durable_queue._engine.attempts.runner import Runner
-from durable_queue._engine.migration import Migrate
-from durable_queue._engine.task_type import ErrorGates
 from durable_queue._methods import BoundTaskMethod
+from durable_queue._register_options import RegisterOptions as RegisterOptions
 from durable_queue._util.checks import check_kind
 from durable_queue._util.frames import without_our_frames
 from durable_queue.calls import Declaration, declaration_of
-from durable_queue.clock import Duration
-from durable_queue.limits import RateLimit
-from durable_queue.retry import RetryPolicy
 
 _Handler = TypeVar("_Handler")
 _Register = TypeVar("_Register", bound=Callable[..., None])
@@ -29,28 +21,6 @@ _Register = TypeVar("_Register", bound=Callable[..., None])
 _RETRY_OPTIONS = ("retries", "retry_policy")
 
 RunIn: TypeAlias = Literal["thread", "process"] | Runner
-
-
-class RegisterOptions(TypedDict, total=False):
-    """The options of `DurableQueue.register`."""
-
-    type: str | None
-    retries: int | None
-    retry_policy: RetryPolicy | None
-    retry_if: Callable[[BaseException], bool] | None
-    retry_delay: Callable[[BaseException], Duration | None] | None
-    timeout: Duration | None
-    rerun_interrupted: bool | None
-    max_concurrent: int | None
-    rate_limit: RateLimit | None
-    limit_by: Callable[..., object] | None
-    requires: Collection[str]
-    defer_on: ErrorGates | None
-    version: int
-    migrate: Migrate | None
-    replace: bool
-    run_in: RunIn
-    cache: bool
 
 
 def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:

@@ -1,0 +1,43 @@
+"""The options of `register`, which are also those of `task`.
+
+An option is a keyword of `DurableQueue.register`, which documents it, a key here, and a field of `TaskType`, which
+checks it.
+
+Classes are named through the package, which loads them on first use: defining a task function must not load attrs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, TypeAlias, TypedDict
+
+import durable_queue
+from durable_queue._times import Duration
+
+Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
+"""Takes a payload and its version and returns the payload of the next version."""
+
+ErrorGates: TypeAlias = Mapping[type[BaseException], str]
+"""Maps exception classes to the gates that they close."""
+
+
+class RegisterOptions(TypedDict, total=False):
+    """The options of `DurableQueue.register`."""
+
+    type: str | None
+    retries: int | None
+    retry_policy: durable_queue.RetryPolicy | None
+    retry_if: Callable[[BaseException], bool] | None
+    retry_delay: Callable[[BaseException], Duration | None] | None
+    timeout: Duration | None
+    rerun_interrupted: bool | None
+    max_concurrent: int | None
+    rate_limit: durable_queue.RateLimit | None
+    limit_by: Callable[..., object] | None
+    requires: Collection[str]
+    defer_on: ErrorGates | None
+    version: int
+    migrate: Migrate | None
+    replace: bool
+    run_in: durable_queue.queue.RunIn
+    cache: bool

@@ -1,0 +1,148 @@
+"""The package loads its names on first use, and programs and tools see it as an ordinary package."""
+
+import ast
+import os
+import subprocess
+import sys
+
+import pytest
+
+import durable_queue
+from tests.architecture.sources import MODULES, ROOT
+
+PUBLIC_MODULES = sorted(
+    name
+    for name in MODULES
+    if name.startswith("durable_queue") and not any(part.startswith("_") for part in name.split("."))
+)
+WITH_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "postgres", "telemetry", "web")}
+
+
+def fresh(program):
+    """Return the words that a program prints in a process of its own."""
+    done = subprocess.run(
+        [sys.executable, "-W", "error", "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout.split()
+
+
+def test_defining_task_functions_loads_no_queue():
+    """S30.11: neither do options, methods, coroutine functions, `bind` and outputs."""
+    program = """
+import sys
+from pathlib import Path
+from durable_queue import TaskFailedError, run, task
+
+@task(cache=True, retries=2, timeout=5, run_in="process")
+def size(file: Path) -> int: ...
+
+@task
+async def total(sizes: list[int]) -> int: ...
+
+class Tool:
+    @task
+    def upload(self, file: Path) -> None: ...
+
+total.bind([size.bind(Path("a")).options(priority=1).output])
+Tool().upload.bind(Path("a"))
+print(*{"asyncio", "attr", "attrs", "cattrs"} & sys.modules.keys())
+"""
+    assert fresh(program) == []
+
+
+def test_type_checkers_read_the_names_that_are_loaded():
+    """The imports for type checkers, which PyInstaller follows too, agree with `__all__` and with `__getattr__`."""
+    tree = ast.parse(MODULES["durable_queue"].read_text("utf-8"))
+    (checking,) = (node for node in tree.body if isinstance(node, ast.If))
+    imported = [(node.module, alias.name) for node in checking.body for alias in node.names]
+    loadable = [
+        (f"durable_queue.{module}", name)
+        for module, names in durable_queue._NAMES_BY_MODULE.items()
+        for name in names.split()
+    ]
+
+    assert sorted(imported) == sorted(loadable)
+    assert sorted(name for _, name in imported) == sorted(durable_queue.__all__)
+
+
+def test_an_unknown_name_is_an_ordinary_error():
+    with pytest.raises(AttributeError, match="module 'durable_queue' has no attribute 'Tasks'"):
+        _ = durable_queue.Tasks
+
+
+@pytest.mark.slow
+def test_dir_help_and_a_star_show_names_that_are_not_loaded_yet():
+    program = """
+import durable_queue, pydoc
+listed = dir(durable_queue)
+text = pydoc.render_doc(durable_queue, renderer=pydoc.plaintext)
+from durable_queue import *
+print(*(name for name in durable_queue.__all__ if not (name in listed and name in globals())))
+print(*(line for line in ("class DurableQueue(", "class TaskContext(", " task(function") if line not in text))
+"""
+    assert fresh(program) == []
+
+
+def test_the_modules_of_the_queue_are_attributes_of_the_package():
+    """Programs for earlier releases write `durable_queue.clock.X` after a plain `import durable_queue`."""
+    names = """
+        adaptive blocking calls capabilities changes clock errors events explanations functions gates graph health
+        letters limits mailbox memory outcomes preview queue retry schedules serialization signals storage tasks
+    """.split()  # noqa: SIM905 - shorter than a list
+    # `__getattr__` itself, because loading one module makes attributes of those that it imports.
+    loaded = [durable_queue.__getattr__(name).__name__ for name in names]
+
+    assert loaded == [f"durable_queue.{name}" for name in names]
+
+
+@pytest.mark.slow
+def test_a_class_has_its_public_module_however_it_is_reached():
+    """Pickles and reprs name that module, also if the program never asks the package for the class."""
+    program = """
+from durable_queue._util.json_text import JsonText
+print(JsonText.__module__)
+from durable_queue.blocking import BlockingSubscription
+from durable_queue.queue import Subscription
+from durable_queue._engine.attempts.context import TaskContext
+print(BlockingSubscription.__module__, Subscription.__module__, TaskContext.__module__)
+"""
+    assert fresh(program) == ["durable_queue.serialization", *["durable_queue"] * 3]
+
+
+@pytest.mark.slow
+def test_annotations_resolve_before_the_queue_is_loaded():
+    program = """
+from typing import get_args, get_type_hints
+from durable_queue import Call, run, task
+for function in task, Call.options:
+    (options,) = get_args(get_type_hints(function)["options"])
+    print(get_args(get_type_hints(options)["retry_policy"])[0].__name__)
+print(get_args(get_type_hints(run)["storage"])[-1].__name__)
+"""
+    assert fresh(program) == ["RetryPolicy", "RetryPolicy", "QueueStorage"]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="forks, which is much quicker than starting Python")
+@pytest.mark.parametrize(
+    "modules",
+    [
+        [name for name in PUBLIC_MODULES if name not in WITH_EXTRAS],
+        pytest.param(sorted(WITH_EXTRAS), marks=pytest.mark.integration),
+    ],
+    ids=["without extras", "with extras"],
+)
+def test_each_public_module_can_be_the_first_that_is_imported(modules, tmp_path):
+    """The package imports nothing by itself, so no order of imports hides a circle."""
+    program = f"""
+import asyncio, attrs, cattrs, os, sys
+sys.dont_write_bytecode, sys.pycache_prefix = False, {str(tmp_path)!r}
+for name in {modules!r}:
+    if os.fork() == 0:
+        __import__(name)
+        os._exit(0)
+    if os.wait()[1]:
+        print(name)
+"""
+    assert fresh(program) == []
