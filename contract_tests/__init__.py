@@ -23,6 +23,7 @@ pytest.register_assert_rewrite(
 
 from contract_tests._base import Damage, LoseClaim, OpenStorage, WriteMarker, make_task
 from contract_tests._capabilities.atomic import AtomicArea
+from contract_tests._capabilities.cache import CacheArea
 from contract_tests._capabilities.children import ChildrenArea
 from contract_tests._capabilities.declarations import DeclarationsArea
 from contract_tests._capabilities.encryption import EncryptionArea
@@ -56,6 +57,7 @@ __all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteM
 class QueueStorageContract(
     WalkArea,
     # The capabilities
+    CacheArea,
     RewritingArea,
     EncryptionArea,
     MetadataArea,

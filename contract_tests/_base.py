@@ -158,6 +158,7 @@ _WITHOUT = {
     Capability.CHILDREN: "handlers cannot return outputs or spawn tasks, and output_or is refused",
     Capability.METADATA: "a task that has metadata is refused",
     Capability.ENCRYPTION: "a wrong key is noticed only for each task, and reencrypt rewrites only tasks",
+    Capability.CACHE: "a function with cache=True is refused",
 }
 
 

@@ -2,14 +2,24 @@
 
 import asyncio
 import inspect
+import json
 import uuid
+from datetime import timedelta
 from functools import partial
 
 import attrs
 import pytest
 
 from contract_tests import QueueStorageContract
-from durable_queue.storage import Answer, Capability, ForgetSteps, ForwardingStorage, StorageListener
+from durable_queue.storage import (
+    Answer,
+    Capability,
+    ForgetSteps,
+    ForwardingStorage,
+    KeysInUse,
+    SaveEntry,
+    StorageListener,
+)
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.contract.markers import mark_in_file
 
@@ -130,6 +140,52 @@ class SortsSteps(ForwardingStorage):
         return sorted(await super().get_step_names(task))
 
 
+@fails("test_entries_come_back_by_name")
+class ReformatsEntries(ForwardingStorage):
+    async def get_entries(self, names):
+        found = await super().get_entries(names)
+        return {name: one._replace(text=json.dumps(json.loads(one.text))) for name, one in found.items()}
+
+
+@fails("test_an_entry_replaces_the_one_with_its_name", "test_old_entries_are_purged_in_batches")
+class KeepsTheFirstEntry(ForwardingStorage):
+    async def apply(self, changes):
+        await super().apply([one for one in changes if not await self.get_entries([one.entry.name])])
+
+
+@fails("test_an_entry_is_stored_with_the_changes_or_not_at_all")
+class CommitsEntriesFirst(ForwardingStorage):
+    async def apply(self, changes):
+        await super().apply([change for change in changes if isinstance(change, SaveEntry)])
+        await super().apply(changes)
+
+
+@fails("test_entries_and_tasks_are_deleted_apart")
+class DeletesEntriesWithTheirTask(ForwardingStorage):
+    async def delete(self, task_id):
+        await self.purge_entries((await self.get(task_id)).updated_at, 1)
+        await super().delete(task_id)
+
+
+@fails("test_old_entries_are_purged_in_batches")
+class KeepsEntriesOfTheInstant(ForwardingStorage):
+    async def purge_entries(self, not_after, limit):
+        return await super().purge_entries(not_after - timedelta(microseconds=1), limit)
+
+
+@fails("test_old_entries_are_purged_in_batches")
+class PurgesAllEntriesAtOnce(ForwardingStorage):
+    async def purge_entries(self, not_after, limit):
+        return await super().purge_entries(not_after, limit * 1000)
+
+
+@fails("test_an_entry_without_a_current_key_is_left_out")
+class StoresEntriesWithAnyKey(ForwardingStorage):
+    async def apply(self, changes):
+        await self.set_keys_in_use(KeysInUse(), await self.get_keys_in_use())
+        await super().apply(changes)
+
+
 @fails("test_waiting_tasks_of_others_are_named", "test_waiting_tasks_from_before_the_lock_are_named")
 class NamesNoWaitingTasks(ForwardingStorage):
     async def changes_elsewhere(self):
@@ -225,6 +281,7 @@ async def test_a_mutant_fails_where_the_plain_wrapper_passes(tmp_path, mutant, t
         (Capability.METADATA, "test_metadata_comes_back"),
         (Capability.ENCRYPTION, "test_the_keys_in_use_come_back"),
         (Capability.ENCRYPTION, "test_every_text_is_rewritten"),
+        (Capability.CACHE, "test_entries_come_back_by_name"),
     ],
 )
 async def test_a_part_is_skipped_without_its_capability(tmp_path, capability, test):

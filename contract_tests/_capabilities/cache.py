@@ -1,0 +1,132 @@
+"""`Capability.CACHE`: the remembered results of functions with ``cache=True`` (C20)."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+
+from contract_tests import _compat
+from contract_tests._base import (
+    LOOKALIKES,
+    SECOND,
+    T0,
+    TICK,
+    ContractBase,
+    OpenStorage,
+    encrypted,
+    in_status,
+    make_task,
+    needs,
+)
+from durable_queue import QueueStorage, TaskNotFoundError, TaskStatus, Update
+from durable_queue.storage import CacheEntry, Capability, KeysInUse, SaveEntry
+
+_CURRENT, _RETIRED = "0123456789ab", "abcdefabcdef"
+
+
+def _entry(name: str, text: str = "1", stored_at: datetime = T0) -> CacheEntry:
+    return CacheEntry(name, text, stored_at)
+
+
+def _needs_cache(storage: QueueStorage) -> None:
+    needs(storage, Capability.CACHE)
+    _compat.needs_declared(storage, Capability.CACHE)
+
+
+async def _save(storage: QueueStorage, *entries: CacheEntry) -> None:
+    await storage.apply([SaveEntry(entry) for entry in entries])
+
+
+class CacheArea(ContractBase):
+    @pytest.mark.asyncio
+    async def test_entries_come_back_by_name(self, open_storage: OpenStorage) -> None:
+        """C20.1: only those that are asked for, each as it was stored."""
+        texts = ('{"z": 1.0, "a": "é😀\\u0000"}', "null", f'"{"x" * 300_000}"')
+        names = [*LOOKALIKES, *(f"{number:064x}" for number in range(1_200))]
+        entries = {name: _entry(name, str(n), T0 + n * TICK) for n, name in enumerate(names)}
+        entries |= {name: _entry(name, text) for name, text in zip("abc", texts, strict=True)}
+        async with open_storage() as storage:
+            _needs_cache(storage)
+            await _save(storage, *entries.values())
+
+            assert await storage.get_entries([]) == {}
+            assert await storage.get_entries(["key", "absent", "key"]) == {"key": entries["key"]}
+            assert await storage.get_entries(entries.keys()) == entries
+        if self.durable:
+            async with open_storage() as storage:
+                assert await storage.get_entries(entries.keys()) == entries
+
+    @pytest.mark.asyncio
+    async def test_an_entry_replaces_the_one_with_its_name(self, open_storage: OpenStorage) -> None:
+        """C20.2: also within one list, and also if its instant is earlier."""
+        last = _entry("name", "3", T0 - SECOND)
+        async with open_storage() as storage:
+            _needs_cache(storage)
+            await _save(storage, _entry("name"))
+            await _save(storage, _entry("name", "2"), last)
+
+            assert await storage.get_entries(["name"]) == {"name": last}
+
+    @pytest.mark.asyncio
+    async def test_an_entry_is_stored_with_the_changes_or_not_at_all(self, open_storage: OpenStorage) -> None:
+        """C20.2: `SaveEntry` is a change like the others."""
+        completed, entry = in_status(TaskStatus.COMPLETED, "task"), _entry("name")
+        async with open_storage() as storage:
+            _needs_cache(storage)
+            await storage.save(make_task())
+            with pytest.raises(TaskNotFoundError):
+                await storage.apply([SaveEntry(entry), Update(make_task("gone"))])
+            assert await storage.get_entries(["name"]) == {}
+
+            await storage.apply([Update(completed), SaveEntry(entry)])
+            assert await storage.get_entries(["name"]) == {"name": entry}
+            assert await storage.get("task") == completed
+
+    @pytest.mark.asyncio
+    async def test_entries_and_tasks_are_deleted_apart(self, open_storage: OpenStorage) -> None:
+        """C20.3: also where the name of an entry is the id of a task."""
+        completed, entry = in_status(TaskStatus.COMPLETED, "task"), _entry("task")
+        async with open_storage() as storage:
+            _needs_cache(storage)
+            await storage.save(make_task())
+            await storage.apply([Update(completed), SaveEntry(entry)])
+            await storage.delete("task")
+            assert await storage.get_entries(["task"]) == {"task": entry}
+
+            await storage.save(completed)
+            assert await storage.purge_entries(datetime.max.replace(tzinfo=UTC), 10) == 1
+            assert await storage.get("task") == completed
+
+    @pytest.mark.asyncio
+    async def test_old_entries_are_purged_in_batches(self, open_storage: OpenStorage) -> None:
+        """C20.4, C1.6: the instant is included, and an entry that was replaced has the age of its replacement."""
+        old = [_entry("a", stored_at=T0 - SECOND), _entry("b", stored_at=T0 - TICK), _entry("c")]
+        young = _entry("young", stored_at=T0 + TICK)
+        async with open_storage() as storage:
+            _needs_cache(storage)
+            await _save(storage, _entry("young", stored_at=T0 - SECOND), *old)
+            await _save(storage, young)
+            with pytest.raises(ValueError):  # noqa: PT011 - the words are the adapter's
+                await storage.purge_entries(T0, 0)
+
+            assert [await storage.purge_entries(T0, 2) for _ in range(3)] == [2, 1, 0]
+            assert await storage.get_entries(["a", "b", "c", "young"]) == {"young": young}
+
+    @pytest.mark.asyncio
+    async def test_an_entry_without_a_current_key_is_left_out(self, open_storage: OpenStorage) -> None:
+        """C20.5: the other changes are stored, and an earlier entry of its name stays."""
+        completed, current = in_status(TaskStatus.COMPLETED, "task"), _entry("current", encrypted(_CURRENT))
+        others = [_entry("plain"), _entry("retired", encrypted(_RETIRED)), _entry("current")]
+        async with open_storage() as storage:
+            _needs_cache(storage)
+            needs(storage, Capability.ENCRYPTION)
+            await storage.save(make_task())
+            await storage.set_keys_in_use(
+                KeysInUse(frozenset({_CURRENT}), frozenset({_RETIRED})), KeysInUse()
+            )
+            await _save(storage, current)
+            await storage.apply([Update(completed), *map(SaveEntry, others)])
+
+            assert await storage.get_entries(["plain", "retired", "current"]) == {"current": current}
+            assert await storage.get("task") == completed
