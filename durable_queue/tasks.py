@@ -287,8 +287,9 @@ class StoredTask:
         payload_facts: an opaque text with what JSON cannot say about the payload, such as the unset fields of a
             pydantic model; usually None. A storage may drop it. Not compared.
         result_facts: the same about the result.
-        is_input: whether it was stored only because an enqueued or spawned task takes its output. A storage may drop
-            this field and those below, and they are not compared.
+        is_input: whether it was stored only for its output and has no parent: an enqueued or spawned task takes that
+            output, or a fresh retry has dropped the task. A storage may drop this field and those below, and they are
+            not compared.
         inherits_group: whether it got its group from the task that it was stored for, and not by name.
         turn: for an input, the dependencies that it has only because its user has them.
         has_turn_time: whether its `next_attempt_at` is that of its user.

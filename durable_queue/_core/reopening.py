@@ -163,7 +163,8 @@ async def _drop_children(tx: Transaction, parent: StoredTask) -> StoredTask:
     record = tx.put(transitions.behind(transitions.forget_children(parent), stopping))
     for child in old:
         if child.parent_id == parent.id:
-            tx.put(changed(child, parent_id=None))
+            # With neither a parent nor this mark, it would pass for a task that somebody has enqueued or spawned.
+            tx.put(changed(child, parent_id=None, is_input=True))
     # The handler will ask for the same keys, and would fail at once.
     await _reopen_unblocked(tx, await _with_causes(tx, keyed))
     return record

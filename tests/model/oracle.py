@@ -37,7 +37,7 @@ class Item:
         place: created_at, the sequence, the id (S3.1).
         is_from_elsewhere: whether the second queue has enqueued it.
         is_input: whether it was stored only because another task takes its output.
-        is_input_of_root: whether it is an input, and has never had a parent.
+        is_input_of_root: whether it is an input that has never had a parent, or a child that was dropped.
         inherits_group: whether it got its group from its first user or from the task that added it.
         dependencies: those that it was stored with, and those that the queue has added before it became a parent.
         later: those that the queue has added since.
@@ -786,7 +786,7 @@ class Oracle:
         parent.wait_behind(sorted(stopping))
         for item in map(self.items.get, reached):
             if item.parent == parent.id:
-                item.parent = None
+                item.parent, item.is_input_of_root = None, True
         needed = self._in_order(set().union(*map(self._with_causes, keyed)))
         if any(self._blockers(item) - item.turn - self.items.keys() for item in needed):
             raise RefusedError("TaskStateError")

@@ -113,6 +113,16 @@ def test_fresh_begins_anew(store):
     assert world.taken() == ["a", "b", "each"]
 
 
+def test_the_children_that_a_fresh_retry_has_dropped_are_not_retried(store):
+    """S30.3: they have lost their parent, and must not be taken for spawned tasks."""
+    root = fail(each.bind(["a", "b"]), store, "b").task
+    queue = BlockingQueue(store)
+    queue.retry(root.id, fresh=True)
+    queue.close()
+    assert run(each.bind(["a", "b"]), store) == ["A", "B"]
+    assert world.taken() == ["a", "b", "each"]
+
+
 def test_a_failed_spawn_is_retried_although_the_root_has_completed(store):
     """S30.3, S30.6."""
     assert fail(spawner.bind(["a", "b"]), store, "b").task.type == "upper"
