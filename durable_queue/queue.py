@@ -1149,9 +1149,7 @@ class DurableQueue:
         """
         not_after = instant_before(self._clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
-        has_entries = not_after is not None and TaskStatus.COMPLETED in statuses
-        purge = operations.Purge(statuses, not_after, has_entries=has_entries)
-        return await self._call(purge) if statuses else 0
+        return await self._call(operations.Purge(statuses, not_after)) if statuses else 0
 
     async def reencrypt(self) -> int:
         """Move all that is stored, plain records too, to the newest key, so that the older keys can go.

@@ -293,7 +293,9 @@ class Parser:
         add("--type", metavar="T", type=_name, help="with --all: only this task type")
 
         add = self._on_file(
-            "purge", "delete old tasks that have ended", "Those that an unfinished task needs stay."
+            "purge",
+            "delete old tasks that have ended",
+            "Those that an unfinished task needs stay. Old cached results go with the completed tasks.",
         )
         add(
             "--older-than",

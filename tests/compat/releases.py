@@ -11,16 +11,24 @@ import durable_queue
 THIS_RELEASE = Path(durable_queue.__file__).parents[1]
 
 
-def run_program(program, release, store, keys, *commands):
-    """Run commands of a program with a release, and return their answers by name."""
-    done = subprocess.run(
+def run_program(program, release, store, keys, *commands, meanwhile=None):
+    """Run commands of a program with a release, and return their answers by name.
+
+    `meanwhile` is called when the program has come to its command ``wait``, which has to be the first.
+    """
+    with subprocess.Popen(
         [sys.executable, Path(__file__).with_name(program), store, ",".join(keys), *commands],
         env={**os.environ, "PYTHONPATH": str(release)},
-        capture_output=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
         text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    library, *answers = map(json.loads, done.stdout.splitlines())
+    ) as running:
+        if meanwhile:
+            assert running.stderr.readline() == "waiting\n"
+            meanwhile()
+        output, complaints = running.communicate()
+    assert running.returncode == 0, complaints
+    library, *answers = map(json.loads, output.splitlines())
     assert Path(library).parents[1] == release
     return dict(zip(commands, answers, strict=True))

@@ -11,7 +11,7 @@ from tests.compat import adapters, stores
 from tests.support import Work
 
 ALL = ~Capability.NONE
-OF_4901CAF = ALL & ~(Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION)
+OF_4901CAF = ALL & ~(Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION | Capability.CACHE)
 """Nothing shows that an adapter keeps the newer fields, unless it inherits from one of ours."""
 OF_MEMORY = MemoryQueueStorage.capabilities
 
@@ -24,7 +24,7 @@ OF_MEMORY = MemoryQueueStorage.capabilities
         ("server", OF_4901CAF & ~Capability.READ_AHEAD & ~Capability.MARKERS),
         ("Wrapper-sqlite", OF_4901CAF),
         ("DecoratedWrapper-sqlite", OF_4901CAF),
-        ("OverridesApply-flaky", ALL),
+        ("OverridesApply-flaky", ALL & ~Capability.CACHE),
         ("OwnAttributes-sqlite", ALL),
         ("OverridesGetReady-sqlite", ALL & ~Capability.READ_AHEAD),
         ("OwnClassAttributes-memory", OF_MEMORY),

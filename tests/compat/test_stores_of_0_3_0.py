@@ -11,8 +11,8 @@ pytestmark = [
 ]
 
 
-def run(release, store, keys, *commands):
-    return run_program("trees_program.py", release, store, keys, *commands)
+def run(release, store, keys, *commands, **options):
+    return run_program("trees_program.py", release, store, keys, *commands, **options)
 
 
 def statuses(records):
@@ -39,11 +39,20 @@ def test_trees_that_0_3_0_has_begun_end_as_they_would_have_there(earlier_release
 
 
 def test_0_3_0_runs_and_reencrypts_what_this_release_has_stored(earlier_release, new_store, encrypted):
-    """S22.2, S22.12: 0.3.0 finishes half of the trees, and this release reads all and finishes the others."""
-    store, old_keys, key = new_store(), [new_key()] * encrypted, new_key()
-    written = run(THIS_RELEASE, store, old_keys, "write", "hold_half", "records", "groups")
+    """S22.2, S22.12: 0.3.0 has the store open while it is migrated, and finishes half of the trees.
 
-    earlier = run(earlier_release, store, [key, *old_keys], "reencrypt", "work", "records")
+    It cannot open the store again. This release reads all trees and finishes the others.
+    """
+    store, old_keys, key = new_store(), [new_key()] * encrypted, new_key()
+    written = {}
+
+    def write():
+        written.update(run(THIS_RELEASE, store, old_keys, "write", "hold_half", "records", "groups"))
+
+    commands = "wait", "reencrypt", "work", "records"
+    earlier = run(earlier_release, store, [key, *old_keys], *commands, meanwhile=write)
+    with pytest.raises(AssertionError, match="SchemaTooNewError"):
+        run(earlier_release, store, [key])
     assert earlier["reencrypt"] == len(written["records"])
     assert len(earlier["records"]) > len(written["records"])
     assert statuses(earlier["records"]) >= {"pending", "waiting"}

@@ -168,6 +168,12 @@ async def work(queue, _):
     await run_until_idle(queue)
 
 
+async def wait(_queue, _):
+    """Keep the store open until the standard input is closed."""
+    print("waiting", file=sys.stderr, flush=True)
+    await asyncio.to_thread(sys.stdin.read)
+
+
 async def reencrypt(queue, _):
     return await queue.reencrypt()
 

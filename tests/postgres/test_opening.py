@@ -12,10 +12,12 @@ import pytest
 from contract_tests import make_task
 from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, Update
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _connection, _schema
+from durable_queue.storage import CacheEntry, SaveEntry
 from tests.support import Work
 from tests.waiting import eventually
 
-RELEASED = {1: "a976e067d92172cf"}
+RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08"}
+ALL_VERSIONS = [(version,) for version in RELEASED]
 
 
 async def refusal(storage):
@@ -47,7 +49,7 @@ async def test_programs_that_start_together_make_the_schema_once(open_postgres, 
     storages = await asyncio.gather(*(stack.enter_async_context(open_postgres()) for _ in range(4)))
 
     assert len({storage.identity for storage in storages}) == 1
-    assert postgres.execute(f"TABLE {schema}.durable_queue_migrations") == [(1,)]
+    assert postgres.execute(f"TABLE {schema}.durable_queue_migrations") == ALL_VERSIONS
 
 
 async def test_a_migration_is_whole_or_nothing_and_keeps_the_tasks(
@@ -55,7 +57,7 @@ async def test_a_migration_is_whole_or_nothing_and_keeps_the_tasks(
 ):
     async with open_postgres() as storage:
         await storage.save(make_task())
-    monkeypatch.setattr(_schema, "VERSION", 2)
+    monkeypatch.setattr(_schema, "VERSION", _schema.VERSION + 1)
     monkeypatch.setattr(_schema, "read_migration", lambda _: "CREATE TABLE more (); SELECT 1 / 0")
     assert "division by zero" in str(await refusal(open_postgres()))
     assert "an older release" in str(await refusal(open_postgres(migrate=False)))
@@ -64,7 +66,7 @@ async def test_a_migration_is_whole_or_nothing_and_keeps_the_tasks(
     async with open_postgres() as storage:
         await storage.update(make_task(priority=1))
         assert await storage.get_all() == [make_task(priority=1)]
-    assert postgres.execute(f"TABLE {schema}.durable_queue_migrations") == [(1,), (2,)]
+    assert postgres.execute(f"TABLE {schema}.durable_queue_migrations") == [*ALL_VERSIONS, (_schema.VERSION,)]
 
 
 async def test_a_newer_schema_is_refused(open_postgres, postgres, schema):
@@ -74,7 +76,7 @@ async def test_a_newer_schema_is_refused(open_postgres, postgres, schema):
     error = await refusal(open_postgres())
 
     assert isinstance(error, SchemaTooNewError)
-    assert (error.found, error.supported) == (7, 1)
+    assert (error.found, error.supported) == (7, _schema.VERSION)
     assert "upgrade durable-queue" in str(error)
 
 
@@ -177,6 +179,52 @@ async def test_each_missing_right_is_named(role, open_postgres, postgres, schema
         await eventually(restricted.consumer_mailbox.consumer, lambda holder: holder is None)
         await restricted.acquire_consumer()
         await restricted.apply([Update(make_task("new", priority=1))])
+
+
+@pytest.fixture
+def make_schema_1(monkeypatch):
+    async def make(storage):
+        with monkeypatch.context() as patch:
+            patch.setattr(_schema, "VERSION", 1)
+            async with storage:
+                await storage.save(make_task())
+
+    return make
+
+
+async def use_the_cache(storage):
+    entry = CacheEntry("name", "1", make_task().created_at)
+    await storage.acquire_consumer()
+    await storage.apply([Update(make_task(priority=1)), SaveEntry(entry)])
+    assert await storage.get_entries(["name"]) == {"name": entry}
+    assert await storage.purge_entries(entry.stored_at, 5) == 1
+
+
+async def test_a_role_that_was_granted_the_tables_of_schema_1_goes_on(
+    role, make_schema_1, open_postgres, postgres, schema
+):
+    """S28.1, C20.2: it cannot migrate and is told who can; afterwards it needs no further grant."""
+    await make_schema_1(open_postgres())
+    postgres.execute(f"GRANT USAGE ON SCHEMA {schema} TO {schema}")
+    postgres.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {schema}")
+    restricted = PostgresQueueStorage(role, schema=schema)
+    error = await refusal(restricted)
+    assert (error.kind, "migrate" in str(error)) == ("denied", True), error
+
+    async with open_postgres(), restricted:
+        await use_the_cache(restricted)
+
+
+async def test_the_owner_keeps_all_rights_when_an_administrator_migrates(
+    role, make_schema_1, open_postgres, postgres, schema
+):
+    """S28.1, C20.2."""
+    postgres.execute(f"CREATE SCHEMA {schema} AUTHORIZATION {schema}")
+    await make_schema_1(owner := PostgresQueueStorage(role, schema=schema))
+
+    async with open_postgres(), owner:
+        await use_the_cache(owner)
+        await owner.compact()
 
 
 async def test_a_database_in_another_encoding_is_refused(postgres):

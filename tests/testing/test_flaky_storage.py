@@ -33,6 +33,7 @@ def test_every_method_of_a_storage_is_known():
         "apply",
         "save_steps",
         "forget_steps",
+        "purge_entries",
         "set_keys_in_use",
         "rewrite_results",
     } == WRITES

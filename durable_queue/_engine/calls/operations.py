@@ -233,15 +233,16 @@ class Purge(Operation[int]):
     so_far: int = 0
     after: StoredTask | None = None
     is_request: bool = False
-    has_entries: bool = False
 
     async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
         self.is_request = True
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
-        if self.has_entries and self.not_after and await operations.purge_entries(tx.storage, self.not_after):
-            return attrs.evolve(self)
         status, *others = self.statuses
+        # Completed tasks come first, so `not_after` is still the caller's here, and not the bound from below.
+        is_first = status is TaskStatus.COMPLETED and self.after is None
+        if is_first and self.not_after and await operations.purge_entries(tx.storage, self.not_after):
+            return attrs.evolve(self)
         # A request may go on long after a crash, and must not delete what has ended since.
         bound = self.not_after or (tx.now if self.is_request else None)
         count, last = await operations.purge_batch(tx, status, not_after=bound, after=self.after)

@@ -15,9 +15,9 @@ from tests.platforms import not_on_windows
 
 pytestmark = pytest.mark.slow
 
-TABLES = "tasks payloads results edges completion_markers consumer_requests remembered_steps".split()  # noqa: SIM905
+TABLES = "tasks payloads results edges completion_markers consumer_requests remembered_steps remembered_calls"
 DAMAGE = {
-    **{f"DROP TABLE {table}": table for table in TABLES},
+    **{f"DROP TABLE {table}": table for table in TABLES.split()},
     "DROP INDEX by_expiry": "by_expiry is missing",
     "ALTER TABLE tasks RENAME COLUMN writer TO other": "lost a column",
     "UPDATE tasks SET status = 9 WHERE name = 'dump'": "unknown status",

@@ -4,18 +4,26 @@ CREATE INDEX entries_by_age ON entries (stored_at);
 -- The statistics would keep samples of results after they are deleted.
 ALTER TABLE entries ALTER text SET STATISTICS 0;
 
--- A role that was granted the tables of schema 1 goes on working.
+-- The table gets the rights and the owner of the others, so that every role goes on working, whichever has migrated.
 DO $$
 DECLARE
+    model pg_class;
     granted record;
 BEGIN
-    FOR granted IN SELECT (aclexplode(relacl)).* FROM pg_class WHERE oid = 'steps'::regclass LOOP
+    SELECT * INTO model FROM pg_class WHERE oid = 'steps'::regclass;
+    FOR granted IN SELECT * FROM aclexplode(coalesce(model.relacl, acldefault('r', model.relowner))) LOOP
         EXECUTE format(
             'GRANT %s ON entries TO %s',
             granted.privilege_type,
             CASE WHEN granted.grantee = 0 THEN 'PUBLIC' ELSE granted.grantee::regrole::text END
         );
     END LOOP;
+    BEGIN
+        EXECUTE format('ALTER TABLE entries OWNER TO %s', model.relowner::regrole);
+    EXCEPTION WHEN insufficient_privilege THEN
+        -- The rights are enough for all but `compact`.
+        NULL;
+    END;
 END $$;
 
 -- Does what `write_changes` does, and stores entries in the same transaction. Each is [name, stored_at, text].

@@ -1,0 +1,70 @@
+"""What the commands do with the entries of the cache, and with a file that has no table for them yet."""
+
+import asyncio
+from datetime import UTC, datetime
+
+import pytest
+
+from durable_queue.storage import CacheEntry, SaveEntry
+from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
+from tests.command.operate.support import PAST, nightly, states, store
+from tests.sqlite.support import execute, undo_migrations
+
+
+def store_entries(**options):
+    async def save():
+        async with SqliteQueueStorage("q.db", synchronous="NORMAL", **options) as storage:
+            ages = {"old": PAST, "young": datetime.now(UTC)}
+            await storage.apply([SaveEntry(CacheEntry(name, "1", at)) for name, at in ages.items()])
+
+    asyncio.run(save())
+
+
+def entries(path="q.db"):
+    async def read():
+        async with ReadOnlySqliteStorage(path) as storage:
+            return sorted(await storage.get_entries(["old", "young"]))
+
+    return asyncio.run(read())
+
+
+@pytest.mark.parametrize(
+    ("flags", "left"),
+    [
+        ("", ["young"]),
+        ("--compact", ["young"]),
+        ("--dry-run", ["old", "young"]),
+        ("--status failed", ["old", "young"]),
+    ],
+)
+@pytest.mark.parametrize("shared", [False, True], ids=["own", "shared"])
+def test_purge_deletes_old_entries_although_no_task_is_old(cli, shared, flags, left):
+    """S29.8."""
+    store_entries(shared=shared)
+
+    done = cli(f"purge q.db --older-than 30d --json {flags}")
+
+    assert (done.status, done.objects[0]["deleted"], entries()) == (0, 0, left)
+
+
+def test_a_backup_has_the_entries(cli):
+    store_entries()
+
+    assert (cli("backup q.db copy.db").status, cli("check copy.db --deep").status) == (0, 0)
+    assert entries("copy.db") == ["old", "young"]
+
+
+def test_a_file_of_schema_7_is_migrated_only_by_a_change(cli):
+    store(*nightly())
+    undo_migrations("q.db", 7)
+    execute("q.db", "PRAGMA user_version = 7")
+    before = states()
+
+    for line in "status q.db", "check q.db --deep", "backup q.db copy.db", "purge q.db --older-than 99999d":
+        assert cli(line).err == "", line
+    assert (entries(), states("copy.db")) == ([], before)
+    assert [execute(path, "PRAGMA user_version") for path in ("q.db", "copy.db")] == [[(7,)], [(7,)]]
+
+    assert cli("purge q.db --older-than 30d --compact").status == 0
+    assert execute("q.db", "SELECT count(*) FROM remembered_calls") == [(0,)]
+    assert states().keys() == before.keys() - {"dump"}
