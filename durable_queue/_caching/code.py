@@ -7,6 +7,7 @@ its items. `code_values` describes one node, and this module walks the graph in 
 from __future__ import annotations
 
 import hashlib
+import os
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -50,7 +51,8 @@ class _Walk:
             try:
                 label, parts = self._describer.describe(value)
             except Exception:  # noqa: BLE001 - a global can be anything, such as a released buffer
-                label, parts = "unreadable", (type(value),)
+                # What cannot be read may have changed, so no other digest is to equal this one.
+                label, parts = os.urandom(16), ()
             # Whether two equal constants are one object depends on how the module was loaded.
             if parts and not is_a(value, self._describer.without_identity):
                 seen[id(value)] = len(seen), value

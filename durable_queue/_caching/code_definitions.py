@@ -37,7 +37,7 @@ Description = tuple[str | bytes, tuple[Any, ...]]
 Homes = Mapping[str, Mapping[str, Any]]
 """The globals of the modules whose code counts, by the name of the module."""
 
-_TALLIES = (int, float, list, set, dict, deque, Counter, defaultdict, OrderedDict)
+_COLLECTIONS = (list, set, dict, deque, Counter, defaultdict, OrderedDict)
 _ONLY_ADD = {"append", "appendleft", "extend", "add", "update"}
 _BOOKKEEPING = re.compile(
     # Line numbers, addresses, and what Python or a library derives from the rest, often on first use.
@@ -180,19 +180,29 @@ def _read_by(function: FunctionType, *, with_globals: bool) -> Iterator[object]:
 def _part_used(variable: object, use: Use) -> object:
     """Return as much of a variable as this use can see.
 
-    ``options.size`` sees one option, so another flag on the command line repeats nothing. ``calls.append(...)`` and
-    ``calls[...] += 1`` see nothing, so a function may keep a tally of its own calls.
+    ``options.size`` sees one option, so another flag on the command line repeats nothing.
     """
     value, rest = variable, list(use.attributes)
     while rest and _holds(value, rest[0]):
         value = attributes_of(value)[rest.pop(0)]
-    is_only_written = rest[0] in _ONLY_ADD if rest else use.is_updated and not use.attributes
-    if is_only_written and any(type(value) is kind for kind in _TALLIES):
+    if _is_tally(value, rest, use):
         return type(value)
     if is_a(variable, ModuleType):
         # A package may load its functions and modules on first use, so it must not matter whether they are there.
         return variable if callable(value) or is_a(value, ModuleType) else (variable, value)
     return value
+
+
+def _is_tally(value: Any, attributes: list[str], use: Use) -> bool:
+    """Whether this use only adds to a value and learns nothing of it, as when a function counts its own calls.
+
+    ``known[word] += 1`` on a plain dict is no such use: its `KeyError` tells whether the word is there.
+    """
+    kind = type(value)
+    if attributes:
+        return attributes[0] in _ONLY_ADD and any(kind is one for one in _COLLECTIONS)
+    has_every_key = kind is Counter or (kind is defaultdict and value.default_factory is int)
+    return use.is_updated and not use.attributes and (has_every_key or kind is int or kind is float)
 
 
 def _holds(value: object, name: str) -> bool:
