@@ -59,8 +59,11 @@ async def will_do_the_work(
         deduplicate_running: whether work that has begun counts.
         spawner: the task whose handler asks for the new one. The holder has done its work if that is a part of it.
     """
-    if holder.cancel_requested or holder.outlasts or (spawner and await _is_in_tree(tx, spawner, holder)):
+    if _is_giving_up(holder) or (spawner and await _is_in_tree(tx, spawner, holder)):
         return False
+    async for task in walk(tx, [holder], lambda one: not one.status.is_terminal, _outputs_without_default):
+        if _is_giving_up(task):
+            return False
     if not deduplicate_running:
         if await _has_begun(tx, holder):
             return False
@@ -68,6 +71,15 @@ async def will_do_the_work(
             if await _has_begun(tx, task):
                 return False
     return True
+
+
+def _is_giving_up(task: StoredTask) -> bool:
+    """Whether an active task was asked to stop, or only waits for the rest of its tree."""
+    return task.cancel_requested or bool(task.outlasts)
+
+
+def _outputs_without_default(task: StoredTask) -> list[str]:
+    return [id_ for id_ in task.output_ids if not task.tolerates(id_)]
 
 
 async def _is_in_tree(tx: Transaction, task: StoredTask, top: StoredTask) -> bool:

@@ -451,9 +451,9 @@ class Oracle:
         has_begun = any(
             one.status == "running" or one.children or one.steps or not one.is_active for one in tree
         )
+        needed = self._below([holder], lambda one: one.is_active, lambda one: one.outputs & one.needed)
         return not (
-            holder.asked_to_stop
-            or holder.outlasts
+            any(one.asked_to_stop or one.outlasts for one in (holder, *needed))
             or any(one is spawner for one in tree)
             or (has_begun and not node.deduplicate_running)
         )

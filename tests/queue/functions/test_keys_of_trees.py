@@ -2,7 +2,7 @@
 
 import pytest
 
-from durable_queue import TaskStatus
+from durable_queue import TaskContext, TaskStatus
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, assert_task, atomic_only, settle, statuses
 from tests.queue.functions.samples import (
@@ -188,3 +188,30 @@ async def test_a_successor_from_another_queue_waits_too(wide_queue, make_queue):
 
     await wide_queue.wait(control)
     await let_old_end_first(wide_queue, new)
+
+
+@atomic_only
+@pytest.mark.parametrize("is_parent", [False, True])
+@pytest.mark.parametrize("has_default", [False, True])
+async def test_a_holder_that_needs_a_stopping_task_deduplicates_nothing(wide_queue, is_parent, has_default):
+    """S2.10: with a default for that task it still does the work."""
+
+    async def stop_late():
+        context = TaskContext.current()
+        await gates["old"].wait()
+        context.raise_if_cancelled()
+
+    def outputs():
+        leaf = returning(stop_late, "old").options(group="leaf")
+        return [echo.bind(leaf.output_or(None) if has_default else leaf.output).output]
+
+    call = returning(outputs) if is_parent else echo.bind(outputs())
+    old = await wide_queue.enqueue(call, deduplication_key="export")
+    await settle()
+    [leaf] = await wide_queue.get_tasks(group="leaf")
+    await wide_queue.cancel(leaf.id)
+
+    new = await wide_queue.enqueue(echo.bind([None]), deduplication_key="export")
+    gates["old"].set()
+
+    assert (new == old, await wide_queue.result(new)) == (has_default, [None])
