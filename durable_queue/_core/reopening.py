@@ -433,17 +433,20 @@ async def _reopen_one(
         await succeed(tx, task, predecessor)
 
 
-async def resume(tx: Transaction, ids: Collection[str], *, with_causes: bool = True) -> None:
+async def resume(tx: Transaction, ids: Collection[str], *, with_causes: bool = True) -> set[str]:
     """Undo the cancellation of those of some tasks that have no outcome, and of such tasks below them (S23.14).
 
     Otherwise a default would stand in for work that was never done. `with_causes` also reopens what else blocks them.
+
+    Returns:
+        The ids of the tasks that were reopened.
     """
     tasks = [task for task in (await tx.get_many(ids)).values() if task.cancelled_with_parent]
     for task in filter(is_stopping, tasks):
         tx.put(transitions.withdraw_cancel(task, tx.now))
     cancelled = [task for task in tasks if task.status is TaskStatus.CANCELLED]
     found = await _with_causes(tx, cancelled, is_strict=False, only_resumable=not with_causes)
-    await _reopen_unblocked(
+    return await _reopen_unblocked(
         tx, {id_: await _without_lost_turn(tx, one) for id_, one in found.items()}, one_tree=found
     )
 

@@ -5,7 +5,7 @@ Such a task has a key, so any caller may get it. What was done to its first user
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime
 from typing import NamedTuple
 
@@ -14,9 +14,9 @@ from durable_queue._core.dependencies import blocks, evaluate_waiting, read_stat
 from durable_queue._core.holding import release_trees
 from durable_queue._core.reopening import resume
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.transitions import changed
+from durable_queue._core.transitions import changed, defer
 from durable_queue._core.trees import waits_for_turn, walk
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
 MAX_SHARED = 100
 """How far the turn of a new task is followed back. Each link of a long chain may ask."""
@@ -30,12 +30,16 @@ class Need(NamedTuple):
         is_after: whether the new task waits for others that have to complete first.
         shares: the ids that the new task waits for anyway.
         is_held: whether the new task is held.
+        after: the dependencies that make the turn of the new task.
+        tolerated: those of them that only have to end.
     """
 
     at: datetime | None = None
     is_after: bool = False
     shares: frozenset[str] = frozenset()
     is_held: bool = False
+    after: frozenset[str] = frozenset()
+    tolerated: frozenset[str] = frozenset()
 
 
 async def revive_for(tx: Transaction, ids: Collection[str]) -> None:
@@ -63,7 +67,9 @@ async def revive_as(tx: Transaction, ids: Collection[str], user: StoredTask) -> 
     if not any(blocks(user, id_, state) for id_, state in states.items()):
         at = user.next_attempt_at if (user.next_attempt_at or tx.now) > tx.now else None
         active = [id_ for id_, state in states.items() if state.is_active]
-        await revive(tx, ids, Need(at, bool(active), others | await _needed_by(tx, active), user.held))
+        shares = others | await _needed_by(tx, active)
+        tolerated = others if user.on_dependency_failure is DependencyFailurePolicy.RUN else user.tolerated
+        await revive(tx, ids, Need(at, bool(active), shares, user.held, others, tolerated))
 
 
 async def _needed_by(tx: Transaction, ids: Collection[str]) -> set[str]:
@@ -86,12 +92,42 @@ async def _needed_by(tx: Transaction, ids: Collection[str]) -> set[str]:
 
 async def revive(tx: Transaction, ids: Collection[str], need: Need) -> None:
     """Let some tasks go on as early as a new task needs them."""
-    await resume(tx, ids, with_causes=False)
+    resumed = await resume(tx, ids, with_causes=False)
     active = [task for task in (await tx.get_many(ids)).values() if not task.status.is_terminal]
     if not need.is_held:
         await release_trees(tx, [task for task in active if task.held_with_owner])
-    if delayed := list(filter(waits_for_turn, (await tx.get_many(ids)).values())):
-        await _advance(tx, [*delayed, *[task async for task in walk(tx, delayed, waits_for_turn)]], need)
+
+    def may_be_delayed(task: StoredTask) -> bool:
+        return task.id in resumed or waits_for_turn(task)
+
+    tops = list(filter(may_be_delayed, (await tx.get_many(ids)).values()))
+    below = [task async for task in walk(tx, tops, may_be_delayed)]
+    if delayed := list(filter(waits_for_turn, [*tops, *below])):
+        await _advance(tx, delayed, need)
+    if resumed and (need.at or need.after):
+        await _give_turn(tx, await tx.get_many(resumed), need)
+
+
+async def _give_turn(tx: Transaction, resumed: Mapping[str, StoredTask], need: Need) -> None:
+    """Make resumed tasks wait for the turn of their new user, as new inputs do."""
+    before = [task for task in (await tx.get_many(need.after)).values() if not task.status.is_terminal]
+    # What the turn itself waits for would close a cycle, and a parent has had its turn.
+    roots = [*before, *(task for task in resumed.values() if task.children is not None)]
+    needed = walk(tx, roots, lambda one: one.status is not TaskStatus.COMPLETED, lambda one: one.depends_on)
+    exempt = {task.id for task in roots} | {task.id async for task in needed}
+    for task in resumed.values():
+        if task.id not in exempt and not task.status.is_terminal:
+            added = sorted(one.id for one in before if one.id not in task.depends_on)
+            record = changed(
+                task,
+                next_attempt_at=need.at,
+                has_turn_time=need.at is not None,
+                # The first dependency that blocks a task decides whether it has an outcome.
+                depends_on=(*added, *task.depends_on),
+                tolerated=task.tolerated | need.tolerated.intersection(added),
+                turn=task.turn.union(added),
+            )
+            tx.put(defer(record, (), tx.now) if added else record)
 
 
 async def _advance(tx: Transaction, tasks: Collection[StoredTask], need: Need) -> None:

@@ -425,16 +425,29 @@ class Oracle:
             active = [self.items[one] for one in awaited if self._state(one) in ACTIVE]
             before = active + self._below(active, lambda one: one.is_active, lambda one: one.needed)
             shares = others.union(*(one.needed for one in before if not one.outlasts))
-            self._revive(ids, at, bool(active), shares, held=held)
+            resumed = self._revive(ids, at, bool(active), shares, held=held)
+            turn = [self.items[one] for one in sorted(others) if self._state(one) in ACTIVE]
+            first = turn + [item for item in resumed if item.children]
+            first += self._below(first, lambda one: one.status != "completed", lambda one: one.depends_on)
+            for item in resumed if at or others else ():
+                if item.is_active and all(item is not one for one in first):
+                    added = tuple(one.id for one in turn if one.id not in item.depends_on)
+                    item.dependencies, item.turn = added + item.dependencies, item.turn.union(added)
+                    item.tolerated |= {one for one in added if policy == "run" or one not in awaited}
+                    item.due, item.has_turn_time = at or None, bool(at)
+                    item.status = "waiting" if added else item.status
 
-    def _revive(self, ids, at=None, is_after=False, shares=frozenset(), *, held) -> None:
-        """S23.14: for a new task that needs some tasks at a time, or after others, or else at once."""
+    def _revive(self, ids, at=None, is_after=False, shares=frozenset(), *, held) -> list[Item]:
+        """S23.14: for a new task that needs some tasks at a time, after others, or at once; return the resumed ones."""
         items = [self.items[one] for one in ids]
+        cancelled = [item for item in self.items.values() if item.status == "cancelled"]
         self._resume([item for item in items if item.can_resume], with_causes=False)
+        resumed = {item.id: item for item in cancelled if item.status != "cancelled"}
         if not held:
             self._release_all([item for item in items if item.is_active and item.held_with_owner])
-        delayed = [item for item in items if item.waits_for_turn]
-        delayed += self._below(delayed, lambda item: item.waits_for_turn)
+        delayed = [item for item in items if item.waits_for_turn or item.id in resumed]
+        delayed += self._below(delayed, lambda item: item.waits_for_turn or item.id in resumed)
+        delayed = [item for item in delayed if item.waits_for_turn]
         for item in delayed:
             edges = item.turn.difference(shares, *(one.behind for one in delayed))
             if (at or is_after) and self._keeps_children:
@@ -444,6 +457,7 @@ class Oracle:
                 item.tolerated, item.turn = item.tolerated - edges, item.turn - edges
             if item.has_turn_time and item.due and not is_after:
                 item.due = at and min(at, item.due)
+        return list(resumed.values())
 
     def _will_do_the_work(self, holder: Item, node: Node, spawner: Item | None) -> bool:
         """S2.10."""

@@ -17,6 +17,7 @@ from tests.queue.functions.samples import (
     returning,
     run,
     spawn,
+    statuses_of,
     total,
 )
 
@@ -206,3 +207,67 @@ async def test_a_chain_of_another_queue_keeps_the_turn_of_its_shared_input(queue
     await advance(queue, clock, HOUR)
 
     assert (calls, await statuses(queue, ids)) == (["bad"], ["failed", "cancelled", "cancelled"])
+
+
+def keyed_total(key="total"):
+    return total.bind([fetch.bind("a").options(key="a").output]).options(key=key)
+
+
+async def lose_turn(queue, *inputs):
+    """Store some inputs for a turn that never comes."""
+    broken.add("bad")
+    await queue.enqueue_chain([fetch.bind("bad"), echo.bind([one.output for one in inputs])])
+    await queue.drain()
+    calls.clear()
+
+
+@atomic_only
+@pytest.mark.parametrize("option", ["delay", "depends_on"])
+@pytest.mark.parametrize("by_its_key", [False, True])
+async def test_a_resumed_input_waits_for_the_turn_of_its_new_user(queue, clock, option, by_its_key):
+    """S23.14: and so do its own inputs."""
+    await lose_turn(queue, keyed_total())
+    turn = {"delay": HOUR, "depends_on": [await queue.enqueue(echo.bind(1), delay=HOUR)]}[option]
+
+    user = await run(
+        queue, keyed_total() if by_its_key else echo.bind(keyed_total().output), **{option: turn}
+    )
+    assert calls == []
+
+    await advance(queue, clock, HOUR)
+    assert await queue.result(user.id) == 1
+
+
+@atomic_only
+async def test_a_resumed_input_that_loses_its_next_turn_can_be_resumed_again(queue):
+    """S23.14."""
+    await lose_turn(queue, keyed_total())
+    await lose_turn(queue, keyed_total())
+    assert await statuses_of(queue, total) == ["cancelled"]
+
+    assert await queue.result(await queue.enqueue(echo.bind(keyed_total().output))) == 1
+
+
+@atomic_only
+async def test_a_resumed_input_does_not_wait_for_a_turn_that_depends_on_it(queue):
+    """S23.14: that would close a cycle."""
+    await lose_turn(queue, keyed_total())
+    graph = TaskGraph()
+    graph.add(echo.bind(keyed_total().output), name="second", depends_on=["first"])
+    graph.add(echo.bind(keyed_total().output), name="first")
+
+    ids = await queue.enqueue_graph(graph)
+    await queue.drain()
+
+    assert await statuses(queue, ids.values()) == ["completed"] * 2
+
+
+@atomic_only
+async def test_a_user_without_a_turn_lifts_that_of_an_input_below_a_resumed_one(queue):
+    """S23.14."""
+    await lose_turn(queue, keyed_total("late"), keyed_total("early"))
+    await queue.enqueue(echo.bind(keyed_total("late").output), delay=HOUR)
+
+    await run(queue, echo.bind(keyed_total("early").output))
+
+    assert calls == ["a", "total"]
