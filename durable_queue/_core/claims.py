@@ -110,6 +110,9 @@ async def claim_next(
                 keyed.keep_only(types)
             types = {name for name in types - given_up if limits is None or not limits.is_closed(name)}
             ready = await _next_of_types(tx, cache, count, skipped, types, keyed=keyed)
+        if successors is not None:
+            # A holder may have expired in this transaction.
+            successors.add(tx.stopping)
         # After the read, because another process may have inserted a successor just before it.
         if ready and successors and await successors.hold_back(tx):
             break

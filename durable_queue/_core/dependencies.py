@@ -1,24 +1,26 @@
 """Dependencies: the verdict on one dependent, and the cascade that follows the end of a task.
 
 A cascade only puts records into the transaction of the task that has ended, so all of it is stored by the same write.
+It goes up to the dependents, and down into the tree of a task that was cancelled or has expired.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from enum import Enum
 
 import attrs
 
 from durable_queue._core import transitions
 from durable_queue._core.batches import Batches
-from durable_queue._core.failures import dependency_failure, is_dependency_failure
+from durable_queue._core.failures import dependency_failure, is_dependency_failure, reason_of
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
-from durable_queue._core.trees import needs, waits_for_turn, walk
+from durable_queue._core.trees import needs, reach, stopping_below, waits_for_turn, walk
 from durable_queue._ordering import is_expired, order_key
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
+from durable_queue.letters import DeadReason
 from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, TaskStatus
 
 EDGES_PER_SLICE = 1000
@@ -198,6 +200,8 @@ def end_expired(tx: Transaction, task: StoredTask) -> StoredTask:
 async def settle(tx: Transaction, finished: Sequence[StoredTask], *, alone: bool = False) -> None:
     """Propagate the outcomes of finished tasks to their dependents, at any depth (S4.6).
 
+    The trees of those that have expired are cancelled.
+
     Args:
         tx: holds the finished tasks already.
         finished: what has just become terminal.
@@ -205,6 +209,7 @@ async def settle(tx: Transaction, finished: Sequence[StoredTask], *, alone: bool
     """
     if not finished:
         return
+    mark = len(tx.journal)
     # A storage leaves out the dependents that have another active dependency, and so must be told of all that end.
     ended = [task.id for task in finished] if alone else _ended_in(tx)
     level = await evaluate_waiting(tx, await tx.decided_dependents(ended, _failed_among(finished)))
@@ -215,6 +220,17 @@ async def settle(tx: Transaction, finished: Sequence[StoredTask], *, alone: bool
             level = await evaluate_waiting(tx, await tx.decided_dependents(ids, _failed_among(level)))
         level = await evaluate_waiting(tx, await tx.decided_dependents(_ended_in(tx)))
         await checkpoint()
+    # After the cascade, so that a user which has fallen in it spares no input.
+    for task in [*finished, *(task for _, task, _, _ in tx.journal[mark:] if task)]:
+        if leaves_inputs(task):
+            await cancel_trees(tx, [task])
+
+
+def leaves_inputs(task: StoredTask) -> bool:
+    """Whether a task has expired and has inputs, so that it must be settled even if it has no dependents."""
+    return (
+        task.status is TaskStatus.CANCELLED and reason_of(task) is DeadReason.EXPIRED and task.takes_outputs
+    )
 
 
 def _ended_in(tx: Transaction) -> list[str]:
@@ -312,3 +328,42 @@ def blocks(task: StoredTask, dependency: str, state: DependencyState) -> bool:
         if state.status is None or state.can_resume
         else not task.tolerates(dependency)
     )
+
+
+async def cancel_trees(tx: Transaction, chosen: Sequence[StoredTask], *, is_group: bool = False) -> list[str]:
+    """Cancel what `reach` finds, and return the ids."""
+    reached: dict[str, StoredTask] = {}
+    while True:
+        found = await reach(tx, chosen, is_group=is_group)
+        new = [task for task in found.tasks if task.id not in reached]
+        reached |= {task.id: task for task in new}
+        await _cancel_each(tx, new, found.with_owner)
+        if not (new and found.has_spared):
+            break
+        # The task outside that needed one of them may have fallen with the others.
+        chosen = [tx.records.get(task.id) or task for task in chosen]
+    if tx.keeps_children and any(task.status is TaskStatus.RUNNING for task in reached.values()):
+        await _note_stopping(tx, [task for task in chosen if task.id in reached])
+    return list(reached)
+
+
+async def _cancel_each(tx: Transaction, tasks: Sequence[StoredTask], with_owner: Container[str]) -> None:
+    """Cancel those of these tasks that are active, or ask them to stop, and settle what depends on them."""
+    ended: list[StoredTask] = []
+    for index, stored in enumerate(tasks, 1):
+        if not (stored.status.is_terminal or (stored.cancel_requested and stored.id in with_owner)):
+            task = changed(stored, cancelled_with_parent=stored.id in with_owner)
+            if task.status is not TaskStatus.RUNNING or task.hand_off_reference is not None:
+                ended.append(tx.finish(transitions.cancel(task, tx.now)))
+            elif stored.cancelled_with_parent or not stored.cancel_requested:
+                tx.put(transitions.request_cancel(task, tx.now))
+        if index % CHECKPOINT_EVERY == 0:
+            await checkpoint()
+    await settle(tx, ended)
+
+
+async def _note_stopping(tx: Transaction, cancelled: Sequence[StoredTask]) -> None:
+    """Tell the consumer which handlers still work for the keys that these tasks have given up (S2.15)."""
+    for task in cancelled:
+        if task.deduplication_key is not None:
+            tx.stopping += [(task.deduplication_key, id_) for id_ in await stopping_below(tx, task)]

@@ -6,10 +6,9 @@ from collections.abc import Iterable
 from enum import Enum
 
 from durable_queue._core import transitions
-from durable_queue._core.cancelling import is_stopping
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.trees import walk
+from durable_queue._core.trees import is_stopping, walk
 from durable_queue._ordering import is_expired
 from durable_queue.tasks import StoredTask, TaskStatus
 

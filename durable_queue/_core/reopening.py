@@ -7,13 +7,13 @@ from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from datetime import datetime
 
 from durable_queue._core import transitions
-from durable_queue._core.cancelling import cancel_trees, is_stopping, stopping_below
 from durable_queue._core.dependencies import (
     EDGES_PER_SLICE,
     Blocked,
     DependencyState,
     Verdict,
     blocks,
+    cancel_trees,
     evaluate,
     excuse_deleted,
     read_states,
@@ -26,7 +26,7 @@ from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
-from durable_queue._core.trees import walk
+from durable_queue._core.trees import is_stopping, stopping_below, walk
 from durable_queue._ordering import dependencies_first, order_key
 from durable_queue.errors import CorruptRecordError, TaskStateError
 from durable_queue.letters import DeadReason, ReplayResult
@@ -403,7 +403,11 @@ async def _reopen_one(
     """Reopen a task that the states of its dependencies do not block. One of its `peers` may hold its key."""
     predecessor = None
     if task.deduplication_key is not None:
+        mark = len(tx.journal)
         holder = await find_holder(tx, task.deduplication_key)
+        if len(tx.journal) > mark:
+            # A holder has expired, and may have taken a shared input with it.
+            states = await _states_of(tx, task)
         if holder and holder.id in peers and tx.keeps_children:
             predecessor = holder
         elif (

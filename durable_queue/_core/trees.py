@@ -130,3 +130,13 @@ def _needed_by(outside: list[StoredTask], tasks: Mapping[str, StoredTask], named
 def _is_needed_by(taker: StoredTask, task: StoredTask) -> bool:
     is_successor = task.deduplication_key is not None and task.deduplication_key == taker.deduplication_key
     return needs(taker, task.id) and not is_successor
+
+
+async def stopping_below(tx: Transaction, task: StoredTask) -> list[str]:
+    """Return the ids of the tasks in a tree whose handlers were asked to stop and have not ended."""
+    return [one.id async for one in walk(tx, [task]) if is_stopping(one)]
+
+
+def is_stopping(task: StoredTask) -> bool:
+    """Whether the handler of a task was asked to stop and has not ended."""
+    return task.status is TaskStatus.RUNNING and task.cancel_requested

@@ -227,6 +227,7 @@ class Oracle:
         self._sequences: Mapping[str, int] = {}
         self._stopping: set[tuple[str, str]] = set()
         self._left_to_consumer: set[str] = set()
+        self._expired: list[str] = []
 
     def saved(self) -> dict[str, Item]:
         """Return the tasks as they are now, to compare with or to go back to."""
@@ -1059,6 +1060,7 @@ class Oracle:
                 [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
             )
             or self._judge(self.items)
+            or self._cancel_inputs_of_expired()
             or self._claim(overlooked)
         ):
             pass
@@ -1087,7 +1089,18 @@ class Oracle:
     def _expire(self, items: Sequence[Item]) -> bool:
         for item in items:
             self._end(item, "cancelled", "TaskExpiredError")
+        self._expired += [item.id for item in items if item.inputs]
         return bool(items)
+
+    def _cancel_inputs_of_expired(self) -> bool:
+        """S23.7: after the dependents have had their verdicts."""
+        while self._expired and self._judge(self.items):
+            pass
+        expired, self._expired = self._expired, []
+        for item in filter(None, map(self.items.get, expired)):
+            if _dead_reason(item) == "expired":
+                self._cancel_trees([item])
+        return bool(expired)
 
     def _judge(self, ids: Collection[str]) -> bool:
         """S4.1 to S4.5, S23.2, S23.4: give one waiting task its verdict, after those that it depends on."""
@@ -1331,6 +1344,7 @@ class Oracle:
             active.remove(last)
             if may_settle:
                 self._expire([last])
+                self._cancel_inputs_of_expired()
         return None
 
     def _known(self, task_id: str) -> Item:

@@ -12,7 +12,7 @@ from datetime import timedelta
 
 from durable_queue._core.children import conclude_with
 from durable_queue._core.claims import ReadyCache, claim, claim_next, complete_hits
-from durable_queue._core.dependencies import settle
+from durable_queue._core.dependencies import leaves_inputs, settle
 from durable_queue._core.keys import Successors
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.transaction import Transaction, checkpoint
@@ -249,10 +249,16 @@ class Worker:
         ):
             finished |= {task.id: task for task in await self.housekeeping.run(tx)}
         childless = self.cache.childless
-        if tx.by_dependency or not childless.issuperset(finished):
+        if (
+            tx.by_dependency
+            or not childless.issuperset(finished)
+            or any(map(leaves_inputs, finished.values()))
+        ):
             # A new task or a new parent may depend on one that had no dependents until now.
             needed = [
-                task for id_, task in finished.items() if id_ not in childless or id_ in tx.by_dependency
+                task
+                for id_, task in finished.items()
+                if id_ not in childless or id_ in tx.by_dependency or leaves_inputs(task)
             ]
             await settle(tx, needed, alone=not tx.new)
         if self.keyed.types:
@@ -301,6 +307,7 @@ class Worker:
 
     def observe(self, tx: Transaction) -> None:
         """Follow a stored transaction, whether or not the worker had a part in it."""
+        stopping = []
         for task_id, task, event, _ in tx.journal:
             if task is None:
                 continue
@@ -312,11 +319,15 @@ class Worker:
             attempt = self.attempts.get(task_id)
             if attempt is not None and task.status is TaskStatus.RUNNING:
                 attempt.task = task
+                if task.cancel_requested:
+                    stopping.append(task_id)
             elif event is TaskFailed:
                 raised_at = attempt.raised_at if attempt else self.raised_elsewhere.get(task_id)
                 log_failed(task, raised_at, self.registry, is_confidential=self.encrypting.layer is not None)
             elif task.held and task.hold_reason == "parked":
                 self._faults.log_parked(task)
+        if stopping:
+            self.notify_cancelled(stopping)
         if tx.stopping:
             self._successors.add(tx.stopping)
         if self._hooks.observer is not None:

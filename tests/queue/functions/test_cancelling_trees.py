@@ -14,6 +14,7 @@ from tests.queue.functions.samples import (
     gated,
     gates,
     later,
+    patient,
     returning,
     run,
     statuses_of,
@@ -232,3 +233,53 @@ async def test_a_wide_tree_is_held_cancelled_and_retried_as_a_whole(queue):
     assert (await queue.drain()).held == await queue.release(root) == 601
 
     assert await queue.result(root) == 600
+
+
+@atomic_only
+async def test_expiry_cancels_the_inputs_and_retry_brings_them_back(queue, clock):
+    """S23.6, S23.7: except an input with a key."""
+    inner = total.bind([later("a").output, later("bb", key="k").output])
+    root = await queue.enqueue(echo.bind([inner.output]), expires_in=HOUR / 2)
+
+    await advance(queue, clock, HOUR / 2)
+    await advance(queue, clock, HOUR)
+    assert calls == ["bb"]
+
+    await queue.retry(root)
+    assert await queue.result(root) == [3]
+
+
+@atomic_only
+async def test_expiry_asks_a_running_input_to_stop(queue, clock):
+    """S23.7."""
+    await queue.enqueue(echo.bind(patient.bind().output), expires_in=HOUR)
+    await settle()
+
+    clock.advance(HOUR)
+    await settle()
+
+    assert await statuses_of(queue, patient) == ["cancelled"]
+
+
+@atomic_only
+@pytest.mark.parametrize("is_successor", [False, True])
+async def test_the_next_holder_of_a_key_waits_for_the_input_of_an_expired_one(
+    wide_queue, clock, is_successor
+):
+    """S2.15, S23.7."""
+
+    def enqueue(name, **options):
+        return wide_queue.enqueue(echo.bind(gated.bind(name).output), deduplication_key="k", **options)
+
+    await enqueue("old", expires_in=HOUR)
+    await settle()
+    if is_successor:
+        await enqueue("new", deduplicate_running=False)
+    clock.advance(HOUR)
+    await settle()
+    new = await enqueue("new")
+    await settle()
+    gates["old"].set()
+    gates["new"].set()
+
+    assert (await wide_queue.result(new), calls) == ("new", ["old", "old ended", "new", "new ended"])
