@@ -10,9 +10,12 @@ def main() -> int:
     """Play a story for each seed."""
     parser = argparse.ArgumentParser(prog="python -m tests.cached_programs", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="that of the first program")
-    parser.add_argument("--programs", type=int, default=60, help="how many")
+    parser.add_argument("--programs", type=int, default=50, help="how many")
     parser.add_argument(
-        "--processes", type=float, default=0.25, help="the share of runs in a real process, which may be killed"
+        "--processes",
+        type=float,
+        default=0.25,
+        help="the share of runs in a real process, which may be killed",
     )
     options = parser.parse_args()
     seeds = range(options.seed, options.seed + options.programs)

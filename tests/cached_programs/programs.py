@@ -26,7 +26,10 @@ CODE = [
     ("class @:\n    def get(self):\n        return [#, $]", "@().get()"),
     ("class @:\n    n = #\n    get = property(lambda self: [self.n, $])", "@().get"),
     ("class @_:\n    def get(self):\n        return [#, $]\nclass @(@_):\n    pass", "@().get()"),
-    ("class @_:\n    n: int\n    def get(self):\n        return [self.n, $]\n@ = dataclasses.dataclass(@_)(#)", "@.get()"),
+    (
+        "class @_:\n    n: int\n    def get(self):\n        return [self.n, $]\n@ = dataclasses.dataclass(@_)(#)",
+        "@.get()",
+    ),
     ("class @(enum.Enum):\n    A = #\n    def get(self):\n        return [self.value, $]", "@.A.get()"),
     ("@ = #", "@"),
     ("@ = {'a': [#]}", "@['a']"),
@@ -46,7 +49,11 @@ FUNCTIONS = {
     "extend": ("source: str", "str", "return source + $"),
     "save": ("source: str, target: Path", "Path", "return put(target, source + $)"),
     "join": ("source: list[str]", "str", "return repr(source) + $"),
-    "gather": ("source: dict[str, list[Path]]", "str", "return repr([text(one) for one in source['all']]) + $"),
+    "gather": (
+        "source: dict[str, list[Path]]",
+        "str",
+        "return repr([text(one) for one in source['all']]) + $",
+    ),
 }
 
 
@@ -72,7 +79,8 @@ class Piece:
         used = ", ".join(one.expression() for one in self.uses)
         comments = "# A comment.\n" * self.comments
         if self.kind not in FUNCTIONS:
-            return comments + self.kind[0].replace("@", self.name).replace("#", str(self.number)).replace("$", used)
+            definition = self.kind[0].replace("@", self.name).replace("#", str(self.number))
+            return comments + definition.replace("$", used)
         parameters, result, body = FUNCTIONS[self.kind]
         body = body.replace("$", f"repr([{self.number}, option, {used}])")
         return (
@@ -83,7 +91,10 @@ class Piece:
 
     def call(self, label, source, *, is_plain):
         arguments = [label, f"{{'all': {source}}}" if self.kind == "gather" else source]
-        arguments += [f"Path('out', {label})"] * (self.kind in ("copy", "save")) + ["option"] * self.takes_option
+        if self.kind in ("copy", "save"):
+            arguments.append(f"Path('out', {label})")
+        if self.takes_option:
+            arguments.append("option")
         return self.name + ("({})" if is_plain else ".bind({}).output").format(", ".join(arguments))
 
 
@@ -103,7 +114,8 @@ class Program:
                 kind = chance.choice(["read", "measure", "copy"] if has_path else ["extend", "save"])
             has_path = FUNCTIONS[kind][1] == "Path"
             function = Piece(f"{kind}_{number}", kind, self._some(chance))
-            function.is_cached, function.takes_option = chance.random() < share_of_cached, chance.random() < 0.4
+            function.is_cached = chance.random() < share_of_cached
+            function.takes_option = chance.random() < 0.4
             self.functions.append(function)
 
     def _some(self, chance):

@@ -104,7 +104,9 @@ class Story:
 
     def _edit_file(self):
         written = sorted(f"out/{one.name}" for one in (self._real / "out").iterdir())
-        name = self.chance.choice(written if written and self.chance.random() < 0.4 else ["in/a", "in/b", "in/c"])
+        name = self.chance.choice(
+            written if written and self.chance.random() < 0.4 else ["in/a", "in/b", "in/c"]
+        )
         path = self._real / name
         edit = self.chance.choice(["deleted", "same size", "same time"]) if path.exists() else "added"
         if edit == "deleted":
@@ -179,7 +181,11 @@ class Story:
         """Whether the run keeps a plan. A root that has not made one yet does the same as in a new run."""
         children, uncached = set(self._tasks) - {"root"}, self._uncached_tasks()
         has_started = any(self._tasks[one].started_at for one in uncached)
-        return bool(children) and self._option == self._last_option and (has_started or children == set(uncached))
+        return (
+            bool(children)
+            and self._option == self._last_option
+            and (has_started or children == set(uncached))
+        )
 
     def _play(self, orders, *, is_process):
         (self._real / "program.py").write_text(self.program.source())
@@ -189,7 +195,8 @@ class Story:
                 return probe.play(orders)
         done = subprocess.run(
             [sys.executable, "-m", "tests.cached_programs.process", json.dumps(orders)],
-            env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2]), "PYTHONHASHSEED": str(self._time)},
+            env=os.environ
+            | {"PYTHONPATH": str(Path(__file__).parents[2]), "PYTHONHASHSEED": str(self._time)},
             cwd=self._real,
             capture_output=True,
             text=True,
@@ -214,7 +221,9 @@ class Story:
         for label in completed:
             expect(f"whether {label} is marked as skipped", self._tasks[label].skipped, label not in calls)
             if label not in calls:
-                expect(f"whether the skipped {label} is cached", self.program.function_of(label).is_cached, True)
+                expect(
+                    f"whether the skipped {label} is cached", self.program.function_of(label).is_cached, True
+                )
             self._counts["calls" if label in calls else "hits"] += 1
         for moment, label, arguments, files in trace:
             if label == "root" or not (function := self.program.function_of(label)).is_cached:

@@ -138,6 +138,11 @@ def plain_calls(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.plain_calls", "--seed", str(stage.seed))
 
 
+def cached_programs(stage: Stage) -> bool:
+    """Edit, run and kill generated scripts with cached functions, and compare them with their plain calls."""
+    return stage.command(sys.executable, "-m", "tests.cached_programs", "--seed", str(stage.seed))
+
+
 def stories_of_trees(stage: Stage) -> bool:
     """Hold, cancel, retry and kill generated trees on three storages, and compare them with their plain calls."""
     return stage.command(sys.executable, "-m", "tests.model.trees", "--seed", str(stage.seed))
@@ -178,6 +183,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "command": jobs_of_the_command,
     "model": model_walks,
     "calls": plain_calls,
+    "cache": cached_programs,
     "trees": stories_of_trees,
     "multi-process": multi_process_load,
     "postgres": five_on_postgres,
