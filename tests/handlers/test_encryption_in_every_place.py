@@ -6,8 +6,9 @@ from durable_queue import BlockingQueue
 from durable_queue.encryption import Keys
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.encryption.support import NEW, OLD, OTHER, SECRET, both, files_with_secret
-from tests.handlers import cases
+from tests.handlers import cached, cases
 from tests.handlers.conftest import LONG, only_in
+from tests.handlers.functions import as_coroutine
 from tests.queue.common import assert_task
 from tests.sqlite.support import execute
 
@@ -29,6 +30,17 @@ def test_the_result_of_a_marker_is_encrypted_and_found_again(place):
     [(stored,)] = execute(place.file, "SELECT result FROM completion_markers WHERE idempotency_key = 'k'")
     assert stored.startswith('{"$encrypted":')
     assert_task(place.run(cases.give, "other", idempotency_key="k"), "completed", skipped=True, result="paid")
+
+
+def test_an_entry_of_the_cache_is_encrypted_and_found_again(place, tmp_path):
+    """S29.10."""
+    handler = as_coroutine(cached.shout) if place.name == "coroutine" else cached.shout
+    place.queue.register(handler, run_in=place.run_in, replace=True)
+    call = cached.shout.bind(str(tmp_path / "calls"), SECRET)
+    place.wait(place.queue.enqueue(call))
+
+    assert_task(place.wait(place.queue.enqueue(call)), "completed", skipped=True, result=SECRET.upper())
+    assert files_with_secret(Path(place.file).parent) == []
 
 
 def test_the_second_of_two_racing_attempts_gets_the_plain_result_of_the_first(place, tmp_path):

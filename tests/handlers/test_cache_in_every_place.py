@@ -1,0 +1,176 @@
+"""A function with ``cache=True`` is skipped and remembered by the same rules wherever it runs."""
+
+import os
+import subprocess
+
+import pytest
+
+from durable_queue import TaskHandedOff
+from tests.handlers import cached
+from tests.handlers.conftest import LONG, only_in
+from tests.handlers.functions import as_coroutine
+from tests.queue.common import assert_task
+from tests.waiting import until
+
+# A coroutine that waits without `await` would block the queue.
+plain = only_in("thread", "process", "dask")
+
+
+class Program:
+    """Calls the cached functions in one place, with files of its own."""
+
+    def __init__(self, place, folder):
+        self._place, self.queue = place, place.queue
+        self.calls, self.source, self.go_on = folder / "calls", folder / "source", folder / "go on"
+        self.calls.touch()
+        self.source.write_text("old")
+        for function in cached.ALL:
+            handler = as_coroutine(function) if place.name == "coroutine" else function
+            self.queue.register(handler, run_in=place.run_in, replace=True)
+
+    @property
+    def count(self):
+        return len(self.calls.read_text().splitlines())
+
+    def bind(self, function, *arguments):
+        return function.bind(str(self.calls), *arguments)
+
+    def run(self, function, *arguments):
+        """Return the final record of a call."""
+        return self._place.wait(self.queue.enqueue(self.bind(function, *arguments), group="test"))
+
+    def begin_reading(self):
+        """Return the id of a call of `read_slowly` once it has read the source."""
+        task_id = self.queue.enqueue(
+            self.bind(cached.read_slowly, self.source, str(self.go_on)), group="test"
+        )
+        until(lambda: self.queue.progress_of(task_id))
+        return task_id
+
+    def read_again(self):
+        return self.run(cached.read_slowly, self.source, str(self.go_on))
+
+
+@pytest.fixture
+def program(place, tmp_path):
+    return Program(place, tmp_path)
+
+
+def test_a_hit_is_skipped_and_has_the_typed_result(program, tmp_path):
+    """S29.1."""
+    first, second = (program.run(cached.copy, program.source, str(tmp_path / "copy")) for _ in range(2))
+
+    assert (first.skipped, second.skipped, program.count) == (False, True, 1)
+    assert program.queue.result(second.id) == cached.Copy(tmp_path / "copy", {"old"})
+
+
+def test_a_changed_file_is_a_miss_and_its_new_result_is_remembered(program):
+    """S29.3, S29.8."""
+    program.run(cached.read, program.source)
+
+    program.source.write_text("longer")
+
+    assert_task(program.run(cached.read, program.source), "completed", result="longer", skipped=False)
+    assert_task(program.run(cached.read, program.source), "completed", result="longer", skipped=True)
+
+
+def test_a_returned_file_that_was_deleted_is_made_again(program, tmp_path):
+    """S29.3."""
+    target = tmp_path / "copy"
+    program.run(cached.copy, program.source, str(target))
+
+    target.unlink()
+
+    assert_task(program.run(cached.copy, program.source, str(target)), "completed", skipped=False)
+    assert target.read_text() == "old"
+
+
+def test_a_call_is_skipped_if_its_input_comes_out_the_same(program):
+    """S29.1."""
+    program.run(cached.shout, program.bind(cached.read, program.source).output)
+    os.utime(program.source, (1_600_000_000,) * 2)
+
+    task = program.run(cached.shout, program.bind(cached.read, program.source).output)
+
+    assert_task(task, "completed", result="OLD", skipped=True)
+    assert program.count == 3
+
+
+@pytest.mark.parametrize(("ending", "calls"), [("return", 1), ("failure", 2), ("spawn", 2), ("output", 2)])
+def test_only_a_plain_return_is_remembered(program, ending, calls):
+    """S29.7."""
+    results = [program.run(cached.ending_with, ending).result for _ in range(2)]
+    program.queue.wait_group("test", timeout=LONG)
+
+    assert results == [None if ending == "failure" else "A"] * 2
+    assert program.count == calls
+
+
+@plain
+def test_a_file_that_changes_during_the_call_is_read_again(program):
+    """S29.6."""
+    task_id = program.begin_reading()
+
+    program.source.write_text("longer")
+    program.go_on.touch()
+
+    assert program.queue.result(task_id, timeout=LONG) == "old"
+    assert program.read_again().result == "longer"
+
+
+@plain
+def test_what_a_cancelled_call_returns_is_not_remembered(place, program):
+    """S29.7."""
+    task_id = program.begin_reading()
+
+    program.queue.cancel(task_id)
+    place.wait(task_id)
+    program.go_on.touch()
+
+    assert_task(program.read_again(), "completed", result="old", skipped=False)
+
+
+@only_in("dask")
+def test_a_call_that_outlasts_its_queue_gives_no_stale_result(program):
+    """S29.3: the file changes while no queue runs."""
+    task_id = program.begin_reading()
+    program.queue.stop()
+    program.source.write_text("longer")
+    program.queue.start()
+
+    program.go_on.touch()
+
+    assert program.queue.result(task_id, timeout=LONG) == "old"
+    assert program.read_again().result == "longer"
+
+
+@only_in("process")
+def test_hits_start_no_process(program, monkeypatch):
+    """S29.1: neither a task that is ready at once, nor one that takes an output."""
+    program.run(cached.shout, program.bind(cached.read, program.source).output)
+    program.queue.stop()
+    started, start = [], subprocess.Popen.__init__
+
+    def note_and_start(self, command, **options):
+        started.append(command)
+        start(self, command, **options)
+
+    monkeypatch.setattr(subprocess.Popen, "__init__", note_and_start)
+    program.queue.start()
+
+    assert program.run(cached.shout, program.bind(cached.read, program.source).output).skipped
+    assert started == []
+    assert not program.run(cached.shout, "other").skipped
+    assert started != []
+
+
+@only_in("dask")
+def test_hits_are_not_sent_to_the_cluster(program):
+    """S29.1: neither a task that is ready at once, nor one that takes an output."""
+    handed_off = []
+    for _ in range(2):
+        with program.queue.subscribe(TaskHandedOff) as events:
+            program.run(cached.shout, program.bind(cached.read, program.source).output)
+            handed_off.append(len(events.take()))
+
+    assert handed_off == [2, 0]
