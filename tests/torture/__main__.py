@@ -170,6 +170,11 @@ def trees(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.torture.tree_sweep")
 
 
+def scripts(stage: Stage) -> bool:
+    """Kill five runs of a script with cached functions at each write."""
+    return stage.command(sys.executable, "-m", "tests.torture.script_sweep")
+
+
 def rotation_of_keys(stage: Stage) -> bool:
     """Kill the rotation of 100,000 tasks to a new key ten times."""
     return stage.command(sys.executable, "-m", "tests.torture.rotation", "--seed", str(stage.seed))
@@ -180,6 +185,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "recoveries": every_recovery,
     "random": random_scenarios,
     "tree": trees,
+    "script": scripts,
     "command": jobs_of_the_command,
     "model": model_walks,
     "calls": plain_calls,
