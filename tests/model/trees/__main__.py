@@ -24,6 +24,9 @@ def main() -> int:
     parser.add_argument("--storage", choices=STORIES, action="append", help="all three by default")
     parser.add_argument("--stories", type=int, help="for each storage")
     parser.add_argument("--no-shrink", action="store_true", help="print stories as they were drawn")
+    parser.add_argument(
+        "--no-cache", dest="cache", action="store_false", help="otherwise every third story has cached calls"
+    )
     options = parser.parse_args()
     # Handlers and storages fail on purpose all the time.
     logging.disable(logging.CRITICAL)
@@ -36,13 +39,16 @@ def main() -> int:
 
                 databases[storage] = partial(postgres_schema, stack.enter_context(Server()))
             for seed in range(first, first := first + (options.stories or STORIES[storage])):
-                outcome = tell(draw_story(seed), databases[storage])
+                outcome = tell(
+                    draw_story(seed, is_cached=options.cache and seed % 3 == 0), databases[storage]
+                )
                 for law in sorted(outcome.broken):
                     wrong[law, storage].append(outcome)
         for (law, storage), outcomes in wrong.items():
             shortest = min(outcomes, key=lambda outcome: len(outcome.lines))
             print(f"== {law}, in {len(outcomes)} on {storage}:", *(one.story.seed for one in outcomes[:20]))
-            print(f"Again: --storage {storage} --stories 1 --seed {shortest.story.seed}")
+            again = f"--storage {storage} --stories 1 --seed {shortest.story.seed}"
+            print(f"Again: {again}{'' if options.cache else ' --no-cache'}")
             print(shortest if options.no_shrink else shorten(shortest, law, databases[storage]), end="\n\n")
     seeds = {outcome.story.seed for outcomes in wrong.values() for outcome in outcomes}
     print(f"{first - options.seed} stories of trees; {len(seeds)} break a law of the plain call")

@@ -1,4 +1,4 @@
-"""The task function of a program. Its handlers wait for the story, and note a leaf that runs twice."""
+"""The task functions of a program. Its handlers wait for the story, and note a leaf that runs twice."""
 
 import asyncio
 import itertools
@@ -6,6 +6,7 @@ from collections import Counter
 from typing import Any, NamedTuple
 
 from durable_queue import TaskContext, task
+from tests.model.trees.cached import cached_function
 from tests.model.trees.log import Log
 from tests.model.trees.programs import DEFAULT, Program, Use
 
@@ -22,12 +23,13 @@ class Handlers:
     """Makes the calls of a program, and runs them.
 
     Attributes:
-        function: the one task function, which takes the name of a call.
+        functions: the task functions, by whether they are cached. Each takes the name of a call.
         waiting: the handlers that wait for `proceed`.
         started: the runs that the story has not looked at yet.
         completed: the leaves that have returned their result.
         failures: how many of its passing failures each call has had.
         is_ending: whether the queue is being stopped or killed, so that no handler may linger.
+        is_filling_cache: whether the story has not begun, so that a handler returns at once.
     """
 
     def __init__(self, program: Program, log: Log) -> None:
@@ -35,7 +37,7 @@ class Handlers:
         self.waiting: dict[Run, asyncio.Event] = {}
         self.started: list[Run] = []
         self.completed: list[Run] = []
-        self.is_ending = False
+        self.is_ending = self.is_filling_cache = False
         self.failures = Counter()
         self._makings = itertools.count(1)
         nodes = program.nodes
@@ -49,9 +51,11 @@ class Handlers:
 
         @task
         async def work(name: str, making: str, inputs: list[Any]) -> Any:
-            return await self._work(name, making, inputs)
+            return await self.work(name, making, inputs)
 
-        self.function = work
+        self.functions = {False: work}
+        if program.has_cache:
+            self.functions[True] = cached_function(self)
 
     def call(self, name: str, making: str = "", made: dict | None = None):
         """Return a call with its inputs.
@@ -78,8 +82,16 @@ class Handlers:
             if node.follows_changes and node.deduplication_key:
                 options["deduplicate_running"] = False
             inputs = self._outputs(node.inputs, making, made)
-            made[name] = self.function.bind(name, making, inputs).options(**options)
+            made[name] = self.functions[node.is_cached].bind(name, making, inputs).options(**options)
         return made[name]
+
+    def earlier_calls(self) -> list:
+        """Return the calls that fill the cache, with the plain results of their inputs."""
+        return [
+            self.functions[True].bind(name, "", self._program.plain_result(name)[1:])
+            for name, node in self._program.nodes.items()
+            if node.is_cached and node.has_entry
+        ]
 
     def allow_repeat(self, name: str) -> None:
         """Let new tasks repeat the work below a call, as ``fresh=True`` asks."""
@@ -94,7 +106,10 @@ class Handlers:
         calls = [(self.call(use.name, making, made), use.is_tolerant) for use in uses]
         return [call.output_or(DEFAULT) if is_tolerant else call.output for call, is_tolerant in calls]
 
-    async def _work(self, name: str, making: str, inputs: list) -> object:
+    async def work(self, name: str, making: str, inputs: list) -> object:
+        """Do what the node says; it is the body of both functions."""
+        if self.is_filling_cache:
+            return [name, *inputs]
         node, context = self._program.nodes[name], TaskContext.current()
         run = Run(name, name + making, context.task_id)
         self._note_start(run)

@@ -40,6 +40,8 @@ class Node:
         is_broken: whether its handler always fails.
         when_cancelled: whether its handler "goes on", "raises" or "gives up" by returning None.
         lingers: whether its handler takes one more step to end after its coroutine was cancelled.
+        is_cached: whether its function has ``cache=True``.
+        has_entry: whether such a call was made once before the story, so that it is a hit.
     """
 
     inputs: tuple[Use, ...] = ()
@@ -55,6 +57,8 @@ class Node:
     is_broken: bool = False
     when_cancelled: str = "goes on"
     lingers: bool = False
+    is_cached: bool = False
+    has_entry: bool = False
 
     @property
     def uses(self) -> tuple[Use, ...]:
@@ -82,6 +86,10 @@ class Program:
             for name in sorted(self.below(self.roots, spawns=True))
         )
 
+    @property
+    def has_cache(self) -> bool:
+        return any(node.is_cached for node in self.nodes.values())
+
     def plain_result(self, name: str) -> object:
         """Return what a call gives without a queue, once its passing failures are over."""
 
@@ -92,6 +100,22 @@ class Program:
 
         node = self.nodes[name]
         return [name, *values(node.inputs), *values(node.returns)]
+
+    def with_cache(self, seed: int) -> "Program":
+        """Return the same program with some cached calls, parents and spawners among them."""
+        dice = Random(f"cache {seed}")
+        share_of_cached, share_with_entry = dice.choice((0.4, 1)), dice.choice((0, 0.5, 1))
+        nodes = dict(self.nodes)
+        for name, node in self.nodes.items():
+            if dice.random() < share_of_cached:
+                is_plain = not (node.returns or node.spawns or node.is_broken)
+                has_entry = is_plain and dice.random() < share_with_entry
+                nodes[name] = replace(node, is_cached=True, has_entry=has_entry)
+        # Only tasks of one function share a key, and a successor has that of its spawner.
+        for name, node in nodes.items():
+            if node.deduplication_key:
+                nodes[name] = replace(node, is_cached=nodes[node.deduplication_key].is_cached)
+        return replace(self, nodes=nodes)
 
     def below(self, names: Iterable[str], *, spawns: bool = False) -> set[str]:
         """Return these calls and all that they need, or also spawn, at any depth."""

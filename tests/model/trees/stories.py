@@ -38,9 +38,11 @@ class Story(NamedTuple):
     events: tuple[Event, ...]
 
 
-def draw_story(seed: int) -> Story:
+def draw_story(seed: int, *, is_cached: bool = False) -> Story:
     """Return the story of a seed. Most use only a few kinds of events, so that these meet each other often."""
     dice, program = Random(f"story {seed}"), draw_program(seed)
+    if is_cached:
+        program = program.with_cache(seed)
     kinds = ON_ROOTS + ON_GROUPS + ON_QUEUE
     kinds = dice.sample(kinds, dice.choice((3, 6, len(kinds))))
 

@@ -13,7 +13,7 @@ from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, FlakyStorage, crash
 from tests.model.databases import Database
 from tests.model.sides import Clock
-from tests.model.trees.handlers import Handlers
+from tests.model.trees.handlers import Handlers, Run
 from tests.model.trees.log import Log
 from tests.model.trees.programs import DELAY
 from tests.model.trees.stories import ON_GROUPS, ON_ROOTS, Event, Story
@@ -60,11 +60,13 @@ class _Telling:
         # For the laws about starts: the roots that must rest, and what the others have to wait for.
         self._cancelled, self._held = set(), set()
         self._not_before, self._behind = {}, {}
+        self._hits: set[str] = set()
 
     async def tell(self) -> Outcome:
         try:
             async with asyncio.timeout(DEADLINE):
                 await self._start()
+                await self._fill_cache()
                 for event in self._story.events:
                     await self._happen(event)
                     await self._rest()
@@ -80,7 +82,7 @@ class _Telling:
     def _new_queue(self, storage) -> DurableQueue:
         return DurableQueue(
             storage,
-            tasks=[self._handlers.function],
+            tasks=list(self._handlers.functions.values()),
             clock=self._clock,
             max_concurrent_tasks=self._story.slots,
             max_interruptions=None,
@@ -93,6 +95,13 @@ class _Telling:
         self._queue = self._new_queue(self._storage)
         self._handlers.is_ending = False
         await self._queue.start()
+
+    async def _fill_cache(self) -> None:
+        self._handlers.is_filling_cache = True
+        for call in self._handlers.earlier_calls():
+            await self._queue.result(task_id := await self._queue.enqueue(call))
+            await self._queue.delete(task_id)
+        self._handlers.is_filling_cache = False
 
     async def _kill(self) -> None:
         self._handlers.is_ending = True
@@ -260,11 +269,23 @@ class _Telling:
     async def _rest(self) -> None:
         """Wait until the queue has done what it can, and judge the handlers that have started."""
         await settle()
+        if self._program.has_cache:
+            await self._note_hits()
         while self._handlers.started:
             run = self._handlers.started.pop(0)
             for root in self._roots:
                 if run.name in self._program.only_for(root):
                     await self._judge_start(run.label, root)
+
+    async def _note_hits(self) -> None:
+        """Count each hit as a start, because it has to wait for all that a handler waits for."""
+        for record in await self._queue.get_tasks(status=TaskStatus.COMPLETED):
+            if record.skipped and record.id not in self._hits:
+                self._hits.add(record.id)
+                name = record.payload["name"]
+                run = Run(name, name + record.payload["making"], record.id)
+                self._log.say(f"    {run.label} ({record.id[:8]}) is a hit")
+                self._handlers.started.append(run)
 
     async def _judge_start(self, label: str, root: str) -> None:
         is_early = self._clock.now() < self._not_before.get(root, self._clock.now())

@@ -23,6 +23,14 @@ def test_trees_give_what_their_plain_calls_give(database, seeds):
         assert not outcome.broken, str(outcome)
 
 
+def test_trees_with_cached_calls_give_what_their_plain_calls_give():
+    """S29.1, S29.7: a hit respects holds, cancels and turns, and what a cancelled call returns is not remembered."""
+    outcomes = [tell(draw_story(seed, is_cached=True), memory) for seed in range(60, 75)]
+
+    assert [str(outcome) for outcome in outcomes if outcome.broken] == []
+    assert any("is a hit" in str(outcome) for outcome in outcomes)
+
+
 @pytest.mark.parametrize("seed", [8, 410], ids=["failure", "default"])
 def test_a_task_can_take_the_keyed_input_of_a_task_that_waits_for_it(seed):
     """S23.14: a shared input waits only for the turn of its first user."""
