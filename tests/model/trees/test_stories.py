@@ -24,7 +24,7 @@ def test_trees_give_what_their_plain_calls_give(database, seeds):
 
 
 def test_trees_with_cached_calls_give_what_their_plain_calls_give():
-    """S29.1, S29.7: a hit respects holds, cancels and turns, and what a cancelled call returns is not remembered."""
+    """S29.1: a hit waits for holds and turns as a handler does, and no cancelled tree has one."""
     outcomes = [tell(draw_story(seed, is_cached=True), memory) for seed in range(60, 75)]
 
     assert [str(outcome) for outcome in outcomes if outcome.broken] == []
