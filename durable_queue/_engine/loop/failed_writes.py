@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from durable_queue._core.claims import HITS_PER_WRITE
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.batch import Batch
@@ -62,6 +63,7 @@ class FailedWrites:
         self._timer: TimerHandle | None = None
         self._taken: Batch | None = None
         self._was_refused = False
+        self._turns_without_hits = 0
         # Unlike `waiting`, it keeps a write while that is being tried again.
         self._unwritten: set[Batch] = set()
 
@@ -82,6 +84,15 @@ class FailedWrites:
     def blocks_claims(self, single: Batch | None) -> bool:
         """Whether a new claim, or a repeated one, would overtake a write whose fault may be transient."""
         return (single is None or single is not self._taken) and self.waiting[0].failures < MAX_WRITE_FAILURES
+
+    def skips_hits(self) -> bool:
+        """Count a turn to claim, and return whether the hits of the cache have to be claimed like other tasks in it.
+
+        A refused write may have had many hits. Only a claim of its own shows which of them the storage refuses.
+        """
+        skips = self._turns_without_hits > 0
+        self._turns_without_hits -= skips
+        return skips
 
     def take(self, *, has_other_work: bool) -> Batch | None:
         """Return the waiting write to try now, or None."""
@@ -131,6 +142,7 @@ class FailedWrites:
             can_succeed_alone: whether it has shared its write with public calls.
             is_locked: whether each single write would wait for another program's lock in turn.
         """
+        self._turns_without_hits = HITS_PER_WRITE
         singles = [Batch([attempt], (), True, batch.failures) for attempt in batch.attempts]
         singles += [Batch([], [task], True, batch.failures) for task in batch.claimed]
         if is_locked or batch.is_single or not singles:

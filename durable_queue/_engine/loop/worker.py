@@ -292,6 +292,8 @@ class Worker:
 
     async def _complete_hits(self, tx: Transaction) -> bool:
         """Complete the cached tasks that are next in turn; return whether the next transaction may find more."""
+        if self.failed.skips_hits():
+            return False
         # After a refused write, tasks are tried one by one.
         return not self.failed.waiting and await complete_hits(tx, self.cache, self.results)
 

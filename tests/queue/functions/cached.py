@@ -99,13 +99,13 @@ class Program:
 
     async def enqueue(self, *calls):
         """Store calls in the paused queue, and return their ids."""
-        self.queue.pause()
+        await self.queue.pause()
         options = {} if self.in_bulk else {"expires_in": 10**6}
         return [await self.queue.enqueue(call, **options) for call in calls]
 
     async def finish(self, *ids):
         """Let the queue work, and return the records of some tasks."""
-        self.queue.resume()
+        await self.queue.resume()
         await run_until_idle(self.queue)
         return [await self.queue.get_task(task_id) for task_id in ids]
 

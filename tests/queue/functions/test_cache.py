@@ -1,5 +1,7 @@
 """When the call of a function with ``cache=True`` is skipped, and what is remembered of one that runs."""
 
+# ruff: noqa: ASYNC240  # the files are tiny, and nothing else runs meanwhile
+
 import asyncio
 import json
 import os
@@ -82,10 +84,11 @@ async def test_a_hit_outlives_its_task_and_its_queue(program, make_queue):
     await program.queue.stop()
 
     async with make_queue(tasks=ALL) as queue:
-        events = collect_events(queue)
+        with collect_events(queue) as events:
+            answer = await Program(queue, in_bulk=program.in_bulk).answer(path_of.bind("a"))
 
-        assert await Program(queue, in_bulk=program.in_bulk).answer(path_of.bind("a")) == (Path("a"), "hit")
-        assert [event.skipped for event in events if isinstance(event, TaskCompleted)] == [True]
+    assert answer == (Path("a"), "hit")
+    assert [event.skipped for event in events if isinstance(event, TaskCompleted)] == [True]
 
 
 @memory_only
@@ -127,7 +130,7 @@ async def test_a_hit_lets_the_task_start_that_takes_its_output(program):
 async def test_hits_use_up_no_rate_limit(program, clock):
     """S29.1."""
     await program.run(*map(act.bind, "abc"))
-    program.queue.register(act, rate_limit=RateLimit(1, HOUR), replace=True)
+    program.queue.register(act, rate_limit=RateLimit(1, per=HOUR), replace=True)
 
     tasks = await program.run(*map(act.bind, "abcde"))
 
@@ -213,7 +216,9 @@ async def test_an_earlier_task_may_change_the_working_directory(program, tmp_pat
 
 @needs_posix
 @memory_only
-@pytest.mark.parametrize(("link", "target", "file"), [("link", "{}/file", "link"), ("link", "{}", "link/file")])
+@pytest.mark.parametrize(
+    ("link", "target", "file"), [("link", "{}/file", "link"), ("link", "{}", "link/file")]
+)
 async def test_a_link_that_leads_elsewhere_is_a_change(program, link, target, file):
     """S29.2: the files have the same size and time."""
     for name in "ab":
@@ -222,7 +227,10 @@ async def test_a_link_that_leads_elsewhere_is_a_change(program, link, target, fi
         Path(link).unlink(missing_ok=True)
         Path(link).symlink_to(target.format(name))
 
-        assert [await program.answer(read.bind(Path(file))) for _ in "12"] == [(name, "called"), (name, "hit")]
+        assert [await program.answer(read.bind(Path(file))) for _ in "12"] == [
+            (name, "called"),
+            (name, "hit"),
+        ]
 
 
 @atomic_only
@@ -298,7 +306,10 @@ async def test_a_folder_is_not_cached_and_the_log_says_so_once_for_each_function
     """S29.6."""
     Path("folder").mkdir()
     put("default", "")
-    for call in [read_nested.bind(Folder({"all": [put("a", ""), Path("folder")]})), path_of.bind("folder")] * 2:
+    for call in [
+        read_nested.bind(Folder({"all": [put("a", ""), Path("folder")]})),
+        path_of.bind("folder"),
+    ] * 2:
         assert (await program.answer(call))[1] == "called"
 
     assert watched.entries == []
@@ -334,7 +345,7 @@ async def test_only_a_plain_return_is_remembered(program, watched, ending):
     record.action = ENDINGS[ending]
     [task] = await program.run(act.bind())
     if ending == "hands off":
-        await program.queue.complete_hand_off(task.id, "job")
+        await program.queue.complete_hand_off(task.id, reference="job")
     record.action = None
 
     assert watched.entries == []
@@ -348,7 +359,7 @@ async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program,
 
     async def give_a_part(context):
         try:
-            await context.wait_cancel_requested()
+            await context.wait_cancelled()
         except asyncio.CancelledError:
             return "part"
         return "part"
@@ -357,10 +368,12 @@ async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program,
     task_id = await program.queue.enqueue(act.bind())
     await eventually(lambda: record.calls)
 
-    await (program.queue.cancel(task_id) if request_ == "cancel" else program.queue.hold(task_id, stop=True))
-    await program.finish()
+    await (
+        program.queue.cancel(task_id) if request_ == "cancel" else program.queue.hold(task_id, interrupt=True)
+    )
+    [task] = await program.finish(task_id)
 
-    assert watched.entries == []
+    assert (task.result, watched.entries) == ("part", [])
 
 
 @atomic_only
@@ -409,14 +422,14 @@ async def test_a_hit_deletes_the_steps_of_an_earlier_attempt(program, storage, c
 @atomic_only
 @pytest.mark.parametrize("after_commit", [False, True])
 @pytest.mark.parametrize(("operation", "nth"), [("apply", 1), ("apply", 2), ("apply", 4), ("get_entries", 1)])
-async def test_a_fault_of_the_storage_repeats_no_call_and_loses_no_entry(  # noqa: PLR0917
+async def test_a_fault_of_the_storage_repeats_no_call_and_loses_no_entry(
     program, watched, clock, operation, nth, after_commit
 ):
     """S29.1, S29.7."""
     await program.run(act.bind("a"), act.bind("b"))
     ids = await program.enqueue(*map(act.bind, "abcde"))
     watched.fail(operation, nth=nth, after_commit=after_commit)
-    program.queue.resume()
+    await program.queue.resume()
 
     await eventually(lambda: clock.advance(MINUTE) or program.queue.get_task(ids[-1]), lambda t: t.result)
 
@@ -435,7 +448,7 @@ async def test_a_refused_outcome_holds_up_no_other_task(program, watched, make_q
     await queue.start()
     ids = dict(zip("abcde", await program.enqueue(*map(act.bind, "abcde")), strict=True))
     watched.refuses = lambda change: completed_by(change) == [ids[refused]]
-    queue.resume()
+    await queue.resume()
 
     async def completed():
         clock.advance(MINUTE)
@@ -475,7 +488,10 @@ async def test_a_damaged_entry_is_a_miss_and_is_replaced(program, watched, stora
     text = damage if isinstance(damage, str) else json.dumps(json.loads(entry.text) | damage)
     await storage.apply([SaveEntry(entry._replace(text=text))])
 
-    assert [await program.answer(path_of.bind("a")) for _ in "12"] == [(Path("a"), "called"), (Path("a"), "hit")]
+    assert [await program.answer(path_of.bind("a")) for _ in "12"] == [
+        (Path("a"), "called"),
+        (Path("a"), "hit"),
+    ]
 
 
 @pytest.mark.parametrize("storage", ["thirteen"], indirect=True)
