@@ -238,7 +238,9 @@ class Purge(Operation[int]):
         self.is_request = True
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
-        status, *others = self.statuses
+        status, *others = sorted(
+            dict.fromkeys(self.statuses), key=lambda one: one is not TaskStatus.COMPLETED
+        )
         # Completed tasks come first, so `not_after` is still the caller's here, and not the bound from below.
         is_first = status is TaskStatus.COMPLETED and self.after is None
         if is_first and self.not_after and await operations.purge_entries(tx.storage, self.not_after):

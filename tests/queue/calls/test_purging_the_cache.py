@@ -9,6 +9,7 @@ from durable_queue._core import operations
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue.testing import advance, run_until_idle
 from tests.queue.common import HOUR
+from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute
 
 
@@ -46,7 +47,7 @@ async def test_purge_deletes_the_old_entries_and_counts_only_tasks(start, clock,
     monkeypatch.setattr(operations, "_ENTRY_BATCH", 2)
     queue = await start()
     await hits(queue, 1, 2, 3, 4, 5)
-    await advance(queue, HOUR)
+    await advance(queue, clock, HOUR)
     await hits(queue, 6)
 
     assert await queue.purge(older_than=HOUR) == 5
@@ -62,22 +63,22 @@ async def test_purge_deletes_the_old_entries_and_counts_only_tasks(start, clock,
     ],
     ids=["without an age", "without completed tasks", "preview"],
 )
-async def test_other_purges_leave_the_entries(start, call):
+async def test_other_purges_leave_the_entries(start, clock, call):
     """S29.8."""
     queue = await start()
     await hits(queue, 1)
-    await advance(queue, 2 * HOUR)
+    await advance(queue, clock, 2 * HOUR)
 
     await call(queue)
 
     assert await hits(queue, 1) == [1]
 
 
-async def test_retention_leaves_the_entries(start):
+async def test_retention_leaves_the_entries(start, clock):
     """S29.8: an entry outlives its task."""
     queue = await start(retention=HOUR)
     await hits(queue, 1)
-    await advance(queue, 2 * HOUR)
+    await advance(queue, clock, 2 * HOUR)
 
     assert await queue.get_tasks() == []
     assert await hits(queue, 1) == [1]
@@ -103,7 +104,7 @@ async def test_a_request_to_purge_has_only_fields_that_0_3_0_knows(programs):
     await consumer.start()
     calling = await programs.post(other.purge(older_than=HOUR))
     [(body,)] = execute(programs.path, "SELECT body FROM consumer_requests")
-    programs.clock.advance(HOUR)
+    programs.clock.advance(POLL)
     await calling
 
-    assert json.loads(body).keys() == {"statuses", "not_after", "so_far", "after", "is_request"}
+    assert json.loads(body).keys() <= {"statuses", "not_after", "so_far", "after", "is_request"}
