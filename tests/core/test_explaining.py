@@ -135,7 +135,10 @@ RUNNING = {"status": TaskStatus.RUNNING, "attempts": 1, "retry_policy": RETRY}
         (
             {"status": TaskStatus.COMPLETED, "skipped": True},
             {},
-            "was completed at 2030-01-01 11:00:00 UTC without running, because its effect had been found done.",
+            (
+                "was completed at 2030-01-01 11:00:00 UTC without running, "
+                "because its result was cached or its effect found done."
+            ),
         ),
         (
             {"status": TaskStatus.FAILED, "attempts": 3, "retry_policy": RETRY, "last_failure": failure()},

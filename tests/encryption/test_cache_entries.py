@@ -45,12 +45,13 @@ async def test_the_file_has_neither_the_result_nor_a_name_that_others_can_comput
     assert [await is_hit(make(old)) for _ in range(2)] == [False, True]
     assert files_with_secret(tmp_path) == []
 
-    stored = b"".join(file.read_bytes() for file in (storage.path, tmp_path / "queue.db-wal"))
+    stored = b"".join(file.read_bytes() for file in (tmp_path / "queue.db", tmp_path / "queue.db-wal"))
     assert entries(storage)[0][0].encode() in stored
     for keys in None, other:
         async with type(storage)(tmp_path_factory.mktemp("other") / "queue.db") as second:
-            async with make(keys, storage=second) as queue:
-                await is_hit(queue)
+            queue = make(keys, storage=second)
+            await is_hit(queue)
+            await queue.close()
             [(name, _)] = entries(second)
         assert name.encode() not in stored
 

@@ -148,6 +148,7 @@ async def test_events_are_json(running):
         "attempt": 1,
         "durationSeconds": 0,
         "result": {"n": 1},
+        "skipped": False,
     }
     assert data["TaskRetryScheduled"]["failure"]["errorType"] == "RuntimeError"
     assert [event.result for event in events if isinstance(event, TaskCompleted)] == [{"n": 1}]
