@@ -25,7 +25,8 @@ _BY_SQLSTATE: Final[dict[str | None, tuple[StorageErrorKind, str]]] = {
         "denied",
         (
             "the role needs USAGE on the schema and SELECT, INSERT, UPDATE and DELETE on its tables; "
-            "to make them, CREATE on the schema or the database"
+            "to make them, CREATE on the schema or the database; "
+            "to migrate those of an older release, open a PostgresQueueStorage once with the role that owns them"
         ),
     ),
     READ_ONLY: ("denied", "connect to the primary, with a role that may write"),
