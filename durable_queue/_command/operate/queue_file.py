@@ -52,6 +52,10 @@ class _Rehearsal(ReadOnlySqliteStorage):
         self.would_change = True
         await super().apply(changes)
 
+    async def purge_entries(self, not_after: datetime, limit: int) -> int:  # noqa: ARG002
+        """Delete nothing: the formats of earlier releases have no entries of the cache."""
+        return 0
+
 
 class QueueFile(Store):
     """A queue's database, opened for reading.

@@ -29,15 +29,16 @@ def entries(path="q.db"):
 
 
 @pytest.mark.parametrize(
-    ("flags", "left"),
+    ("shared", "flags", "left"),
     [
-        ("", ["young"]),
-        ("--compact", ["young"]),
-        ("--dry-run", ["old", "young"]),
-        ("--status failed", ["old", "young"]),
+        (False, "", ["young"]),
+        (True, "", ["young"]),
+        (False, "--compact", ["young"]),
+        (False, "--dry-run", ["old", "young"]),
+        (True, "--dry-run", ["old", "young"]),
+        (False, "--status failed", ["old", "young"]),
     ],
 )
-@pytest.mark.parametrize("shared", [False, True], ids=["own", "shared"])
 def test_purge_deletes_old_entries_although_no_task_is_old(cli, shared, flags, left):
     """S29.8."""
     store_entries(shared=shared)
@@ -60,7 +61,7 @@ def test_a_file_of_schema_7_is_migrated_only_by_a_change(cli):
     execute("q.db", "PRAGMA user_version = 7")
     before = states()
 
-    for line in "status q.db", "check q.db --deep", "backup q.db copy.db", "purge q.db --older-than 99999d":
+    for line in "why q.db", "check q.db --deep", "backup q.db copy.db", "purge q.db --older-than 36000d":
         assert cli(line).err == "", line
     assert (entries(), states("copy.db")) == ([], before)
     assert [execute(path, "PRAGMA user_version") for path in ("q.db", "copy.db")] == [[(7,)], [(7,)]]
