@@ -33,7 +33,7 @@ DURABLE_QUEUE = {
     *("DeadLetter", "DeadReason", "ReplayResult", "TaskParkedError", "TaskStoppedError"),
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
     *("Consumer", "Preview", "TaskPostponed", "Task", "TaskEvent", "TaskFailedError"),
-    *("Call", "TaskFunction", "TaskId", "task"),
+    *("Call", "TaskFunction", "TaskId", "task", "run"),
 }
 TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),
