@@ -356,7 +356,7 @@ class DurableQueue:
             defer_on: maps exception classes to gates. Such an error closes the gate, the task waits for it to open,
                 and the attempt does not count.
             version: the version of the payload, counted from 1; tasks are stored with it. A task of a newer version
-                waits for a program that knows it.
+                waits for a program that knows it. With `cache`, another version also makes every call run again.
             migrate: ``migrate(payload, version)`` takes the payload of an older task, a dict of its own, and returns
                 that of version + 1. It is called before each attempt, once for each missing version; if it
                 raises, the task fails. Without it older payloads are decoded as they are.
@@ -1533,8 +1533,7 @@ class DurableQueue:
             runner.check(self._host, task_type)
         self._worker.limiter.add_type(task_type)
         self._worker.runners.assign(task_type.name, runner, self._host)
-        if self._worker.is_started:
-            self._worker.results.add(task_type)
+        self._worker.result_cache.is_used |= task_type.cache
 
     def _runner_for(self, run_in: RunIn) -> Runner | None:
         if isinstance(run_in, Runner):

@@ -10,30 +10,47 @@ import hashlib
 import os
 import sys
 from collections import deque
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Collection
+from types import FunctionType
+from typing import NamedTuple
 
-from durable_queue._caching.code_definitions import homes_of
+from durable_queue._caching.code_definitions import homes_of, paths_read_by
 from durable_queue._caching.code_objects import is_a
 from durable_queue._caching.code_values import Describer
+from durable_queue._caching.files import paths_among
 
 _NODES_FOR_ORDER = (64, 16, 0)
 """How far the members of a set are compared to sort them. A tie can cause a needless miss, but no stale hit."""
 
 
-def code_digest(function: Callable[..., Any]) -> str:
-    """Return a digest that changes when the function may behave differently.
+class Code(NamedTuple):
+    """What a function depends on besides its arguments.
 
-    It covers the loaded code of the function, the functions and classes of its module that it uses, and the plain data
-    that they read from globals and closures. Comments, line numbers and the process do not count, but the minor
-    version of Python does. No function of the application is called, and nothing is raised.
+    Attributes:
+        digest: covers the loaded code of the function, the functions and classes of its module that it uses, and the
+            plain data that they read from globals and closures. Comments, line numbers and the process do not count,
+            but the minor version of Python does.
+        paths: each `Path` that this code reads from a variable, such as ``TEMPLATE`` or ``options.template``.
+        modules: the names of the modules whose code counts.
     """
-    return _Walk(function).digest(function).hex()
+
+    digest: str
+    paths: list[str]
+    modules: Collection[str]
+
+
+def code_of(function: object) -> Code:
+    """Return what a function or a class depends on, without calling any function of the application."""
+    walk = _Walk(function)
+    digest = walk.digest(function).hex()
+    return Code(digest, paths_among(walk.paths), walk.homes.keys())
 
 
 class _Walk:
     def __init__(self, function: object) -> None:
-        self._describer = Describer(homes_of(function), self._order)
+        self.homes = homes_of(function)
+        self.paths: list[object] = []
+        self._describer = Describer(self.homes, self._order)
         self._depth_of_sets = 0
 
     def digest(self, root: object, limit: int = sys.maxsize) -> bytes:
@@ -50,6 +67,8 @@ class _Walk:
                 continue
             try:
                 label, parts = self._describer.describe(value)
+                if type(value) is FunctionType:
+                    self.paths += paths_read_by(value, self.homes)
             except Exception:  # noqa: BLE001 - a global can be anything, such as a released buffer
                 # What cannot be read may have changed, so no other digest is to equal this one.
                 label, parts = os.urandom(16), ()

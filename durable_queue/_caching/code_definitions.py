@@ -12,6 +12,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from types import CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
@@ -102,6 +103,18 @@ def describe_function(function: FunctionType, homes: Homes) -> Description:
         _annotations_of(function, homes),
         *_read_by(function, with_globals=True),
     )
+
+
+def paths_read_by(function: FunctionType, homes: Homes) -> list[object]:
+    """Return the paths that a function of these modules reads from its globals and its closure."""
+    if _module_of_function(function) not in homes:
+        return []
+    cells, found = _cells_of(function), []
+    for use in uses_of(function.__code__):
+        variables = function.__globals__ if use.is_global else cells
+        if is_a(value := _part_used(variables.get(use.name), use), Path):
+            found.append(value)
+    return found
 
 
 def describe_class(kind: type, homes: Homes) -> Description:

@@ -187,8 +187,11 @@ class Describer:
                 for name, held in attributes.items()
                 if name == "__wrapped__" or is_a(held, (FunctionType, MethodType, partial))
             ]
+        elif is_a(value, dict):
+            names = ["default_factory"] if "default_factory" in attributes else []
         else:
-            names = ["default_factory"] if is_a(value, dict) and "default_factory" in attributes else []
+            # An object of a library that holds nothing but settings, such as a filter of Pillow.
+            names = list(attributes) if all(map(_is_setting, attributes.values())) else []
         return tuple((name, attributes[name]) for name in names)
 
     def _is_record(self, kind: type) -> bool:
@@ -216,6 +219,10 @@ _NO_DATA = {
 
 def _are_scalars(values: tuple[object, ...]) -> bool:
     return _SCALARS.issuperset(map(type, values))
+
+
+def _is_setting(value: Any) -> bool:
+    return _are_scalars(tuple(value) if type(value) in (tuple, list) else (value,))
 
 
 def _sequence(values: tuple[object, ...]) -> Description:

@@ -45,5 +45,6 @@ class Remembered(NamedTuple):
             files = [FileState(*state) for state in found.files]
         except (TypeError, ValueError, RecursionError):
             return None
-        texts = [found.result_text or "", found.result_facts or "", *(state.path for state in files)]
-        return found._replace(files=files) if all(type(one) is str for one in texts) else None
+        results = [one for one in (found.result_text, found.result_facts) if one is not None]
+        is_whole = all(type(one) is str for one in [*results, *(state.path for state in files)])
+        return found._replace(files=files) if is_whole else None

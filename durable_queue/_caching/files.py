@@ -39,7 +39,17 @@ class NoFileError(OSError):
 
 def paths_in(root: object) -> list[str]:
     """Return each `Path` at any depth of a value, once."""
-    found: dict[str, None] = {}
+    return paths_among(parts_of(root))
+
+
+def paths_among(values: Iterable[object]) -> list[str]:
+    """Return each `Path` among some values, once. One that begins with ``~`` also stands for its expansion."""
+    paths = [os.fspath(value) for value in values if isinstance(value, Path)]
+    return list(dict.fromkeys([*paths, *map(os.path.expanduser, paths)]))
+
+
+def parts_of(root: object) -> list[object]:
+    """Return a value and all that it holds at any depth, except numbers, texts and None."""
     # The values are kept, so that no later one gets the same address.
     seen: dict[int, object] = {}
     left = [root]
@@ -48,15 +58,13 @@ def paths_in(root: object) -> list[str]:
         if type(value) in SCALARS or id(value) in seen:
             continue
         seen[id(value)] = value
-        if isinstance(value, Path):
-            found[os.fspath(value)] = None
-        elif isinstance(value, Mapping):
+        if isinstance(value, Mapping):
             left += [*value.keys(), *value.values()]
         elif isinstance(value, list | tuple | set | frozenset | deque):
             left += value
         elif not isinstance(value, _WITHOUT_PATHS):
             left += attributes_of(value).values()
-    return list(found)
+    return list(seen.values())
 
 
 def states_of(paths: Iterable[str]) -> list[FileState]:

@@ -111,10 +111,10 @@ class Faults:
                 self.delay.total_seconds(),
             )
 
-    def report_end(self, error: BaseException, *, is_final: bool) -> None:
-        """Publish and log why the queue no longer consumes."""
+    def report_end(self, error: BaseException, *, is_final: bool, is_expected: bool = False) -> None:
+        """Publish and log why the queue no longer consumes. That is no warning in a program that is ending."""
         self.announce("consume", error, is_final=is_final)
-        logger.warning("%s", error)
+        logger.log(logging.DEBUG if is_expected else logging.WARNING, "%s", error)
 
     async def release_lock(self, storage: QueueStorage) -> None:
         """Release the consumer lock, or report why that failed.

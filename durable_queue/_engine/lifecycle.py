@@ -422,7 +422,7 @@ class Lifecycle:
             # The lock was left over from a stop with abandoned handlers, or from an event loop that has ended.
             return
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
-        running = self._worker.running
+        running, is_expected = self._worker.running, self._worker.seems_to_exit
         self._abandoned = [attempt for attempt in running if attempt.has_threads]
         # For the answer of a stop that is under way.
         self._worker.requeued += self._abort()
@@ -439,6 +439,7 @@ class Lifecycle:
                 + ("start the queue again to go on" if is_final else "it stands by until the lock is free")
             ),
             is_final=is_final,
+            is_expected=is_expected,
         )
 
     def _take_requests_if_stopped(self) -> None:

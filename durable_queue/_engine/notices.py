@@ -163,6 +163,11 @@ FOLDER_IS_NOT_CACHED = Notice(
     "file; pass the file that it reads or writes, or drop cache=True",
 )
 
+DEPENDENCIES_ARE_NOT_CACHED = Notice(
+    "dependencies",
+    "a call of {} is not cached, because it reads its dependencies from the context; pass their outputs as arguments",
+)
+
 CHANGED_FILE_IS_NOT_RETURNED = Notice(
     "changed file",
     "a call of {} is not cached, because a file among its arguments changed while it ran; if the function writes that "

@@ -88,7 +88,7 @@ class EngineHost:
 
     def close_hand_off(self, task: StoredTask) -> None:
         self._worker.limiter.close_hand_off(task)
-        self._worker.results.handed_off.pop(task.id, None)
+        self._worker.result_cache.handed_off.pop(task.id, None)
         self._worker.claim_again()
 
     def has_hand_offs(self, task_type: str) -> bool:
@@ -111,9 +111,9 @@ class EngineHost:
         )
         ending = await ending_of(task, task_type, returned, self._worker.drafter)
         # There is none after a restart, and nobody knows then what the files were before the call.
-        miss = self._worker.results.handed_off.pop(task.id, None)
+        miss = self._worker.result_cache.handed_off.pop(task.id, None)
         if miss is not None and ending.new_tasks is None:
-            await self._worker.results.remember(miss, returned.value, ending.outcome)
+            await self._worker.result_cache.remember(miss, returned, ending.outcome)
         return ending
 
     async def end_hand_off(self, task_id: str, reference: str, ending: Ending, raised_at: str | None) -> None:

@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from types import ModuleType
 from unittest.mock import patch
 
-from durable_queue._caching.code import code_digest
+from durable_queue._caching.code import code_of
 
 PRELUDE = """\
 import abc, argparse, collections, configparser, contextlib, dataclasses, datetime, decimal, enum, functools
-import logging, math, operator, os, pathlib, re, sys, threading, types, typing
+import logging, math, operator, os, pathlib, re, sys, textwrap, threading, types, typing
 import attrs
 from durable_queue import task
 """
@@ -44,6 +44,7 @@ CODE = {
     "annotation": "def f(a: «int¦float» = 1): return a",
     "docstring, which may be a prompt": "def f():\n '«a¦b»'\n return f.__doc__",
     "inner function": "def f(): return (lambda: «1¦2»)()",
+    "object of a library with only settings": "X = textwrap.TextWrapper(width=«1¦2»)" + READ,
     "helper": "def g(): return «1¦2»" + CALL,
     "helper of a helper": "def h(): return «1¦2»\ndef g(): return h()" + CALL,
     "helper in a comprehension": "def g(): return «1¦2»\ndef f(): return list(g() for _ in 'a')",
@@ -212,7 +213,7 @@ def function_of(source, *, from_bytecode=False):
 
 def digest_of(source, **options):
     with function_of(source, **options) as function:
-        return code_digest(function)
+        return code_of(function).digest
 
 
 def all_digests(*, with_libraries, **options):

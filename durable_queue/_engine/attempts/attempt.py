@@ -12,6 +12,7 @@ from enum import Enum
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
+from durable_queue._caching.watch import Watch
 from durable_queue._core.children import NewTasks
 from durable_queue._core.failures import no_handler
 from durable_queue._core.transaction import Transaction
@@ -36,6 +37,7 @@ from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
 from durable_queue._util.json_text import SCALARS
+from durable_queue._util.subprocesses import usage_of_ended_subprocesses
 from durable_queue.clock import TimerHandle
 from durable_queue.errors import (
     HandOffError,
@@ -201,26 +203,34 @@ class Attempt:
             else None
         )
         instance = task_type.decode(task, results)
-        found = (
-            await self._services.cache.look_up(task, task_type, instance, results)
-            if task_type.cache
-            else None
-        )
-        if isinstance(found, Completed):
-            return found
+        miss = None
+        if task_type.cache:
+            found = await self._services.cache.look_up(task, task_type, instance, results)
+            if isinstance(found, Completed):
+                return found
+            miss = found
+            if miss is not None and not self._has_own_thread(task_type):
+                await self._services.cache.look_before(miss)
         if self._start is not None and self._start.is_late:
             return Requeued(has_started=False)
         self._in_handler = True
-        value = await self._invoke(task_type, task_type.handler, instance)
+        subprocesses = usage_of_ended_subprocesses() if task_type.cache else None
+        value = await self._invoke(task_type, task_type.handler, instance, miss)
         backend.has_returned = True
         self._check_finished(value)
         self._in_handler = False
+        if task_type.cache and self._owner.interruptions.may_have_spoiled(task, subprocesses):
+            return Requeued()
+        is_plain_value = (
+            not (backend.requested or backend.spawned or backend.taken) and type(value) in SCALARS
+        )
+        if is_plain_value and miss is None:
+            return task_type.completed(value, self._elapsed())
+        returned = value if type(value) is HandlerReturn else backend.returned(value)
         outcome: Outcome
-        if backend.requested is None and not (backend.spawned or backend.taken) and type(value) in SCALARS:
+        if is_plain_value:
             outcome = task_type.completed(value, self._elapsed())
         else:
-            returned = value if type(value) is HandlerReturn else backend.returned(value)
-            value = returned.value
             outcome, self.new_tasks = await ending_of(
                 task,
                 task_type,
@@ -229,19 +239,34 @@ class Attempt:
                 requested=backend.requested,
                 duration=self._elapsed(),
             )
-        if found is not None:
-            await self._remember(found, value, outcome)
+        if miss is not None:
+            await self._remember(miss, returned, outcome)
         return outcome
 
-    async def _remember(self, miss: Miss, value: object, outcome: Outcome) -> None:
+    def _has_own_thread(self, task_type: TaskType) -> bool:
+        """Whether one of our threads calls the function directly, and so can look at its files too."""
+        hooks = self._services.drafter.hooks
+        return task_type.is_plain and self._runner is None and not hooks.middleware and hooks.observer is None
+
+    def _call_watched(self, call: Callable[[], Any], watch: Watch) -> Any:
+        watch.look_before()
+        value = call()
+        # The value of a parent is not remembered, and an awaitable is not the result yet.
+        if not (self._backend.taken or inspect.isawaitable(value)):
+            watch.look_after(value)
+        return value
+
+    async def _remember(self, miss: Miss, returned: HandlerReturn, outcome: Outcome) -> None:
         cache = self._services.cache
         if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
             cache.handed_off[self.task.id] = miss
         # A function that was stopped may have returned a part of its result.
         elif self.new_tasks is None and not self._stop_reasons:
-            await cache.remember(miss, value, outcome)
+            await cache.remember(miss, returned, outcome)
 
-    async def _invoke(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Any:
+    async def _invoke(
+        self, task_type: TaskType, handler: Callable[..., Any], instance: object, miss: Miss | None
+    ) -> Any:
         """Call the handler where it runs, and return its value."""
         if self._runner is not None:
             return await self._runner.run(
@@ -253,6 +278,8 @@ class Attempt:
             self.is_in_thread = True
             if middleware:
                 call = partial(call_inside, middleware, self._backend, partial(self._call_to_end, call))
+            elif miss is not None:
+                call = partial(self._call_watched, call, miss.watch)
             # Being told costs a switch to the loop's thread and back.
             is_timed = self._start is not None or task_type.timeout is not None
             value = await self._services.threads.run(call, self._on_handler_start if is_timed else None)

@@ -50,6 +50,7 @@ class HandlerReturn(NamedTuple):
         has_marked: whether it has marked its effect.
         taken: see `Backend`; none from another process, which checks them itself.
         notices: the warnings that it has earned in another process.
+        has_read_dependencies: see `Backend`.
     """
 
     calls: Sequence[object]
@@ -58,6 +59,7 @@ class HandlerReturn(NamedTuple):
     has_marked: bool
     taken: Sequence[Call[Any]] = ()
     notices: Sequence[Notice] = ()
+    has_read_dependencies: bool = False
 
 
 class Backend(ABC):
@@ -73,11 +75,12 @@ class Backend(ABC):
         has_returned: whether the handler has returned; its steps may still run.
         spawned: the tasks to store if it returns.
         taken: the calls that the handler has made, or whose outputs it has taken.
+        has_read_dependencies: whether it has asked for them, so that its result depends on more than its arguments.
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
     """
 
-    has_seen_request = has_marked = has_ended = has_returned = False
+    has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
     context: weakref.ref[Any] | None = None
@@ -143,7 +146,9 @@ class Backend(ABC):
 
     def returned(self, value: object) -> HandlerReturn:
         """Return the handler's value together with what else counts now that it has returned."""
-        return HandlerReturn((), value, self.spawned, self.has_marked, self.taken)
+        return HandlerReturn(
+            (), value, self.spawned, self.has_marked, self.taken, (), self.has_read_dependencies
+        )
 
     def submit(
         self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop

@@ -218,6 +218,7 @@ class TaskContext:
             TaskNotFoundError: one was deleted or purged. With the dependency policy `RUN` it is left out instead.
             DecryptionError: one does not decrypt. Let it pass, and this task is parked.
         """
+        self._backend.has_read_dependencies = True
         task, stored = self._backend.task, await self._backend.read_dependencies()
         # Of the dependencies that the queue has added, only the predecessor under its key is the handler's concern.
         added, key = task.added_dependencies, task.deduplication_key

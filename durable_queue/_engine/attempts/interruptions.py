@@ -14,6 +14,7 @@ from typing import Any
 
 import attrs
 
+from durable_queue._util.subprocesses import usage_of_ended_subprocesses
 from durable_queue.errors import TaskTimeoutError
 from durable_queue.outcomes import Failed, Interrupted, Outcome
 from durable_queue.tasks import StoredTask
@@ -46,6 +47,21 @@ class Interruptions:
         count = getattr(asyncio_runner_of(signal.getsignal(signal.SIGINT)), "_interrupt_count", 0)
         if count or any(isinstance(error, KeyboardInterrupt) for error in handled):
             self.notice_signal()
+
+    def may_have_spoiled(self, task: StoredTask, subprocesses: object) -> bool:
+        """Whether a signal may have ended a subprocess of a call that has returned, and the call can be repeated.
+
+        A function that does not check how its subprocess has ended returns half a file as if it were whole.
+
+        Args:
+            task: that of the call.
+            subprocesses: what `usage_of_ended_subprocesses` has returned before the call.
+        """
+        return (
+            self.is_signalled
+            and subprocesses != usage_of_ended_subprocesses()
+            and not self.rule_for(task).uses_attempt
+        )
 
     def judge(self, task: StoredTask, outcome: Outcome, error: BaseException) -> Outcome:
         """Return the outcome of a handler's error, marked as an interruption if a signal may be behind it."""

@@ -85,7 +85,12 @@ class Services:
 
     def __attrs_post_init__(self) -> None:
         self.cache = Cache(
-            self.storage, self.drafter.registry, self.clock, self.faults, self.threads, self.is_started
+            self.storage,
+            self.drafter.registry,
+            self.clock,
+            faults=self.faults,
+            threads=self.threads,
+            is_started=self.is_started,
         )
 
     def steps_of(self, task: StoredTask, cancel_requested: asyncio.Event) -> Steps:

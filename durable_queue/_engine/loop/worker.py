@@ -71,7 +71,7 @@ class Worker:
         logs_tracebacks: whether each failed attempt is logged with its text and traceback.
         failed: the writes that the storage has refused.
         threads: where plain functions run.
-        results: the cache of the functions with ``cache=True``.
+        result_cache: the cache of the functions with ``cache=True``.
         refresh_at: when `refresh` is due at the latest, on the monotonic clock.
         storage: what transactions read through.
         runners: where the handlers of some types run.
@@ -135,7 +135,7 @@ class Worker:
             lambda: self.is_started,
         )
         self.threads = self._services.threads
-        self.results = self._services.cache
+        self.result_cache = self._services.cache
         self._hooks = drafter.hooks
         self._wake = wake
         self._is_atomic = Capability.ATOMIC in reads.capabilities
@@ -157,7 +157,7 @@ class Worker:
         self.loop, self._process = asyncio.get_running_loop(), Process.current
         self.housekeeping.start()
         self.limiter.start()
-        self.results.start()
+        self.result_cache.start()
         self.runners.start()
         self.invalidate()
 
@@ -185,6 +185,11 @@ class Worker:
         return not (
             self.attempts or self.failed.waiting or self.timers.may_be_ready or self.failed.is_backing_off
         )
+
+    @property
+    def seems_to_exit(self) -> bool:
+        """Whether the program has just shown a sign of ending, such as a handler's SystemExit."""
+        return self._suspension is not None
 
     @property
     def running(self) -> list[Attempt]:
@@ -269,7 +274,7 @@ class Worker:
             timers.may_be_ready
             and (is_atomic or not tx.records)
             and (slots := self._claimable(len(batch.attempts))) > 0
-            and not (self.results.is_used and await self._complete_hits(tx))
+            and not (self.result_cache.is_used and await self._complete_hits(tx))
         ):
             limits = self.limits(batch.attempts) if self.limiter.is_limited else None
             batch.claimed = await claim_next(
@@ -295,7 +300,7 @@ class Worker:
         if self.failed.skips_hits():
             return False
         # After a refused write, tasks are tried one by one.
-        return not self.failed.waiting and await complete_hits(tx, self.cache, self.results)
+        return not self.failed.waiting and await complete_hits(tx, self.cache, self.result_cache)
 
     async def _find_keys_in_use(self, tx: Transaction) -> None:
         """Give the running tasks their keys: a storage may drop them, and a type may be registered again."""

@@ -5,11 +5,13 @@
 import asyncio
 import json
 import os
+import threading
 from pathlib import Path
 
 import pytest
 
 from durable_queue import RateLimit, StorageError, TaskCompleted, TaskStatus
+from durable_queue._engine.attempts import cache
 from durable_queue.capabilities import SaveEntry
 from durable_queue.testing import FlakyStorage, advance, collect_events
 from tests.platforms import needs_posix
@@ -503,3 +505,40 @@ async def test_a_storage_without_entries_refuses_the_function(make_queue):
         queue.register(act)
 
     queue.register(act, cache=False)
+
+
+@memory_only
+async def test_a_key_that_is_used_again_does_not_get_the_entry_of_its_last_task(program):
+    """S29.2: the entries of waiting tasks are read ahead, and a key gives its id to the next task."""
+    queue, may_end = program.queue, asyncio.Event()
+    await program.run(act.bind("draft"))
+    record.action = lambda _: may_end.wait()
+    _, draft = await program.enqueue(act.bind("first"), act.bind("draft").options(key="document"))
+    await queue.resume()
+    await eventually(lambda: "first" in record.calls)
+    await queue.cancel(draft)
+    await queue.delete(draft)
+    record.action = None
+
+    [final] = await program.enqueue(act.bind("final").options(key="document"))
+    may_end.set()
+
+    assert [task.result for task in await program.finish(final)] == ["final"]
+
+
+@memory_only
+async def test_a_slow_disk_holds_up_no_write_for_long(program, monkeypatch):
+    """S29.1: the task is still a hit once its file has answered."""
+    await program.run(read.bind(put("a", "text")))
+    is_asked, may_answer = threading.Event(), threading.Event()
+    monkeypatch.setattr(cache, "SLOW_DISK", 0.01)
+    monkeypatch.setattr(cache, "are_unchanged", lambda _: is_asked.set() or may_answer.wait())
+    [task_id] = await program.enqueue(read.bind(Path("a")))
+    await program.queue.resume()
+    await eventually(is_asked.is_set)
+    try:
+        await asyncio.wait_for(program.queue.enqueue(act.bind("other")), 30)
+    finally:
+        may_answer.set()
+
+    assert [task.skipped for task in await program.finish(task_id)] == [True]

@@ -1,0 +1,150 @@
+"""Scripts that are edited between two runs, in ways that a cache could overlook."""
+
+import sys
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from durable_queue import BlockingQueue, MemoryQueueStorage, TaskContext, run, task
+from tests.script import world
+
+PRELUDE = """\
+from dataclasses import dataclass
+from pathlib import Path
+from durable_queue import task
+from tests.script import world
+"""
+
+
+@pytest.fixture
+def script(monkeypatch):
+    """Return a function that loads a source, runs one of its calls, and says whether `f` was called for that."""
+    storage = MemoryQueueStorage()
+
+    def run_script(source, call="f.bind()"):
+        module = ModuleType("script")
+        monkeypatch.setitem(sys.modules, "script", module)
+        exec(PRELUDE + source, vars(module))
+        result = run(eval(call, vars(module)), storage)
+        return result, "called" if "f" in world.taken() else "hit"
+
+    return run_script
+
+
+def test_a_file_that_a_global_names_is_watched_unless_the_call_writes_it(script):
+    """S29.5: a folder and a log do not keep the function from being cached."""
+    source = """
+TEMPLATE, LOG, HERE = Path("template"), Path("log"), Path()
+def template():
+    return TEMPLATE.read_text() if TEMPLATE.exists() else "none"
+@task(cache=True)
+def f() -> str:
+    world.enter("f")
+    with (HERE / LOG).open("a") as log:
+        log.write("called")
+    return template()
+"""
+    assert script(source) == ("none", "called")
+    for text in ("hello", "goodbye"):
+        Path("template").write_text(text)
+        assert script(source) == (text, "called")
+        Path("log").unlink()
+        assert script(source) == (text, "hit")
+
+
+def test_a_global_that_the_parent_sets_is_compared(script):
+    """S29.5."""
+    source = """
+SETTINGS = {}
+@task(cache=True)
+def f() -> int:
+    world.enter("f")
+    return SETTINGS["size"]
+@task
+def root(size: int) -> int:
+    SETTINGS["size"] = size
+    return f.bind().output
+"""
+    answers = [script(source, f"root.bind({size})") for size in (64, 64, 256)]
+    assert answers == [(64, "called"), (64, "hit"), (256, "called")]
+
+
+def test_the_code_of_a_subclass_among_the_arguments_is_compared(script):
+    """S29.4."""
+    source = """
+@dataclass
+class Model:
+    size: int
+@dataclass
+class Linear(Model):
+    def predict(self):
+        return self.size * %d
+@task
+def train() -> Linear:
+    return Linear(10)
+@task(cache=True)
+def f(model: Model) -> int:
+    world.enter("f")
+    return model.predict()
+"""
+    answers = [script(source % factor, "f.bind(train.bind().output)") for factor in (1, 1, 3)]
+    assert answers == [(10, "called"), (10, "hit"), (30, "called")]
+
+
+def test_a_path_that_begins_with_a_tilde_is_watched_where_it_leads(script, monkeypatch, tmp_path):
+    """S29.3."""
+    for name in ("HOME", "USERPROFILE"):
+        monkeypatch.setenv(name, str(tmp_path))
+    source = """
+@task(cache=True)
+def f(file: Path) -> str:
+    return file.expanduser().read_text()
+"""
+    for text in ("old", "newer"):
+        Path("in").write_text(text)
+        assert script(source, "f.bind(Path('~/in'))")[0] == text
+
+
+def test_a_call_that_reads_its_dependencies_is_not_cached(caplog):
+    """S29.7."""
+
+    @task
+    def give(number: int) -> int:
+        return number
+
+    @task(cache=True)
+    async def total() -> int:
+        return sum((await TaskContext.current().dependency_results()).values())
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[give, total]) as queue:
+        for number in (1, 2):
+            given = queue.enqueue(give.bind(number))
+            assert queue.result(queue.enqueue(total.bind(), depends_on=[given])) == number
+    assert "pass their outputs as arguments" in caplog.text
+
+
+def test_a_value_and_an_output_that_gives_it_are_the_same_argument(script):
+    """S29.2."""
+    source = """
+@task
+def give() -> dict[str, float]:
+    return {"é": 1.5, "a": 2.0}
+@task(cache=True)
+def f(first: int, values: dict[str, float]) -> str:
+    world.enter("f")
+    return "".join(values)
+"""
+    assert script(source, "f.bind(1, give())") == ("éa", "called")
+    assert script(source, "f.bind(1, give.bind().output)") == ("éa", "hit")
+
+
+def test_a_new_version_replaces_the_entry(script):
+    """S29.4, S29.8."""
+    source = """
+@task(cache=True, version=%d)
+def f() -> int:
+    world.enter("f")
+    return 1
+"""
+    assert [script(source % version)[1] for version in (1, 1, 2, 1)] == ["called", "hit", "called", "called"]
