@@ -124,16 +124,16 @@ def describe_duration(duration: timedelta, *, with_zero: bool = True) -> str:
     return f"{first} {rest} {unit}" if rest or with_zero else first
 
 
-def describe_time(instant: datetime, *, with_date: bool = False) -> str:
+def describe_time(instant: datetime, *, with_date: bool = False, with_seconds: bool = True) -> str:
     """Return an instant in local time; the date of today is left out unless `with_date` is set."""
     try:
         local = instant.astimezone()
     except (OverflowError, OSError, ValueError):
         # Outside the range of the platform's local time.
         return utc_time(instant)
-    if not with_date and local.date() == SystemQueueClock().now().astimezone().date():
-        return f"{local:%H:%M:%S}"
-    return f"{local:%Y-%m-%d %H:%M:%S}"
+    time = f"{local:%H:%M:%S}" if with_seconds else f"{local:%H:%M}"
+    is_today = local.date() == SystemQueueClock().now().astimezone().date()
+    return time if is_today and not with_date else f"{local:%Y-%m-%d} {time}"
 
 
 def describe_stopped(consumer: Consumer) -> str:

@@ -336,7 +336,7 @@ def _terminal_phrase(task: Explanation, style: Style) -> str:
     at = _time(task.updated_at, style)
     if task.status is TaskStatus.COMPLETED:
         if task.skipped:
-            return f"was completed at {at} without running, because its result was cached or its effect found done"
+            return f"was completed at {at} without running, because its result was already known"
         return f"completed at {at}" + (f" on attempt {task.attempts}" if task.attempts > 1 else "")
     ended = f"{'failed' if task.status is TaskStatus.FAILED else 'was cancelled'} at {at}"
     reason = next(iter(task.reasons), None)

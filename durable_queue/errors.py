@@ -89,10 +89,10 @@ class TaskFailedError(DurableQueueError):
         task: its record, with `status` and `last_failure`.
         cause: the record of the task that failed first: a child or a dependency at any depth, or else `task` itself.
             None if that record is gone.
-        advice: the end of the message, in place of the call of `retry` that it names by default; or None.
     """
 
-    advice: str | None = None
+    _advice: str | None = None
+    """The end of the message, in place of the call of `retry` that it names by default."""
 
     def __init__(self, task: StoredTask, cause: StoredTask | None = None) -> None:
         super().__init__(task)
@@ -111,7 +111,7 @@ class TaskFailedError(DurableQueueError):
             what = f"has no result, because task {self._cause_id!r} is gone or cannot be read"
         else:
             what = f"has no result, because {cause.type!r} (task {cause.id!r}) {_how_it_ended(cause)}"
-        return f"task {task.id!r} of {task.type!r} {what}. {self.advice or self._how_to_retry()}"
+        return f"task {task.id!r} of {task.type!r} {what}. {self._advice or self._how_to_retry()}"
 
     def _how_to_retry(self) -> str:
         task, cause = self.task, self.cause

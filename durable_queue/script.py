@@ -28,14 +28,15 @@ def run(
 
     The storage holds one run, which is known by its function, its arguments and the working directory. After a
     failure, Ctrl+C or a crash, the same call goes on: it retries what has failed and repeats nothing that has
-    completed. Once a run has returned, the next one begins anew, and only the results of functions with ``cache=True``
-    are kept.
+    completed. If only the call itself and cached functions have run, it begins anew instead, which costs little and
+    sees added files. Once a run has returned, the next one begins anew, and only the results of functions with
+    ``cache=True`` are kept.
 
     Args:
         call: from ``function.bind(...)``.
         storage: the path of a SQLite file, a ``postgresql://`` address, or a storage that is not open. It is closed
             at the end.
-        tasks: the task functions, as for `DurableQueue`. By default those of the module of the call's function.
+        tasks: all the task functions, as for `DurableQueue`. By default those of the module of the call's function.
         fresh: whether to begin anew even if the last run is unfinished. The cache is kept.
         progress: by default a bar is drawn on a terminal and in a notebook. False draws none, and True always draws
             one. A function gets the counts by status instead, in the caller's thread, whenever they have changed.

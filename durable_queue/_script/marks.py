@@ -53,6 +53,12 @@ def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Ident
     return Identity(_digest(calls), _digest(os.path.normcase(Path.cwd())))
 
 
+def identity_in(root: StoredTask) -> Identity:
+    """Return the identity of the unfinished run that has this root."""
+    call, _, folder = (mark_of(root) or "").partition(" ")
+    return Identity(call, folder)
+
+
 def _digest(value: object) -> str:
     return blake2b(json.dumps(value).encode(), digest_size=8).hexdigest()
 

@@ -34,9 +34,15 @@ def say(text: str) -> None:
 
 def continuing(root: StoredTask, done: int, total: int) -> str:
     """Return the line of a run that goes on."""
-    return (
-        f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {_are(done)} done"
-    )
+    verb = "is" if 1 in (done, total) else "are"
+    return f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
+
+
+def advice(*, needs_manual_retry: bool) -> str:
+    """Return the end of the error of a run that has failed."""
+    if needs_manual_retry:
+        return "Running the script again is not enough; see the note on rerun_interrupted."
+    return "Fix the cause, and run the script again."
 
 
 def interrupted(running: int) -> str:
@@ -52,11 +58,7 @@ def summary(counts: Mapping[TaskStatus, int], hits: int) -> str:
 
 
 def _began(root: StoredTask) -> str:
-    return describe_time(root.created_at).rpartition(":")[0]
-
-
-def _are(count: int) -> str:
-    return "is" if count == 1 else "are"
+    return describe_time(root.created_at, with_seconds=False)
 
 
 @attrs.frozen
@@ -95,6 +97,21 @@ class Messages:
             f"it up, or use another file. To see its arguments: durable-queue show --payload {self.file} {ROOT_KEY}"
         )
 
+    def replacing_outdated(self, outdated: Sequence[StoredTask]) -> str:
+        """Return the line of a run that begins anew because completed tasks are out of date."""
+        return f"Beginning anew, because {self._what_has_changed(outdated)}."
+
+    def keeping_outdated(self, outdated: Sequence[StoredTask]) -> str:
+        """Return the warning of a run that goes on although completed tasks are out of date."""
+        return (
+            f"Warning: {self._what_has_changed(outdated)}. This run goes on with the old results, because beginning "
+            "anew would forget other work. For new results, pass fresh=True to run."
+        )
+
+    def _what_has_changed(self, outdated: Sequence[StoredTask]) -> str:
+        others = f" and {describe_count(len(outdated) - 1, 'other call')}" if outdated[1:] else ""
+        return f"the files, code or settings of {self._call(outdated[0])}{others} have changed"
+
     def tolerated(self, failures: Sequence[StoredTask]) -> str:
         """Return the lines about the failures that have not kept a run from its result."""
         return self._list(f"The run has gone on without {describe_count(len(failures), 'task')}:", failures)
@@ -103,7 +120,7 @@ class Messages:
         """Return the notes for the error of a run that has failed."""
         heading = f"{len(failures):,} of {describe_count(len(run.tasks), 'task')} failed:"
         notes = [self._list(heading, failures)] if failures else []
-        if unsafe := [short_id(task.id) for task in failures if run.needs_a_person(task)]:
+        if unsafe := [short_id(task.id) for task in failures if run.needs_manual_retry(task)]:
             notes.append(
                 "A task with rerun_interrupted=False was interrupted, and may have had its effect. It is not retried "
                 f"until you say so: durable-queue retry {self.file} {' '.join(unsafe)}"

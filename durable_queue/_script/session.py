@@ -6,19 +6,18 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 from types import ModuleType
 from typing import Any, TypeVar, cast
 
-from durable_queue._core.reopening import reopen_together
-from durable_queue._core.transaction import Transaction
-from durable_queue._display import describe_count, describe_explanation, label, visible
-from durable_queue._engine.unknown import why_unknown
+from durable_queue._display import describe_explanation, label, visible
 from durable_queue._script import marks, messages
 from durable_queue._script.functions import register_functions
+from durable_queue._script.internals import Internals
 from durable_queue._script.messages import Messages, say
 from durable_queue._script.progress import Progress, Tick, showing
+from durable_queue._script.resuming import Resuming
 from durable_queue._script.storages import storage_for
 from durable_queue._script.stored_run import StoredRun
 from durable_queue._script.waiting import Waiting
@@ -72,7 +71,9 @@ def run_to_end(
 
 def _check_arguments(call: object, fresh: object, progress: object, options: Mapping[str, Any]) -> None:
     if isinstance(call, Output):
-        raise TypeError(why_unknown(call, (), ()))
+        raise TypeError(
+            "run takes a call, not an output; write run(function.bind(...), ...), with .bind and without .output"
+        )
     if not isinstance(call, Call):
         name = getattr(call, "__name__", "function")
         advice = "" if declaration_of(call) else ", with @task above the function"
@@ -99,9 +100,8 @@ class Session:
     """
 
     def __init__(self, queue: BlockingQueue, file: str, options: Mapping[str, Any]) -> None:
-        inner = queue.asynchronous
-        # These have no public form: an application neither forgets active tasks nor disowns stored ones.
-        self._registry, self._writer, self._clock = inner._registry, inner._writer, inner._clock  # noqa: SLF001
+        self._internals = Internals(queue)
+        self._registry, self._clock = self._internals.registry, self._internals.clock
         self._registry.why_foreign = marks.why_foreign
         self._queue = queue
         self._stop_grace = options.get("stop_grace")
@@ -117,17 +117,19 @@ class Session:
         # First, so that a call which cannot be stored leaves the last run as it is.
         identity = marks.identity_of(call, self._registry, self._clock)
         # A task that does not decrypt is left to `start`, whose error names the missing key.
-        self._refuse_foreign(task for task in queue.get_tasks(limit=_FIRST_TASKS) if not task.is_encrypted)
+        first = [*queue.get_tasks(limit=_FIRST_TASKS), *queue.get_tasks(status=TaskStatus.RUNNING)]
+        self._refuse_foreign(task for task in first if not task.is_encrypted)
         queue.start(paused=True)
         last = StoredRun(queue.get_tasks(), self._registry)
         self._refuse_foreign(last.tasks.values())
-        if last.root is None or last.has_ended or fresh or not self._goes_on(last, last.root, identity):
+        root = last.unfinished_root
+        if root is None or fresh or not self._goes_on(last, root, identity):
             return self._finish(self._begin_anew(last, call, identity), progress, hits=0)
-        self._write(partial(reopen_together, ids=[task.id for task in last.to_retry()]))
+        self._internals.retry_together([task.id for task in last.to_retry()])
         completed = [task for task in last.tasks.values() if task.status is TaskStatus.COMPLETED]
-        say(messages.continuing(last.root, len(completed), len(last.tasks)))
+        say(messages.continuing(root, len(completed), len(last.tasks)))
         try:
-            return self._finish(last.root.id, progress, hits=sum(task.skipped for task in completed))
+            return self._finish(root.id, progress, hits=sum(task.skipped for task in completed))
         except Exception as error:
             error.add_note(messages.ABOUT_FRESH)
             raise
@@ -138,36 +140,15 @@ class Session:
                 raise self._messages.foreign_storage(task)
 
     def _goes_on(self, last: StoredRun, root: StoredTask, identity: marks.Identity) -> bool:
-        """Whether an unfinished run is continued and not replaced; raise if it can be neither."""
-        mark = marks.mark_of(root) or ""
-        if mark == str(identity):
-            return not last.is_cheap_to_repeat() or (not last.is_cached(root) and self._have_steps([root]))
-        completed = last.completed_uncached()
-        if completed or self._have_steps(last.tasks.values()):
-            kept = describe_count(len(completed), "completed task") if completed else "its finished steps"
-            raise self._messages.other_run(root, kept, is_elsewhere=not mark.endswith(identity.folder))
-        return False
-
-    def _have_steps(self, tasks: Collection[StoredTask]) -> bool:
-        async def look(tx: Transaction) -> bool:
-            for task in tasks:
-                if task.status is not TaskStatus.COMPLETED and await tx.step_names(task):
-                    return True
-            return False
-
-        return self._write(look)
+        resuming = Resuming(
+            last, root, self._messages, self._internals.have_steps, self._internals.check_completed
+        )
+        return resuming.goes_on(identity)
 
     def _begin_anew(self, last: StoredRun, call: Call[Any], identity: marks.Identity) -> str:
-        async def forget(tx: Transaction) -> None:
-            for task_id in last.tasks:
-                tx.remove(task_id)
-
         if last.tasks:
-            self._write(forget)
+            self._internals.forget(last.tasks)
         return self._queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: str(identity)})
-
-    def _write(self, rule: Callable[[Transaction], Awaitable[T]]) -> T:
-        return self._queue.call(self._writer.change(rule))
 
     def _finish(self, root_id: str, progress: Progress, *, hits: int) -> Any:
         root = self._queue.get_task(root_id)
@@ -177,7 +158,7 @@ class Session:
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
             self._report(StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry))
         result = self._queue.result(root_id)
-        self._write(partial(marks.mark_returned, root_id=root_id))
+        self._internals.write(partial(marks.mark_returned, root_id=root_id))
         return result
 
     def _work(self, tick: Tick) -> None:
@@ -185,10 +166,10 @@ class Session:
         try:
             tick()
             queue.resume()
-            self._waiting.until_still(tick, self._explain_wait)
+            self._waiting.until_idle(tick, self._explain_wait)
         except KeyboardInterrupt:
             # Before any other call: the failures that the signal causes must not count against their tasks.
-            queue.asynchronous._lifecycle.notice_ctrl_c()  # noqa: SLF001 - only this thread sees the interrupt
+            self._internals.notice_ctrl_c()
             queue.pause()
             if running := queue.health().slots_used:
                 say(messages.interrupted(running))
@@ -212,12 +193,16 @@ class Session:
             say(self._messages.tolerated(tolerated))
         unfinished = [task for task in run.tops if task.status is not TaskStatus.COMPLETED]
         if unfinished:
-            error = self._error_for(min(unfinished, key=lambda task: task.status not in ACTIVE_STATUSES))
-            for note in self._messages.fatal(run, run.fatal_failures()):
+            failures = run.fatal_failures()
+            top = min(unfinished, key=lambda task: task.status not in ACTIVE_STATUSES)
+            error = self._error_for(
+                top, messages.advice(needs_manual_retry=any(map(run.needs_manual_retry, failures)))
+            )
+            for note in self._messages.fatal(run, failures):
                 error.add_note(note)
             raise error
 
-    def _error_for(self, top: StoredTask) -> Exception:
+    def _error_for(self, top: StoredTask, advice: str) -> Exception:
         if top.status in ACTIVE_STATUSES:
             stuck = self._messages.stuck(self._explanation(top))
             for name, refusal in self._registry.refusals.items():
@@ -226,6 +211,6 @@ class Session:
         try:
             self._queue.result(top.id, timeout=0)
         except TaskFailedError as error:
-            error.advice = "Run the script again to go on from there"
+            error._advice = advice  # noqa: SLF001 - a script has no queue whose `retry` it could call
             return error
         return QueueStateError(f"task {top.id!r} was retried while the run was ending; run the script again")

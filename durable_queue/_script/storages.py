@@ -29,7 +29,8 @@ def storage_for(given: object) -> tuple[QueueStorage, str]:
                 f"run needs a storage with the capabilities ATOMIC and METADATA, which {type(given).__name__} does "
                 "not declare; give a path, or use BlockingQueue"
             )
-        return given, "FILE"
+        path = getattr(given, "path", None)
+        return given, _quoted(path) if isinstance(path, str) else "FILE"
     # An address is never repeated in a message, because it may hold a password.
     if isinstance(given, str) and "://" in given:
         if not given.lstrip().startswith("postgres"):
@@ -44,4 +45,8 @@ def storage_for(given: object) -> tuple[QueueStorage, str]:
     from durable_queue_sqlite import SqliteQueueStorage
 
     path = os.fsdecode(given)
-    return SqliteQueueStorage(path), list2cmdline([path]) if sys.platform == "win32" else shlex.quote(path)
+    return SqliteQueueStorage(path), _quoted(path)
+
+
+def _quoted(path: str) -> str:
+    return list2cmdline([path]) if sys.platform == "win32" else shlex.quote(path)

@@ -31,9 +31,21 @@ class StoredRun:
         self.root = next((task for task in self.tops if task.key == ROOT_KEY), None)
 
     @property
-    def has_ended(self) -> bool:
-        """Whether nothing is left to go on with, so that the next run begins anew."""
-        return self.root is None or mark_of(self.root) == RETURNED
+    def unfinished_root(self) -> StoredTask | None:
+        """The root, unless its run has returned."""
+        return None if self.root is None or mark_of(self.root) == RETURNED else self.root
+
+    @property
+    def is_held(self) -> bool:
+        """Whether somebody has held one of its tasks."""
+        return any(task.held and task.hold_reason != "parked" for task in self.tasks.values())
+
+    @property
+    def has_only_cached_work(self) -> bool:
+        """Whether it has cached calls, and no uncached task except the root has started."""
+        uncached = [task for task in self.tasks.values() if not self.is_cached(task)]
+        has_started = any(_has_started(task) for task in uncached if task is not self.root)
+        return len(uncached) < len(self.tasks) and not has_started
 
     def is_cached(self, task: StoredTask) -> bool:
         """Whether the function of a task is safe to call again."""
@@ -48,14 +60,20 @@ class StoredRun:
             if one.status is TaskStatus.COMPLETED and not self.is_cached(one)
         ]
 
-    def is_cheap_to_repeat(self) -> bool:
-        """Whether it has cached calls, and no uncached task except the root has started."""
-        uncached = [task for task in self.tasks.values() if not self.is_cached(task)]
-        return len(uncached) < len(self.tasks) and not any(
-            self.needs_a_person(task) if task is self.root else _has_started(task) for task in uncached
-        )
+    def completed_cached(self) -> list[StoredTask]:
+        """Return the completed calls that the cache may have. It never has those of parents."""
+        parents = {task.parent_id for task in self.tasks.values()}
+        return [
+            one
+            for one in self.tasks.values()
+            if one.status is TaskStatus.COMPLETED and self.is_cached(one) and one.id not in parents
+        ]
 
-    def needs_a_person(self, task: StoredTask) -> bool:
+    def unfinished(self) -> list[StoredTask]:
+        """Return the tasks that may have stored steps."""
+        return [one for one in self.tasks.values() if one.status is not TaskStatus.COMPLETED]
+
+    def needs_manual_retry(self, task: StoredTask) -> bool:
         """Whether a task was interrupted and is not safe to repeat, so that only `retry` may run it again."""
         return (
             task.status in REOPENABLE
@@ -66,7 +84,7 @@ class StoredRun:
     def to_retry(self) -> list[StoredTask]:
         """Return the failed and cancelled tasks that the run still has a use for."""
         needed = self._below_tops(lambda task, id_: not (task.tolerates(id_) and id_ in self._read_as_failed))
-        return [task for task in needed if task.status in REOPENABLE and not self.needs_a_person(task)]
+        return [task for task in needed if task.status in REOPENABLE and not self.needs_manual_retry(task)]
 
     def fatal_failures(self) -> list[StoredTask]:
         """Return the failures that keep the root or a spawned task from completing."""
@@ -79,7 +97,7 @@ class StoredRun:
 
     @cached_property
     def _read_as_failed(self) -> set[str]:
-        """The ids of the tasks whose default a reader has got, or would have got if they had failed."""
+        """The ids of the tasks whose output a reader has already taken, so that a retry would come too late."""
         found: set[str] = set()
         for task in self.tasks.values():
             if task.status is TaskStatus.COMPLETED:

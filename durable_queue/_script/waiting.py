@@ -17,7 +17,7 @@ TICK = 0.1
 """The seconds between two reports of progress."""
 
 HORIZON = 10.0
-"""How many seconds of a delay are left to `drain`, which wakes exactly when the work is done."""
+"""A task that is due more seconds ahead than this is a long wait, which the run explains on stderr."""
 
 _PAGE = 50
 
@@ -40,7 +40,7 @@ class Waiting:
         self._clock = clock
         self._gates = gates
 
-    def until_still(self, tick: Callable[[], object], on_long_wait: Callable[[StoredTask], object]) -> None:
+    def until_idle(self, tick: Callable[[], object], on_long_wait: Callable[[StoredTask], object]) -> None:
         """Return once no task of the run is running or can still start.
 
         Args:
@@ -54,13 +54,15 @@ class Waiting:
                 left = self._queue.drain() if is_fake else self._queue.drain(within=HORIZON, timeout=TICK)
             except TimeoutError:
                 continue
-            awaited = self._next_to_come() if left.scheduled or left.handed_off else None
-            if awaited is not None:
-                if not self._skip_time(awaited):
-                    on_long_wait(awaited)
-                    self._queue.call(asyncio.sleep(TICK))
-            elif not (left.scheduled or left.handed_off) or self._is_drained():
+            if not (left.scheduled or left.handed_off):
                 return
+            awaited = self._next_to_come()
+            if awaited is None:
+                if self._is_drained():
+                    return
+            elif not self._skip_time(awaited):
+                on_long_wait(awaited)
+                self._queue.call(asyncio.sleep(TICK))
 
     def _is_drained(self) -> bool:
         """Whether the queue is still idle; a task may have started or ended while the others were read."""
@@ -72,7 +74,9 @@ class Waiting:
 
     def _next_to_come(self) -> StoredTask | None:
         """Return a task of the run that time or outside work will move on."""
-        return next((task for task in self._unblocked() if mark_of(task) and self._can_come(task)), None)
+        return next(
+            (task for task in self._unblocked() if mark_of(task) and self._can_still_start(task)), None
+        )
 
     def _unblocked(self) -> Iterator[StoredTask]:
         # Claimable tasks first: with a fake clock, their time has to pass while outside work is awaited.
@@ -82,7 +86,7 @@ class Waiting:
                 yield from page
                 after = page[-1]
 
-    def _can_come(self, task: StoredTask) -> bool:
+    def _can_still_start(self, task: StoredTask) -> bool:
         if task.status is TaskStatus.RUNNING:
             return True
         found = self._registry.types.get(task.type)

@@ -5,6 +5,7 @@ What is expected of a run:
 - One that begins anew gives the result and the files of the plain program as it is at that time.
 - One that goes on keeps its list of input files, and the results of the tasks that have completed. It does not call
   those again, even if their code or their files have changed. All other calls see the present code and files.
+  If a completed cached call is out of date, the run warns; or it begins anew, if no uncached task has completed.
 - An uncached function is called for each of its tasks. A cached one is not called if its last completed call with these
   arguments had the same code and settings, and has left the files as they are.
 
@@ -72,6 +73,9 @@ class Story:
         self._last_option = None
         self._files = []
         self._results = {}
+        # By label, for its completed cached calls: the paths among the arguments and `_basis_of` at that time.
+        self._bases = {}
+        self._said = ""
         # By the arguments of a cached call, the code and the files with which it must be skipped.
         self._remembered = {}
 
@@ -146,7 +150,8 @@ class Story:
         goes_on = self._goes_on() and not orders["fresh"]
         if not goes_on:
             self._files = sorted(Path("in", one.name) for one in (self._real / "in").iterdir())
-            self._results = {}
+            self._results, self._bases = {}, {}
+        is_outdated = self._is_outdated()
         *stages, last = self.program.functions
         labels = [f"{stage.name}-{file.name}" for file in self._files for stage in stages] + [last.name]
         if may_go_wrong and chance.random() < (0.7 if is_process else 0.35):
@@ -158,6 +163,8 @@ class Story:
         trace = [json.loads(line) for line in (self._real / probe.TRACE).read_text().splitlines()]
         has_fault = orders["fault"] and any(line[:2] == orders["fault"][1:] for line in trace)
         expect(f"the ending with {result!r}", ending, orders["fault"][0] if has_fault else "returned")
+        expect("whether it has warned of old results", "Warning:" in self._said, is_outdated)
+        self._counts["warnings"] += is_outdated
         self._tasks, self._last_option = self._stored_tasks(), self._option
         completed = [one for one in labels if one not in self._results and self._has_completed(one)]
         self._check_calls(trace, completed)
@@ -185,14 +192,24 @@ class Story:
             bool(children)
             and self._option == self._last_option
             and (has_started or children == set(uncached))
+            and (any(map(self._has_completed, uncached)) or not self._is_outdated())
         )
+
+    def _is_outdated(self):
+        return any(self._basis_of(label, paths) != basis for label, (paths, basis) in self._bases.items())
+
+    def _basis_of(self, label, paths):
+        stats = [(self._real / one).stat() for one in paths if (self._real / one).exists()]
+        return self.program.function_of(label).state(), [(one.st_size, one.st_mtime_ns) for one in stats]
 
     def _play(self, orders, *, is_process):
         (self._real / "program.py").write_text(self.program.source())
         (self._real / probe.TRACE).write_text("")
         if not is_process:
-            with chdir(self._real), redirect_stderr(io.StringIO()):
-                return probe.play(orders)
+            with chdir(self._real), redirect_stderr(io.StringIO()) as stderr:
+                answer = probe.play(orders)
+            self._said = stderr.getvalue()
+            return answer
         done = subprocess.run(
             [sys.executable, "-m", "tests.cached_programs.process", json.dumps(orders)],
             env=os.environ
@@ -203,6 +220,7 @@ class Story:
             timeout=120,
             check=False,
         )
+        self._said = done.stderr
         if done.returncode:
             return "kill" if done.returncode == probe.KILLED else "crash", done.stderr
         return json.loads(done.stdout)
@@ -240,6 +258,10 @@ class Story:
             def call(label, *arguments):
                 if label in completed:
                     self._results[label] = function(label, *arguments)
+                    if self.program.function_of(label).is_cached:
+                        values = arguments[0]["all"] if isinstance(arguments[0], dict) else arguments
+                        paths = [one for one in values if isinstance(one, Path)]
+                        self._bases[label] = paths, self._basis_of(label, paths)
                 return self._results.get(label)
 
             return call

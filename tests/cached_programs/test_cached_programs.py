@@ -13,7 +13,7 @@ def test_an_edited_script_gives_what_the_plain_program_gives():
     reports, counts = find_differences([10, 14, 30], share_of_processes=0.1)
 
     assert not reports, reports[0]
-    assert set(+counts) == {"runs", "calls", "hits", "kills", "failures", "continued", "refusals"}
+    assert set(+counts) >= {"runs", "calls", "hits", "kills", "failures", "continued", "refusals"}
 
 
 def test_a_cache_that_ignores_files_is_found(monkeypatch):

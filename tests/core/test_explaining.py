@@ -137,7 +137,7 @@ RUNNING = {"status": TaskStatus.RUNNING, "attempts": 1, "retry_policy": RETRY}
             {},
             (
                 "was completed at 2030-01-01 11:00:00 UTC without running, "
-                "because its result was cached or its effect found done."
+                "because its result was already known."
             ),
         ),
         (

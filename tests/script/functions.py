@@ -67,5 +67,20 @@ def sizes_after_step(folder: Path) -> list[int]:
 
 
 @task
+def add(numbers: list[int]) -> int:
+    world.enter("add")
+    return sum(numbers)
+
+
+@task
+def total_size(folder: Path) -> int:
+    return add.bind(sizes_of(folder)).output
+
+
+def sizes_of(folder):
+    return [size.bind(file).output for file in sorted(folder.iterdir())]
+
+
+@task
 def sizes_and_word(folder: Path) -> tuple[str, list[int]]:
     return upper.bind("word").output, sizes.bind(folder).output

@@ -206,7 +206,7 @@ def test_all_other_work_is_done_before_it_raises(store):
     for name in "abcd":
         Path("data", name).write_text(name)
     world.broken.update("ac")
-    with pytest.raises(TaskFailedError, match="Run the script again") as raised:
+    with pytest.raises(TaskFailedError, match="Fix the cause, and run the script again") as raised:
         run(sizes.bind(Path("data")), store)
     assert world.taken() == ["a", "b", "c", "d", "sizes"]
     heading, first, second, command = raised.value.__notes__[0].splitlines()

@@ -10,6 +10,7 @@ from durable_queue import (
     PayloadError,
     QueueStateError,
     TaskCancelledError,
+    TaskContext,
     TaskFailedError,
     TaskStatus,
     run,
@@ -26,6 +27,7 @@ from tests.script.functions import (
     sizes_after_step,
     sizes_and_word,
     spawner,
+    total_size,
     upper,
     with_step,
 )
@@ -184,6 +186,78 @@ def test_a_run_keeps_its_plan_once_an_uncached_task_has_started(store, folder):
     (folder / "ccc").write_text("ccc")
     assert run(sizes_and_word.bind(folder), store) == ("WORD", [1, 2])
     assert world.taken() == ["bb"]
+
+
+def test_a_failed_join_goes_on_if_its_inputs_still_hold(store, folder, capsys):
+    """S30.3."""
+    fail(total_size.bind(folder), store, "add")
+    assert run(total_size.bind(folder), store) == 3
+    assert world.taken() == ["add"]
+    assert capsys.readouterr().err.startswith("Continuing")
+
+
+@pytest.mark.parametrize(("edit", "total"), [(lambda file: file.write_text("four"), 6), (Path.unlink, 2)])
+def test_a_failed_join_gets_new_inputs_after_a_file_has_changed(store, folder, capsys, edit, total):
+    """S30.13: the file may well be why the join has failed."""
+    fail(total_size.bind(folder), store, "add")
+    edit(folder / "a")
+    assert run(total_size.bind(folder), store) == total
+    assert "bb" not in world.taken()
+    assert (
+        f"Beginning anew, because the files, code or settings of size({folder / 'a'})"
+        in capsys.readouterr().err
+    )
+
+
+def test_a_run_that_has_to_keep_an_outdated_result_warns(store, folder, capsys):
+    """S30.13."""
+    fail(sizes_and_word.bind(folder), store, "bb")
+    (folder / "a").write_text("four")
+    assert run(sizes_and_word.bind(folder), store) == ("WORD", [1, 2])
+    warning = capsys.readouterr().err.splitlines()[0]
+    assert warning.startswith(f"Warning: the files, code or settings of size({folder / 'a'}) have changed")
+    assert "fresh=True" in warning
+
+
+@task(cache=True)
+def convert(name: str, out: Path) -> str:
+    world.enter(name)
+    return name
+
+
+@task(cache=True)
+def cached_with_step(name: str) -> str:
+    context = TaskContext.current()
+    context.call(context.step("first", lambda: world.enter("step")))
+    world.enter(name)
+    return name
+
+
+def test_work_that_the_cache_does_not_keep_is_not_repeated(store, folder):
+    """S30.4: neither a call with a folder among its arguments, nor a step of a cached function."""
+    for call in (
+        gated_join.bind([convert.bind(name, folder).output for name in "ab"]),
+        gated_join.bind([cached_with_step.bind("b").output]),
+    ):
+        fail(call, store, "b", gates={"door": ManualGate()})
+        run(call, store, gates={"door": ManualGate()})
+        assert world.taken() == ["b"]
+
+
+def test_a_hold_is_not_forgotten(store, folder):
+    """S30.4."""
+    with pytest.raises(QueueStateError, match="cannot go on"):
+        run(gated_size.bind(folder / "a"), store, gates={"door": ManualGate(is_open=False)})
+    queue = BlockingQueue(store)
+    queue.hold(queue.get_tasks()[0].id)
+    queue.close()
+    with pytest.raises(QueueStateError, match="held"):
+        run(gated_size.bind(folder / "a"), store, gates={"door": ManualGate()})
+
+
+@task(cache=True, requires=["door"])
+def gated_size(file: Path) -> int:
+    return len(file.read_text())
 
 
 def test_a_step_of_the_root_is_not_repeated(store, folder):

@@ -66,6 +66,7 @@ def test_a_task_that_must_not_run_twice_waits_for_the_command_that_the_error_nam
     for _ in range(2):
         error = finish("once", "b").stderr
         assert calls() == ["once", "b"]
+        assert "Running the script again is not enough" in error
     [command] = re.findall(r"durable-queue (retry .*)", error)
     subprocess.run([sys.executable, "-m", "durable_queue", *shlex.split(command)], check=True)
     assert finish("once", "b").stdout.startswith("once b\n")
@@ -86,6 +87,42 @@ def test_ctrl_c_waits_for_the_running_task():
     assert calls() == ["a"]
     assert finish("a", "b").stdout.startswith("a b\n")
     assert calls() == ["a", "b"]
+
+
+def test_another_call_does_not_repeat_a_task_that_must_not_run_twice():
+    """S30.5."""
+    with blocked_in("once", "once"):
+        pass
+    assert "would forget that a task with rerun_interrupted=False" in finish("once", "b").stderr
+    assert calls() == ["once"]
+
+
+def test_sys_exit_in_a_task_ends_the_script_with_its_text():
+    """S30.1, S13.7."""
+    done = finish("exit")
+    assert done.stderr.splitlines() == ["the queue ends: a handler has raised SystemExit", "bad input"]
+    assert done.returncode == 1
+
+
+@not_on_windows("a console is needed for Ctrl+C")
+def test_what_a_subprocess_has_left_at_ctrl_c_is_not_remembered():
+    """S29.7: a terminal signals the whole group of processes."""
+    with blocked_in("encode", "encode", start_new_session=True, stderr=subprocess.DEVNULL) as process:
+        os.killpg(process.pid, signal.SIGINT)
+        assert process.wait() == -signal.SIGINT
+    assert finish("encode").stdout.startswith("whole\n")
+
+
+@not_on_windows("a console is needed for Ctrl+C")
+def test_a_cached_call_that_ends_after_ctrl_c_is_remembered():
+    """S30.8."""
+    with blocked_in("cached", "cached") as process:
+        process.send_signal(signal.SIGINT)
+        assert "Waiting" in process.stderr.readline()
+        Path("block cached").unlink()
+        assert process.wait() == -signal.SIGINT
+    assert finish("cached").stdout.startswith("cached\n")
+    assert calls() == ["cached"]
 
 
 @not_on_windows("a console is needed for Ctrl+C")

@@ -1,6 +1,7 @@
 """A script for the tests that need a real process. Its tasks wait for files, so that a test chooses each moment."""
 
 import logging
+import subprocess
 import sys
 import time
 import warnings
@@ -19,6 +20,8 @@ def note(name):
 @task
 def plain(name: str) -> str:
     note(name)
+    if name == "exit":
+        sys.exit("bad input")
     if name == "noisy":
         print("a printed", "line")
         warnings.warn("a warning", stacklevel=1)
@@ -38,9 +41,25 @@ def cached(name: str) -> str:
     return name
 
 
+@task(cache=True)
+def encode(name: str) -> str:
+    """Like a careless call of ffmpeg, it takes whatever its subprocess has written."""
+    program = "import sys, tool; print('half', flush=True); tool.note(sys.argv[1]); print('whole')"
+    command = [
+        sys.executable,
+        "-c",
+        f"import sys; sys.path.insert(0, {str(Path(__file__).parent)!r}); {program}",
+        name,
+    ]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.split()[-1]
+
+
 @task
 def each(names: list[str]) -> list[str]:
-    return [{"once": once, "cached": cached}.get(name, plain).bind(name).output for name in names]
+    return [
+        {"once": once, "cached": cached, "encode": encode}.get(name, plain).bind(name).output
+        for name in names
+    ]
 
 
 if __name__ == "__main__":

@@ -1,0 +1,72 @@
+"""All that `run` needs of a queue beyond its public methods.
+
+An application has no use for these: it neither forgets active tasks nor disowns stored ones.
+"""
+
+# ruff: noqa: SLF001 - the purpose of this module
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from typing import TypeVar
+
+from durable_queue._core.outputs import argument_results
+from durable_queue._core.reopening import reopen_together
+from durable_queue._core.transaction import Transaction
+from durable_queue.blocking import BlockingQueue
+from durable_queue.tasks import StoredTask
+
+T = TypeVar("T")
+
+
+class Internals:
+    """The private side of a queue.
+
+    Attributes:
+        registry: its functions.
+        clock: its clock.
+    """
+
+    def __init__(self, queue: BlockingQueue) -> None:
+        self._queue, self._inner = queue, queue.asynchronous
+        self.registry, self.clock = self._inner._registry, self._inner._clock
+
+    def write(self, rule: Callable[[Transaction], Awaitable[T]]) -> T:
+        """Run a rule in one transaction, and return its answer."""
+        return self._queue.call(self._inner._writer.change(rule))
+
+    def forget(self, ids: Iterable[str]) -> None:
+        """Delete tasks of any status in one write."""
+
+        async def remove(tx: Transaction) -> None:
+            for task_id in ids:
+                tx.remove(task_id)
+
+        self.write(remove)
+
+    def retry_together(self, ids: Sequence[str]) -> None:
+        """Retry tasks in one write."""
+        self.write(partial(reopen_together, ids=ids))
+
+    def have_steps(self, tasks: Sequence[StoredTask]) -> bool:
+        """Whether any of these tasks has a stored step."""
+
+        async def look(tx: Transaction) -> bool:
+            for task in tasks:
+                if await tx.step_names(task):
+                    return True
+            return False
+
+        return self.write(look)
+
+    def check_completed(self, tasks: Sequence[StoredTask]) -> dict[str, bool]:
+        """Return by id whether the results of completed, cached tasks still hold, if the cache has them."""
+        worker = self._inner._worker
+        return self._queue.call(
+            worker.result_cache.check_completed(tasks, partial(argument_results, worker.storage))
+        )
+
+    def notice_ctrl_c(self) -> None:
+        """Tell the queue of a KeyboardInterrupt, which only the caller's thread sees."""
+        self._inner._lifecycle.notice_ctrl_c()

@@ -1,0 +1,62 @@
+"""Decides whether an unfinished run goes on or is replaced."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+
+import attrs
+
+from durable_queue._display import describe_count
+from durable_queue._script.marks import Identity, identity_in
+from durable_queue._script.messages import Messages, say
+from durable_queue._script.stored_run import StoredRun
+from durable_queue.tasks import StoredTask
+
+
+@attrs.define(slots=False)
+class Resuming:
+    """The decision about one unfinished run.
+
+    Attributes:
+        have_steps: says whether any of some tasks has a stored step.
+        check_completed: says by id whether the results of cached tasks still hold, if the cache has them.
+    """
+
+    run: StoredRun
+    root: StoredTask
+    messages: Messages
+    have_steps: Callable[[Sequence[StoredTask]], bool]
+    check_completed: Callable[[Sequence[StoredTask]], Mapping[str, bool]]
+
+    def goes_on(self, identity: Identity) -> bool:
+        """Whether a run with this identity continues it; raise if that run can neither continue nor replace it."""
+        run, stored = self.run, identity_in(self.root)
+        if stored != identity:
+            if self._loss:
+                raise self.messages.other_run(
+                    self.root, self._loss, is_elsewhere=stored.folder != identity.folder
+                )
+            return False
+        cached = run.completed_cached()
+        holds = self.check_completed(cached) if cached else {}
+        outdated = [task for task in cached if holds.get(task.id) is False]
+        if self._loss or run.is_held:
+            if outdated:
+                say(self.messages.keeping_outdated(outdated))
+            return True
+        if run.has_only_cached_work and len(holds) == len(cached):
+            return False
+        if outdated:
+            say(self.messages.replacing_outdated(outdated))
+        return not outdated
+
+    @cached_property
+    def _loss(self) -> str | None:
+        """What a new beginning would forget, in words; None if it would repeat nothing that is unsafe to repeat."""
+        run = self.run
+        if completed := run.completed_uncached():
+            return describe_count(len(completed), "completed task")
+        if any(map(run.needs_manual_retry, run.tasks.values())):
+            return "that a task with rerun_interrupted=False was interrupted"
+        return "its finished steps" if self.have_steps(run.unfinished()) else None
