@@ -60,11 +60,11 @@ class Internals:
 
         return self.write(look)
 
-    def check_completed(self, tasks: Sequence[StoredTask]) -> dict[str, bool]:
-        """Return by id whether the results of completed, cached tasks still hold, if the cache has them."""
+    def find_outdated(self, tasks: Sequence[StoredTask]) -> list[StoredTask]:
+        """Return those of some completed, cached tasks whose files or code have changed."""
         worker = self._inner._worker
         return self._queue.call(
-            worker.result_cache.check_completed(tasks, partial(argument_results, worker.storage))
+            worker.result_cache.find_outdated(tasks, partial(argument_results, worker.storage))
         )
 
     def notice_ctrl_c(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property
 
 import attrs
@@ -20,14 +20,14 @@ class Resuming:
 
     Attributes:
         have_steps: says whether any of some tasks has a stored step.
-        check_completed: says by id whether the results of cached tasks still hold, if the cache has them.
+        find_outdated: returns those of some completed, cached tasks whose files or code have changed.
     """
 
     run: StoredRun
     root: StoredTask
     messages: Messages
     have_steps: Callable[[Sequence[StoredTask]], bool]
-    check_completed: Callable[[Sequence[StoredTask]], Mapping[str, bool]]
+    find_outdated: Callable[[Sequence[StoredTask]], Sequence[StoredTask]]
 
     def goes_on(self, identity: Identity) -> bool:
         """Whether a run with this identity continues it; raise if that run can neither continue nor replace it."""
@@ -38,18 +38,16 @@ class Resuming:
                     self.root, self._loss, is_elsewhere=stored.folder != identity.folder
                 )
             return False
-        cached = run.completed_cached()
-        holds = self.check_completed(cached) if cached else {}
-        outdated = [task for task in cached if holds.get(task.id) is False]
-        if self._loss or run.is_held:
-            if outdated:
-                say(self.messages.keeping_outdated(outdated))
-            return True
-        if run.has_only_cached_work and len(holds) == len(cached):
+        may_be_replaced = not (self._loss or run.is_held or run.has_uncached_parents)
+        if may_be_replaced and run.has_only_cached_work:
+            return False
+        outdated = self.find_outdated(run.completed_cached())
+        if outdated and may_be_replaced:
+            say(self.messages.replacing_outdated(outdated))
             return False
         if outdated:
-            say(self.messages.replacing_outdated(outdated))
-        return not outdated
+            say(self.messages.keeping_outdated(outdated))
+        return True
 
     @cached_property
     def _loss(self) -> str | None:
@@ -59,4 +57,6 @@ class Resuming:
             return describe_count(len(completed), "completed task")
         if any(map(run.needs_manual_retry, run.tasks.values())):
             return "that a task with rerun_interrupted=False was interrupted"
+        if any(map(run.must_not_run_twice, run.parents)):
+            return "that a task with rerun_interrupted=False has run"
         return "its finished steps" if self.have_steps(run.unfinished()) else None

@@ -141,7 +141,7 @@ class Session:
 
     def _goes_on(self, last: StoredRun, root: StoredTask, identity: marks.Identity) -> bool:
         resuming = Resuming(
-            last, root, self._messages, self._internals.have_steps, self._internals.check_completed
+            last, root, self._messages, self._internals.have_steps, self._internals.find_outdated
         )
         return resuming.goes_on(identity)
 

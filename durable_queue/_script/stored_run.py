@@ -40,6 +40,17 @@ class StoredRun:
         """Whether somebody has held one of its tasks."""
         return any(task.held and task.hold_reason != "parked" for task in self.tasks.values())
 
+    @cached_property
+    def parents(self) -> list[StoredTask]:
+        """The tasks whose function has returned outputs."""
+        ids = {task.parent_id for task in self.tasks.values()}
+        return [task for task in self.tasks.values() if task.id in ids]
+
+    @property
+    def has_uncached_parents(self) -> bool:
+        """Whether an uncached function other than the root's has returned outputs."""
+        return any(task is not self.root and not self.is_cached(task) for task in self.parents)
+
     @property
     def has_only_cached_work(self) -> bool:
         """Whether it has cached calls, and no uncached task except the root has started."""
@@ -62,7 +73,7 @@ class StoredRun:
 
     def completed_cached(self) -> list[StoredTask]:
         """Return the completed calls that the cache may have. It never has those of parents."""
-        parents = {task.parent_id for task in self.tasks.values()}
+        parents = {task.id for task in self.parents}
         return [
             one
             for one in self.tasks.values()
@@ -78,8 +89,12 @@ class StoredRun:
         return (
             task.status in REOPENABLE
             and kind_of(task.last_failure) in ("interrupted", "stopped")
-            and self._registry.interruption_of(task).uses_attempt
+            and self.must_not_run_twice(task)
         )
+
+    def must_not_run_twice(self, task: StoredTask) -> bool:
+        """Whether the function of a task has ``rerun_interrupted=False``."""
+        return self._registry.interruption_of(task).uses_attempt
 
     def to_retry(self) -> list[StoredTask]:
         """Return the failed and cancelled tasks that the run still has a use for."""

@@ -74,11 +74,7 @@ def add(numbers: list[int]) -> int:
 
 @task
 def total_size(folder: Path) -> int:
-    return add.bind(sizes_of(folder)).output
-
-
-def sizes_of(folder):
-    return [size.bind(file).output for file in sorted(folder.iterdir())]
+    return add.bind([size.bind(file).output for file in sorted(folder.iterdir())]).output
 
 
 @task

@@ -23,6 +23,7 @@ from tests.script.functions import (
     each,
     join,
     sentence,
+    size,
     sizes,
     sizes_after_step,
     sizes_and_word,
@@ -220,12 +221,6 @@ def test_a_run_that_has_to_keep_an_outdated_result_warns(store, folder, capsys):
 
 
 @task(cache=True)
-def convert(name: str, out: Path) -> str:
-    world.enter(name)
-    return name
-
-
-@task(cache=True)
 def cached_with_step(name: str) -> str:
     context = TaskContext.current()
     context.call(context.step("first", lambda: world.enter("step")))
@@ -233,15 +228,32 @@ def cached_with_step(name: str) -> str:
     return name
 
 
-def test_work_that_the_cache_does_not_keep_is_not_repeated(store, folder):
-    """S30.4: neither a call with a folder among its arguments, nor a step of a cached function."""
-    for call in (
-        gated_join.bind([convert.bind(name, folder).output for name in "ab"]),
-        gated_join.bind([cached_with_step.bind("b").output]),
-    ):
-        fail(call, store, "b", gates={"door": ManualGate()})
-        run(call, store, gates={"door": ManualGate()})
-        assert world.taken() == ["b"]
+def test_a_step_of_a_cached_function_is_not_repeated(store):
+    """S30.4."""
+    fail(cached_with_step.bind("b"), store, "b")
+    assert run(cached_with_step.bind("b"), store) == "b"
+    assert world.taken() == ["b"]
+
+
+@task
+def outer(folder: Path) -> list[int]:
+    return sizes.bind(folder).output
+
+
+@task(rerun_interrupted=False)
+def charge(folder: Path) -> list[int]:
+    world.enter("charge")
+    return [size.bind(file).output for file in sorted(folder.iterdir())]
+
+
+@pytest.mark.parametrize("root", [outer, charge])
+def test_an_outdated_result_does_not_repeat_a_parent_that_may_have_had_an_effect(store, folder, capsys, root):
+    """S30.4, S30.13."""
+    fail(root.bind(folder), store, "bb")
+    (folder / "a").write_text("four")
+    assert run(root.bind(folder), store) == [1, 2]
+    assert world.taken() == ["bb"]
+    assert capsys.readouterr().err.startswith("Warning:")
 
 
 def test_a_hold_is_not_forgotten(store, folder):

@@ -70,6 +70,27 @@ def root(size: int) -> int:
     assert answers == [(64, "called"), (64, "hit"), (256, "called")]
 
 
+def test_a_global_that_an_earlier_sibling_sets_is_compared(script):
+    """S29.5: the entries of all three tasks could be read at once."""
+    source = """
+SETTINGS = {}
+@task(cache=True)
+def first() -> int:
+    return 0
+@task
+def configure(size: int) -> int:
+    SETTINGS["size"] = size
+    return 0
+@task(cache=True)
+def f() -> int:
+    return SETTINGS["size"]
+@task
+def root(size: int) -> list[int]:
+    return [first.bind().output, configure.bind(size).output, f.bind().output]
+"""
+    assert [script(source, f"root.bind({size})")[0][-1] for size in (64, 256)] == [64, 256]
+
+
 def test_the_code_of_a_subclass_among_the_arguments_is_compared(script):
     """S29.4."""
     source = """

@@ -175,6 +175,9 @@ class Cache:
         calls = {}
         for task in filter(self.may_hit, tasks):
             task_type = self._registry.types[task.type]
+            if task.type != tasks[0].type and not self._functions.has_taken(task_type):
+                # A task before it may yet set one of its globals.
+                continue
             # The attempt of such a task fails it, with the reason.
             with suppress(Exception):
                 calls[task.id] = self._functions.call_of(task, task_type, task_type.decode(task), None)
@@ -191,24 +194,24 @@ class Cache:
 
     # A run that may go on
 
-    async def check_completed(
+    async def find_outdated(
         self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]
-    ) -> dict[str, bool]:
-        """Return by id whether the results of completed tasks still hold. A task without an entry is left out."""
+    ) -> list[StoredTask]:
+        """Return the completed tasks whose files or code have changed. Without an entry, that cannot be told."""
         # Not those of this start: the tasks that run first may yet set a global.
-        functions, calls, verdicts = CachedFunctions(), [], {}
+        functions, calls, outdated = CachedFunctions(), [], []
         for task in tasks:
             task_type = self._registry.types[task.type]
             try:
                 results = await results_of(task) if task.takes_outputs else None
                 calls.append(functions.call_of(task, task_type, task_type.decode(task, results), results))
             except Exception:  # noqa: BLE001 - the function does not take these arguments any more
-                verdicts[task.id] = False
+                outdated.append(task)
         names = await self._read_entries(calls)
         for call, is_current in zip(calls, await self._are_current(calls), strict=True):
-            if call.name in names:
-                verdicts[call.task.id] = is_current
-        return verdicts
+            if call.name in names and not is_current:
+                outdated.append(call.task)
+        return outdated
 
     # Shared by all three
 

@@ -52,6 +52,10 @@ class CachedFunctions:
     def __init__(self) -> None:
         self._codes: dict[TaskType | type, Code] = {}
 
+    def has_taken(self, task_type: TaskType) -> bool:
+        """Whether the code and the globals of this function have been taken."""
+        return task_type in self._codes
+
     def call_of(
         self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
     ) -> CachedCall:
