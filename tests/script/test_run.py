@@ -25,6 +25,7 @@ from durable_queue import (
     run,
     task,
 )
+from durable_queue._script import waiting
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.script import world
 from tests.script.functions import each, sentence, sizes, spawner, upper
@@ -147,9 +148,17 @@ async def test_it_works_inside_an_event_loop():
     assert run(point.bind(1), MemoryQueueStorage()).x == 1
 
 
-def test_it_waits_for_a_delay_in_real_time():
+@pytest.mark.slow
+@pytest.mark.parametrize(("horizon", "lines"), [(10, 0), (0.01, 1)])
+def test_it_waits_for_a_delay_in_real_time_and_explains_a_long_one(monkeypatch, capsys, horizon, lines):
     """S30.1."""
-    assert run(upper.bind("a").options(delay=0.3), MemoryQueueStorage()) == "A"
+    monkeypatch.setattr(waiting, "HORIZON", horizon)
+    storage = MemoryQueueStorage()
+    assert run(upper.bind("a").options(delay=1), storage) == "A"
+    with BlockingQueue(storage) as queue:
+        [done] = queue.get_tasks()
+    assert done.started_at - done.created_at >= timedelta(seconds=1)
+    assert [line[:5] for line in capsys.readouterr().err.splitlines()] == ["upper"] * lines
 
 
 def test_it_advances_a_fake_clock_for_retries_and_postponements(store):
@@ -363,6 +372,6 @@ def test_decorated_local_and_method_functions_are_found():
 )
 def test_bad_arguments_are_refused_before_a_file_is_made(call, storage, options, message):
     """S30.1."""
-    with pytest.raises((TypeError, ValueError), match=message):
+    with pytest.raises(ValueError if "://" in str(storage) else TypeError, match=message):
         run(call, storage, **options)
     assert not list(Path().iterdir())

@@ -501,7 +501,7 @@ async def test_a_storage_without_entries_refuses_the_function(make_queue):
     """S29.9."""
     queue = make_queue()
 
-    with pytest.raises(Exception, match=r"'act' has cache=True.*Capability\.CACHE"):
+    with pytest.raises(TypeError, match=r"'act' has cache=True.*Capability\.CACHE"):
         queue.register(act)
 
     queue.register(act, cache=False)
