@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from durable_queue._caching.files import FileState, NoFileError, paths_in, states_of
+from durable_queue._caching.files import FileState, NoFileError, states_of
 
 
 class Watch:
@@ -41,12 +41,12 @@ class Watch:
         self._before = self._states_of(self._given)
         self._named_before = _states_of_files_among(self._named)
 
-    def look_after(self, value: object) -> None:
-        """Take the states once the function has returned a value, and set the attributes."""
+    def look_after(self, in_result: Sequence[str]) -> None:
+        """Take the states once the function has returned, given the paths in its result; set the attributes."""
         self.is_done = True
         if self._before is None:
             return
-        after, returned = self._states_of(self._given), self._states_of(paths_in(value))
+        after, returned = self._states_of(self._given), self._states_of(in_result)
         if after is None or returned is None:
             return
         written = {state.resolved for state in returned}

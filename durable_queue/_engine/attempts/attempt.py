@@ -12,6 +12,7 @@ from enum import Enum
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
+from durable_queue._caching.files import paths_in
 from durable_queue._caching.watch import Watch
 from durable_queue._core.children import NewTasks
 from durable_queue._core.failures import no_handler
@@ -253,7 +254,7 @@ class Attempt:
         value = call()
         # The value of a parent is not remembered, and an awaitable is not the result yet.
         if not (self._backend.taken or inspect.isawaitable(value)):
-            watch.look_after(value)
+            watch.look_after(paths_in(value))
         return value
 
     async def _remember(self, miss: Miss, returned: HandlerReturn, outcome: Outcome) -> None:

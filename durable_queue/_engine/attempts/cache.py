@@ -21,7 +21,7 @@ from typing import TypeVar, cast
 import attrs
 
 from durable_queue._caching.entries import Remembered
-from durable_queue._caching.files import are_unchanged
+from durable_queue._caching.files import are_unchanged, paths_in
 from durable_queue._caching.watch import Watch
 from durable_queue._engine import notices
 from durable_queue._engine.attempts.backend import HandlerReturn
@@ -30,7 +30,7 @@ from durable_queue._engine.faults import Faults
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import HandlerThreads
-from durable_queue._util.json_text import SCALARS, JsonText
+from durable_queue._util.json_text import JsonText
 from durable_queue._util.templates import Results
 from durable_queue.capabilities import CacheEntry
 from durable_queue.clock import QueueClock
@@ -113,15 +113,15 @@ class Cache:
 
     async def remember(self, miss: Miss, returned: HandlerReturn, outcome: Outcome) -> None:
         """Give the outcome of a plain return its entry, unless that could lead to a stale result."""
-        call, watch, value = miss.call, miss.watch, returned.value
+        call, watch = miss.call, miss.watch
         if not isinstance(outcome, Completed):
             return
         if returned.has_read_dependencies:
             call.task_type.notices.warn(notices.DEPENDENCIES_ARE_NOT_CACHED)
             return
         if not watch.is_done:
-            may_block = watch.has_paths or type(value) not in SCALARS
-            await self._in_thread(partial(watch.look_after, value), if_=may_block)
+            paths = paths_in(returned.value)
+            await self._in_thread(partial(watch.look_after, paths), if_=watch.has_paths or bool(paths))
         if watch.has_folder:
             call.task_type.notices.warn(notices.FOLDER_IS_NOT_CACHED)
         elif watch.has_changed_file:
