@@ -68,3 +68,5 @@ def test_a_frozen_program_runs_tasks_and_a_script_and_serves_the_dashboard(tmp_p
     assert 'use "thread" in a frozen program' in refusal
     assert answers == ["3", "200 200", "[0, 1, 4, 9]"]
     assert "5/5" in done.stderr
+    bundled = {path.name for path in (tmp_path / "dist" / "app" / "_internal").iterdir()}
+    assert bundled & {"IPython", "pandas", "PySide6"} == set()

@@ -1,0 +1,7 @@
+"""Keeps the optional partners of tqdm out of a frozen program, unless the program imports them itself.
+
+The bar of `run` needs none of them. PyInstaller would bundle each one that is installed, and Qt with them.
+"""
+# ruff: noqa: N999  # PyInstaller prescribes the name
+
+excludedimports = ["IPython", "ipywidgets", "matplotlib", "pandas"]
