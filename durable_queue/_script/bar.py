@@ -21,6 +21,11 @@ class _Meter(tqdm):  # type: ignore[misc]
     monitor_interval = 0
 
 
+# The default lock of tqdm is one of multiprocessing, which starts a process to track it. In a frozen program that
+# process is the program again, which would start the next one.
+_Meter.set_lock(RLock())
+
+
 class Bar:
     """A bar on stderr. Any other output removes it, and the next `show` draws it again below that output."""
 

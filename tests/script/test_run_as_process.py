@@ -204,3 +204,23 @@ def test_a_notebook_gets_a_bar_and_may_define_its_functions_again():
     assert re.findall(r"\[\d+, \d+\]", done.stdout) == ["[11, 12]", "[11, 12]", "[21, 22]"]
     assert done.stdout.count("2 of them from the cache") == 1
     assert "both: 100%" in done.stdout
+
+
+def test_the_bar_starts_no_process():
+    """In a frozen program, the process that tracks a lock of multiprocessing would be the program again."""
+    Path("one.py").write_text("""
+import multiprocessing, multiprocessing.resource_tracker
+from durable_queue import run, task
+
+@task
+def one() -> int:
+    return 1
+
+multiprocessing.set_start_method("spawn")
+multiprocessing.resource_tracker.register = lambda *resource: print("tracked")
+print(run(one.bind(), "one.db", progress=True))
+""")
+    done = subprocess.run([sys.executable, "one.py"], capture_output=True, text=True, check=True)
+
+    assert done.stdout == "1\n"
+    assert "1/1" in done.stderr
