@@ -79,7 +79,7 @@ listed = dir(durable_queue)
 text = pydoc.render_doc(durable_queue, renderer=pydoc.plaintext)
 from durable_queue import *
 print(*(name for name in durable_queue.__all__ if not (name in listed and name in globals())))
-print(*(line for line in ("class DurableQueue(", "class TaskContext(", " task(function") if line not in text))
+print(*(line for line in ("class DurableQueue(", "class TaskContext(", "\\n    task(") if line not in text))
 """
     assert fresh(program) == []
 
