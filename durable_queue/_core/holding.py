@@ -61,13 +61,13 @@ async def release(tx: Transaction, task_id: str | None, group: str | None) -> in
 async def release_trees(tx: Transaction, chosen: Sequence[StoredTask]) -> int:
     """Release some tasks and what is held with them, and return how many active tasks were held."""
     below = walk(tx, chosen, is_released_with_owner, lambda task: task.output_ids | task.held_spawns)
-    held = [task async for task in below if task.held]
+    held = [task async for task in below if task.held or task.held_spawns]
     if not held and (parents := [task for task in chosen if task.held and task.children is not None]):
         # An adapter may drop the facts of calls, and then cannot tell the two kinds of hold apart. Otherwise the
         # children that `hold` has reached there would stay held.
         held = [task async for task in walk(tx, parents, _lacks_facts) if is_held(task)]
     count = 0
-    for index, task in enumerate([*(task for task in chosen if task.held), *held], 1):
+    for index, task in enumerate([*(task for task in chosen if task.held or task.held_spawns), *held], 1):
         if task.status.is_terminal:
             # It has ended while it was held, and would be held again after a retry.
             if task.status is not TaskStatus.COMPLETED or task.held_spawns:
@@ -77,6 +77,8 @@ async def release_trees(tx: Transaction, chosen: Sequence[StoredTask]) -> int:
         elif is_held(task) or (task.hold_reason == "parked" and task.children is None):
             tx.put(transitions.end_hold(task, tx.now))
             count += 1
+        elif task.held_spawns:
+            tx.put(changed(task, held_spawns=frozenset()))
         if index % CHECKPOINT_EVERY == 0:
             await checkpoint()
     return count

@@ -160,11 +160,17 @@ async def _drop_children(tx: Transaction, parent: StoredTask) -> StoredTask:
     old = [one async for one in walk(tx, [parent]) if one.id in reached or one.status.is_terminal]
     # The handler would return the same calls while the old ones still run.
     stopping = await stopping_below(tx, parent)
-    record = tx.put(transitions.behind(transitions.forget_children(parent), stopping))
-    for child in old:
-        if child.parent_id == parent.id:
+    # A release of the parent will no longer pass through the old tree, and still has to reach what that has spawned.
+    spawners = {one.id: one.held_spawns for one in old if one.held_with_owner and one.held_spawns}
+    record = changed(parent, held_spawns=parent.held_spawns.union(*spawners.values()))
+    record = tx.put(transitions.behind(transitions.forget_children(record), stopping))
+    for one in old:
+        dropped = changed(one, held_spawns=frozenset()) if one.id in spawners else one
+        if one.parent_id == parent.id:
             # With neither a parent nor this mark, it would pass for a task that somebody has enqueued or spawned.
-            tx.put(changed(child, parent_id=None, is_input=True))
+            dropped = changed(dropped, parent_id=None, is_input=True)
+        if dropped is not one:
+            tx.put(dropped)
     # The handler will ask for the same keys, and would fail at once.
     await _reopen_unblocked(tx, await _with_causes(tx, keyed))
     return record

@@ -680,7 +680,7 @@ class Oracle:
         items = [
             item
             for item in (*chosen, *below)
-            if item.held and (item.status != "completed" or item.held_spawns)
+            if item.held_spawns or (item.held and item.status != "completed")
         ]
         for item in items:
             item.held, item.held_with_owner, item.held_spawns = False, False, frozenset()
@@ -795,6 +795,9 @@ class Oracle:
         while self._judge(self.items):
             pass
         stopping = self._stopping_below(parent)
+        for item in self._below([parent]):
+            if item.held_with_owner and (item.id in reached or not item.is_active):
+                parent.held_spawns, item.held_spawns = parent.held_spawns | item.held_spawns, frozenset()
         parent.children = parent.later = ()
         parent.behind &= set(parent.dependencies)
         parent.tolerated &= set(parent.dependencies)

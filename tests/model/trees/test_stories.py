@@ -47,6 +47,12 @@ def test_a_retry_copes_with_two_failed_tasks_of_one_deduplication_key(seed):
     assert not outcome.broken, str(outcome)
 
 
+def test_a_release_reaches_what_a_child_has_spawned_before_a_fresh_retry_dropped_it():
+    """S14.7: the spawn has got its hold from the root."""
+    outcome = tell(draw_story(3959), memory)
+    assert not outcome.broken, str(outcome)
+
+
 def test_a_seed_tells_the_same_story_every_time():
     assert tell(draw_story(1), memory) == tell(draw_story(1), memory)
 
