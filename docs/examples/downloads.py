@@ -156,10 +156,20 @@ class Downloads:
                 await asyncio.sleep(0.1)
         return True
 
+    async def _read_rows(self) -> None:
+        tasks = await self.queue.get_tasks(type="download", newest_first=True, limit=100)
+        self.rows = {task.id: (task.name or task.id, status_of(task), self._details(task)) for task in tasks}
+
+    async def _follow_hold(self) -> None:
+        """Show a hold or a release. Neither has an event, and nor has the end of an interrupted attempt."""
+        await self._read_rows()
+        while any(status == "pausing" for _, status, _ in self.rows.values()):
+            await asyncio.sleep(0.1)
+            await self._read_rows()
+
     async def _refresh(self) -> None:
         queue = self.queue
-        tasks = await queue.get_tasks(type="download", newest_first=True, limit=100)
-        self.rows = {task.id: (task.name or task.id, status_of(task), self._details(task)) for task in tasks}
+        await self._read_rows()
         if queue.run_state in (RunState.RUNNING, RunState.PAUSED):
             if self._is_failing:
                 self._is_failing, self.notice = False, ""
@@ -208,11 +218,13 @@ class Downloads:
         """Stop one download until it is resumed, also across a restart."""
         await self.queue.hold(task_id, interrupt=True)
         self.notice = ""
+        await self._follow_hold()
 
     async def resume(self, task_id: str) -> None:
         """Let a paused download go on."""
         await self.queue.release(task_id)
         self.notice = ""
+        await self._follow_hold()
 
     async def cancel(self, task_id: str) -> None:
         """Cancel a download, running or not, and delete what it has fetched."""
