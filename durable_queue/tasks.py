@@ -297,8 +297,8 @@ class StoredTask:
         outlasts: for a task with a `deduplication_key` that is about to end, the active tasks of its tree. It keeps the
             key until they have ended.
         held_with_owner: whether it is held only with an owner or a spawner, or through a group that it has inherited.
-        held_spawns: the tasks that it, or a child that a fresh retry has dropped, has spawned while it was held.
-            They are released with it.
+        held_spawns: the tasks that it has spawned while it was held. They are released with it. After a fresh retry,
+            a parent also has the held spawns of its old children.
         runs_once: whether its function had `rerun_interrupted=False` when it was enqueued.
 
     Raises:

@@ -156,16 +156,18 @@ class Downloads:
                 await asyncio.sleep(0.1)
         return True
 
-    async def _read_rows(self) -> None:
+    async def _read_rows(self) -> list[StoredTask]:
         tasks = await self.queue.get_tasks(type="download", newest_first=True, limit=100)
         self.rows = {task.id: (task.name or task.id, status_of(task), self._details(task)) for task in tasks}
+        return tasks
 
     async def _follow_hold(self) -> None:
-        """Show a hold or a release. Neither has an event, and nor has the end of an interrupted attempt."""
-        await self._read_rows()
-        while any(status == "pausing" for _, status, _ in self.rows.values()):
+        """Show a hold or a release. No event tells of those, or of the end of an interrupted attempt."""
+        while True:
+            tasks = await self._read_rows()
+            if not any(task.held and task.status is TaskStatus.RUNNING for task in tasks):
+                return
             await asyncio.sleep(0.1)
-            await self._read_rows()
 
     async def _refresh(self) -> None:
         queue = self.queue

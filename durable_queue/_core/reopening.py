@@ -160,7 +160,7 @@ async def _drop_children(tx: Transaction, parent: StoredTask) -> StoredTask:
     old = [one async for one in walk(tx, [parent]) if one.id in reached or one.status.is_terminal]
     # The handler would return the same calls while the old ones still run.
     stopping = await stopping_below(tx, parent)
-    # A release of the parent will no longer pass through the old tree, and still has to reach what that has spawned.
+    # The parent takes over the held spawns of the old children, because a release no longer passes through those.
     spawners = {one.id: one.held_spawns for one in old if one.held_with_owner and one.held_spawns}
     record = changed(parent, held_spawns=parent.held_spawns.union(*spawners.values()))
     record = tx.put(transitions.behind(transitions.forget_children(record), stopping))

@@ -1,4 +1,4 @@
-"""Keeps the optional partners of tqdm out of a frozen program, unless the program imports them itself.
+"""Keeps the optional imports of tqdm out of a frozen program, unless other code imports them too.
 
 The bar of `run` needs none of them. PyInstaller would bundle each one that is installed, and Qt with them.
 """
