@@ -375,7 +375,8 @@ async def _reopen_unblocked(
         if index % CHECKPOINT_EVERY == 0 or edges >= EDGES_PER_SLICE:
             edges = 0
             await checkpoint()
-    return reopened
+    # A task that was blocked at its turn may have been resumed by a later one that takes its output.
+    return reopened | {id_ for id_ in order if (tx.records.get(id_) or tasks[id_]).status not in REOPENABLE}
 
 
 async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyState]:

@@ -174,6 +174,23 @@ async def test_a_retry_runs_only_the_failed_leaf_and_the_joins_above_it(queue, h
 
 
 @atomic_only
+async def test_retry_group_counts_a_member_that_comes_back_with_its_parent(queue):
+    """S6.6: a join is blocked by its failed input, until the parent resumes both."""
+    broken.update("xy")
+    member = total.bind([later("x", group="pages").output]).options(group="sums")
+    root = await run(queue, returning(lambda: [member.output, fetch.bind("y").output]))
+    await queue.cancel(root.id)
+    broken.remove("y")
+    for page in await queue.get_tasks(type=fetch):
+        await queue.wait(await queue.retry(page.id))
+    assert await statuses_of(queue, total) == ["cancelled"]
+    await queue.pause()
+
+    assert await queue.retry_group("sums") == 1
+    assert await statuses_of(queue, total) == ["waiting"]
+
+
+@atomic_only
 async def test_a_parent_whose_children_were_retried_completes_when_it_is_reopened(queue):
     """S23.6."""
     broken.add("x")
