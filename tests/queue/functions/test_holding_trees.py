@@ -17,6 +17,7 @@ from tests.queue.functions.samples import (
     statuses_of,
     total,
 )
+from tests.waiting import eventually
 
 
 def join():
@@ -138,6 +139,34 @@ async def test_a_held_spawn_can_be_freed_by_its_spawner_and_by_its_key(queue):
     await run(queue, fetch.bind("b"), deduplication_key="b")
     assert calls == ["parent", "b"]
     assert await queue.release(root) == 1
+
+
+@atomic_only
+async def test_a_release_frees_the_spawn_of_a_child_that_a_fresh_retry_has_dropped(queue):
+    """S23.12, S23.9: and nothing keeps the root from a purge afterwards."""
+
+    async def visit():
+        await gates["visit"].wait()
+        spawn(fetch.bind("spawned"))
+
+    root = await queue.enqueue(returning(lambda: [returning(visit, "child").output, later("late").output]))
+    await eventually(lambda: "child" in calls)
+    await queue.hold(root)
+    gates["visit"].set()
+    await queue.drain()
+    [late] = [task for task in await queue.get_tasks(type=fetch) if task.parent_id == root]
+    await queue.cancel(late.id)
+    returning(lambda: "nothing")
+    await queue.retry(root, fresh=True)
+    await queue.drain()
+    assert "spawned" not in calls
+
+    await queue.release(root)
+    await queue.drain()
+
+    assert (await queue.result(root), calls.count("spawned")) == ("nothing", 1)
+    await queue.purge()
+    assert [task.id for task in await queue.get_tasks()] == [late.id]
 
 
 @memory_only
