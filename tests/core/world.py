@@ -172,7 +172,8 @@ def stranded(stored):
             continue
         states = [stored[d].status if d in stored else None for d in task.depends_on]
         ended = [state for state in states if state is None or state in TERMINAL]
-        bad = [state for state in ended if state is not TaskStatus.COMPLETED]
+        needed = [state for d, state in zip(task.depends_on, states, strict=True) if d not in task.behind]
+        bad = [state for state in needed if state in ended and state is not TaskStatus.COMPLETED]
         if len(ended) == len(states) or (bad and task.on_dependency_failure is not RUN):
             yield task.id
 

@@ -54,6 +54,8 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
             # Once released it stays so.
             continue
         others = {other.id: other.status.value for other in stored.values() if other is not task}
+        # A successor only waits for the last holder of its key to end, however that is (S2.10).
+        others |= {id_: "completed" for id_ in task.behind if stored[id_].status.is_terminal}
         expected = expected_status(task.id, edges, policies, others)
         if shown != expected:
             yield f"{told(task)} should be {expected} by its dependencies"
@@ -176,7 +178,7 @@ def handlers_see_their_dependencies(history: History, stored: Stored) -> Iterato
     for task in stored.values():
         if task.on_dependency_failure is not RUN and history.last_reopening(task.id) == -1:
             for place in history.places(task.id, "saw"):
-                if not set(history.lines[place]["ids"]) >= stored.keys() & set(task.depends_on):
+                if not set(history.lines[place]["ids"]) >= stored.keys() & set(task.depends_on) - task.behind:
                     yield f"{told(task)} has started and seen {history.lines[place]['ids']}"
 
 

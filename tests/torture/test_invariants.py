@@ -48,6 +48,7 @@ def failure(kind: str) -> TaskFailure:
     return TaskFailure(error="", error_type=kind, failed_at=NOW, attempt=1)
 
 
+SUCCESSOR = job("b", WAITING, depends_on=["a", "c"], behind=frozenset("c"), tolerated=frozenset("c"))
 DONE = job("a", COMPLETED, attempts=1, result="a in attempt 1")
 FELL = failure("DependencyFailedError")
 
@@ -70,6 +71,18 @@ CASES: dict[str, Case] = {
         [],
         [DONE, job("b", WAITING, depends_on=["a"])],
         [job("a"), job("b", WAITING, depends_on=["a"])],
+    ),
+    "a successor waits for a holder that has ended": (
+        invariants.no_verdict_is_due,
+        [],
+        [DONE, job("c", CANCELLED), SUCCESSOR],
+        [job("a"), job("c", CANCELLED), SUCCESSOR],
+    ),
+    "a successor ignores the failure of a dependency": (
+        invariants.statuses_follow_from_dependencies,
+        [],
+        [job("a", FAILED), job("c", CANCELLED), SUCCESSOR],
+        [job("a"), job("c", CANCELLED), SUCCESSOR],
     ),
     "a task is released too early": (
         invariants.statuses_follow_from_dependencies,
@@ -167,6 +180,12 @@ CASES: dict[str, Case] = {
         [line("saw", ids=["b"])],
         [job("a", RUNNING, depends_on=["b", "c"]), job("b", COMPLETED), job("c")],
         [job("a", RUNNING, depends_on=["b"]), job("b", COMPLETED)],
+    ),
+    "a successor runs before its dependency": (
+        invariants.handlers_see_their_dependencies,
+        [line("saw", ids=[])],
+        [job("a", RUNNING, depends_on=["b", "c"], behind=frozenset("c")), job("b"), job("c", CANCELLED)],
+        [job("a", RUNNING, depends_on=["c"], behind=frozenset("c")), job("c", CANCELLED)],
     ),
     "an ended task is left behind": (
         lambda _, stored: invariants.everything_has_ended(stored),
