@@ -12,10 +12,11 @@ import sys
 from collections import deque
 from collections.abc import Collection
 from types import FunctionType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from durable_queue._caching.code_definitions import homes_of, paths_read_by
-from durable_queue._caching.code_objects import is_a
+from durable_queue._caching.code_definitions import Description, homes_of
+from durable_queue._caching.code_objects import is_a, name_of
+from durable_queue._caching.code_paths import paths_read_by
 from durable_queue._caching.code_values import Describer
 from durable_queue._caching.files import paths_among
 
@@ -30,7 +31,7 @@ class Code(NamedTuple):
         digest: covers the loaded code of the function, the functions and classes of its module that it uses, and the
             plain data that they read from globals and closures. Comments, line numbers and the process do not count,
             but the minor version of Python does.
-        paths: each `Path` that this code reads from a variable, such as ``TEMPLATE`` or ``options.template``.
+        paths: each `Path` that this code can read from a variable, such as ``TEMPLATE`` or ``self.templates``.
         modules: the names of the modules whose code counts.
     """
 
@@ -43,19 +44,29 @@ def code_of(function: object) -> Code:
     """Return what a function or a class depends on, without calling any function of the application."""
     walk = _Walk(function)
     digest = walk.digest(function).hex()
-    return Code(digest, paths_among(walk.paths), walk.homes.keys())
+    try:
+        paths = paths_among(paths_read_by(function, walk.homes))
+    except Exception:  # noqa: BLE001 - a global can be anything
+        # Its files may have changed, so no other digest is to equal this one.
+        digest, paths = os.urandom(32).hex(), []
+    return Code(digest, sorted(paths), walk.homes.keys())
+
+
+def digest_of_data(instance: object) -> str:
+    """Return a digest of the plain data in an object. Functions and classes count only by their names."""
+    return _Walk(instance, with_code=False).digest(instance).hex()
 
 
 class _Walk:
-    def __init__(self, function: object) -> None:
+    def __init__(self, function: object, *, with_code: bool = True) -> None:
         self.homes = homes_of(function)
-        self.paths: list[object] = []
+        self._with_code = with_code
         self._describer = Describer(self.homes, self._order)
         self._depth_of_sets = 0
 
     def digest(self, root: object, limit: int = sys.maxsize) -> bytes:
         """Return the digest of the first `limit` nodes that the root leads to, nearest first."""
-        digest = hashlib.sha256(repr(sys.version_info[:2]).encode())
+        digest = hashlib.sha256(repr(sys.version_info[:2]).encode() if self._with_code else b"")
         # The values are kept, so that no later one gets the same address.
         seen: dict[int, tuple[int, object]] = {}
         waiting = deque([root])
@@ -66,9 +77,7 @@ class _Walk:
                 digest.update(b"again %d;" % seen[id(value)][0])
                 continue
             try:
-                label, parts = self._describer.describe(value)
-                if type(value) is FunctionType:
-                    self.paths += paths_read_by(value, self.homes)
+                label, parts = self._describe(value)
             except Exception:  # noqa: BLE001 - a global can be anything, such as a released buffer
                 # What cannot be read may have changed, so no other digest is to equal this one.
                 label, parts = os.urandom(16), ()
@@ -80,6 +89,11 @@ class _Walk:
             digest.update(encoded)
             waiting += parts
         return digest.digest()
+
+    def _describe(self, value: Any) -> Description:
+        if not self._with_code and is_a(value, (type, FunctionType)):
+            return name_of(value) if is_a(value, type) else value.__qualname__, ()
+        return self._describer.describe(value)
 
     def _order(self, member: object) -> bytes:
         """Return the key by which a member of a set is sorted.

@@ -12,7 +12,6 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from types import CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
@@ -40,7 +39,7 @@ Homes = Mapping[str, Mapping[str, Any]]
 
 _COLLECTIONS = (list, set, dict, deque, Counter, defaultdict, OrderedDict)
 _ONLY_ADD = {"append", "appendleft", "extend", "add", "update"}
-_BOOKKEEPING = re.compile(
+BOOKKEEPING = re.compile(
     # Line numbers, addresses, and what Python or a library derives from the rest, often on first use.
     r"__(module|dict|weakref|firstlineno|static_attributes|slotnames|signature|annotat\w+|attrs_props)__"
     r"|__pydantic_(?!fields__|decorators__)\w+|_abc_\w+|_value2member_map_|_(un)?hashable_values_\w*"
@@ -63,7 +62,7 @@ def homes_of(handler: object) -> Homes:
         elif is_a(one, (MethodType, partial, TaskMethod, BoundTaskMethod)):
             waiting += [value for name, value in attributes.items() if name not in ("args", "keywords")]
         elif is_a(one, FunctionType):
-            homes[_module_of_function(one)] = one.__globals__
+            homes[module_of_function(one)] = one.__globals__
             # A decorator without `functools.wraps` has the function only in its closure.
             waiting += [value for value in _cells_of(one).values() if is_a(value, FunctionType)]
         else:
@@ -87,10 +86,10 @@ def describe_function(function: FunctionType, homes: Homes) -> Description:
 
     Of another module's function only the closure counts, where a decorator keeps our function and its own arguments.
     """
-    code, module = function.__code__, _module_of_function(function)
+    code, module = function.__code__, module_of_function(function)
     if module not in homes:
         marks = tuple(vars(function).get(name) for name in ("__wrapped__", "bind"))
-        return f"function {module} {code.co_qualname}", (*marks, *_read_by(function, with_globals=False))
+        return f"function {module} {code.co_qualname}", (*marks, *read_by(function, with_globals=False))
     if code.co_name == "__hash__" and code.co_filename.startswith("<attrs generated"):
         # One of its constants is the hash of a string, which differs in each process.
         return "hash of attrs", ()
@@ -101,20 +100,8 @@ def describe_function(function: FunctionType, homes: Homes) -> Description:
         tuple((function.__kwdefaults__ or {}).items()),
         tuple(vars(function).items()),
         _annotations_of(function, homes),
-        *_read_by(function, with_globals=True),
+        *read_by(function, with_globals=True),
     )
-
-
-def paths_read_by(function: FunctionType, homes: Homes) -> list[object]:
-    """Return the paths that a function of these modules reads from its globals and its closure."""
-    if _module_of_function(function) not in homes:
-        return []
-    cells, found = _cells_of(function), []
-    for use in uses_of(function.__code__):
-        variables = function.__globals__ if use.is_global else cells
-        if is_a(value := _part_used(variables.get(use.name), use), Path):
-            found.append(value)
-    return found
 
 
 def describe_class(kind: type, homes: Homes) -> Description:
@@ -122,7 +109,7 @@ def describe_class(kind: type, homes: Homes) -> Description:
     module, name = module_of(kind), name_of(kind)
     if module not in homes:
         return f"class {module} {name}", ()
-    body = {key: value for key, value in body_of(kind).items() if not _BOOKKEEPING.fullmatch(key)}
+    body = {key: value for key, value in body_of(kind).items() if not BOOKKEEPING.fullmatch(key)}
     if "__dataclass_fields__" in body and str(body["__doc__"]).startswith(f"{name.rpartition('.')[2]}("):
         # This docstring is generated, and shows the addresses of defaults.
         del body["__doc__"]
@@ -150,8 +137,8 @@ def _annotations_of(owner: Any, homes: Homes) -> tuple[Any, ...]:
     return tuple((name, annotation, named_in(annotation, homes)) for name, annotation in items)
 
 
-def _module_of_function(function: FunctionType) -> str:
-    """Ask the globals, because `functools.wraps` overwrites ``__module__``."""
+def module_of_function(function: FunctionType) -> str:
+    """Return the module of a function. Its globals are asked, because `functools.wraps` overwrites ``__module__``."""
     return module_name(function.__globals__.get("__name__"))
 
 
@@ -165,13 +152,13 @@ def _cells_of(function: FunctionType) -> dict[str, Any]:
     return cells
 
 
-def _read_by(function: FunctionType, *, with_globals: bool) -> Iterator[object]:
+def read_by(function: FunctionType, *, with_globals: bool) -> Iterator[object]:
     """Yield the name and the value of what the function reads from its closure and its globals."""
     cells = _cells_of(function)
     if not cells and not with_globals:
         return
     scope = dict(function.__globals__) if with_globals else {}
-    scope["__name__"] = _module_of_function(function)
+    scope["__name__"] = module_of_function(function)
     uses = dict.fromkeys(uses_of(function.__code__))
     values = []
     for use in uses:

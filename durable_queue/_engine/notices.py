@@ -163,6 +163,12 @@ FOLDER_IS_NOT_CACHED = Notice(
     "file; pass the file that it reads or writes, or drop cache=True",
 )
 
+TOO_MANY_PATHS = Notice(
+    "paths",
+    "the calls of {} are not cached, because it reads globals or attributes with more than 100 paths, which each call "
+    "would have to check; pass each call its own files as arguments, or drop cache=True",
+)
+
 DEPENDENCIES_ARE_NOT_CACHED = Notice(
     "dependencies",
     "a call of {} is not cached, because it reads its dependencies from the context; pass their outputs as arguments",

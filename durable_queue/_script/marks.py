@@ -13,15 +13,17 @@ from functools import lru_cache
 from hashlib import blake2b
 from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple
+from types import MethodType
+from typing import Any, NamedTuple, cast
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._engine.calls.enqueue import one_node
 from durable_queue._engine.drafting import Drafter, Drafting
 from durable_queue._engine.registry import Registry
+from durable_queue._script.functions import declarations_in
 from durable_queue._util import json_text
-from durable_queue.calls import Call
+from durable_queue.calls import Call, MethodDeclaration
 from durable_queue.clock import QueueClock
 from durable_queue.tasks import StoredTask
 
@@ -36,13 +38,24 @@ RETURNED = "returned"
 
 
 class Identity(NamedTuple):
-    """What a run is known by: a digest of its function and arguments, and one of its working directory."""
+    """What a run is known by. Each part is a digest.
 
-    call: str
-    folder: str
+    Attributes:
+        call: of its function and arguments.
+        folder: of its working directory.
+        instances: of the data in the instances of its methods; empty if it has only functions.
+    """
+
+    call: str = ""
+    folder: str = ""
+    instances: str = ""
 
     def __str__(self) -> str:
-        return f"{self.call} {self.folder}"
+        return " ".join(filter(None, self))
+
+    def is_continued_by(self, other: Identity) -> bool:
+        """Whether a new run is the same as this stored one, which an earlier version has stored without instances."""
+        return self in (other, other._replace(instances=""))
 
 
 def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Identity:
@@ -50,13 +63,21 @@ def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Ident
     ids = map(str, count(1))
     drafts = Drafting(Drafter(registry, clock, lambda: next(ids)), one_node(call, {}), clock.now())
     calls = [(one.record.type, one.record.payload_text, one.record.payload_facts) for one in drafts]
-    return Identity(_digest(calls), _digest(os.path.normcase(Path.cwd())))
+    return Identity(_digest(calls), _digest(os.path.normcase(Path.cwd())), _digest_of_instances(call))
+
+
+def _digest_of_instances(call: Call[Any]) -> str:
+    methods = [one.function for one in declarations_in(call) if isinstance(one, MethodDeclaration)]
+    if not methods:
+        return ""
+    from durable_queue._caching.code import digest_of_data  # noqa: PLC0415 - most scripts have no methods
+
+    return _digest([digest_of_data(cast(MethodType, method).__self__) for method in dict.fromkeys(methods)])
 
 
 def identity_in(root: StoredTask) -> Identity:
     """Return the identity of the unfinished run that has this root."""
-    call, _, folder = (mark_of(root) or "").partition(" ")
-    return Identity(call, folder)
+    return Identity(*(mark_of(root) or "").split(maxsplit=2))
 
 
 def _digest(value: object) -> str:

@@ -6,7 +6,15 @@ from types import ModuleType
 
 import pytest
 
-from durable_queue import BlockingQueue, MemoryQueueStorage, TaskContext, run, task
+from durable_queue import (
+    BlockingQueue,
+    MemoryQueueStorage,
+    QueueStateError,
+    TaskContext,
+    TaskFailedError,
+    run,
+    task,
+)
 from tests.script import world
 
 PRELUDE = """\
@@ -51,6 +59,145 @@ def f() -> str:
         assert script(source) == (text, "called")
         Path("log").unlink()
         assert script(source) == (text, "hit")
+
+
+READERS = {
+    "list": ("FILES = [Path('template')]", "FILES[0]"),
+    "dict": ("FILES = {'page': (1, Path('template'))}", "FILES['page'][1]"),
+    "class attribute": ("class Files:\n  page, report = Path('template'), Path('report')", "Files.page"),
+    "inherited attribute": (
+        "class Base:\n  page = Path('template')\nclass Files(Base): pass",
+        "Files().page",
+    ),
+    "enum": ("from enum import Enum\nclass Files(Enum):\n  PAGE = Path('template')", "Files.PAGE.value"),
+    "default of a helper": ("def page(path=Path('template')): return path", "page()"),
+    "default of a field": ("@dataclass\nclass Files:\n  page: Path = Path('template')", "Files().page"),
+    "object that is passed on": (
+        (
+            "@dataclass\nclass Files:\n  page: Path = Path('template')\n  report: Path = Path('report')\n"
+            "FILES = Files()\ndef page_of(files): return files.page"
+        ),
+        "page_of(FILES)",
+    ),
+    "property": (
+        (
+            "class Files:\n  def __init__(self): self._page = Path('template')\n"
+            "  @property\n  def page(self): return self._page\nFILES = Files()"
+        ),
+        "FILES.page",
+    ),
+}
+
+
+def check_that_only_the_template_is_watched(script, source, call="f.bind()"):
+    for text in ("hello", "goodbye"):
+        Path("template").write_text(text)
+        assert script(source, call) == (text, "called")
+        Path("report").write_text(text)
+        assert script(source, call) == (text, "hit")
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_file_is_watched_at_any_depth_of_a_global(script, reader):
+    """S29.5: a file in an attribute that the code does not name is not."""
+    definitions, path = READERS[reader]
+    source = f"""
+{definitions}
+@task(cache=True)
+def f() -> str:
+    world.enter("f")
+    return {path}.read_text()
+"""
+    check_that_only_the_template_is_watched(script, source)
+
+
+def test_a_file_is_watched_in_the_instance_of_a_method(script):
+    """S29.5."""
+    source = """
+REPORT = Path("report")
+class Tool:
+    def __init__(self):
+        self.template, self.report = Path("template"), REPORT
+    def read(self):
+        return self.template.read_text()
+    def write(self, text):
+        self.report.write_text(text)
+    @task(cache=True)
+    def f(self) -> str:
+        world.enter("f")
+        return self.read()
+"""
+    check_that_only_the_template_is_watched(script, source, "Tool().f.bind()")
+
+
+def test_a_file_is_watched_in_the_class_of_an_argument(script):
+    """S29.4, S29.5."""
+    source = """
+@dataclass
+class Page:
+    title: str
+    TEMPLATE = Path("template")
+@task(cache=True)
+def f(page: Page) -> str:
+    world.enter("f")
+    return page.TEMPLATE.read_text()
+"""
+    check_that_only_the_template_is_watched(script, source, "f.bind(Page('a'))")
+
+
+@pytest.mark.parametrize(("count", "second"), [(100, "hit"), (101, "called")])
+def test_a_function_with_very_many_global_paths_is_not_cached(script, caplog, count, second):
+    """S29.5."""
+    source = f"""
+FILES = [Path(str(number)) for number in range({count})]
+@task(cache=True)
+def f() -> int:
+    world.enter("f")
+    return len(FILES)
+"""
+    assert [script(source), script(source)] == [(count, "called"), (count, second)]
+    assert ("more than 100 paths" in caplog.text) == (second == "called")
+
+
+TOOL = """
+import threading
+class Tool:
+    def __init__(self, word):
+        self.words, self.lock = [word], threading.Lock()
+    @task
+    def first(self) -> str:
+        world.enter("f")
+        return self.words[0]
+    @task
+    def second(self, first: str) -> str:
+        return first + BUG
+    @task
+    def both(self) -> str:
+        return self.second.bind(self.first.bind().output).output
+"""
+
+
+def test_a_run_on_an_instance_with_other_data_is_another_run(script):
+    """S30.2, S30.5: a fix in its class leaves it the same run."""
+    with pytest.raises(TaskFailedError, match="NameError"):
+        script(TOOL, "Tool('a').both.bind()")
+    world.taken()
+    fixed = TOOL.replace("BUG", "'!'")
+
+    with pytest.raises(QueueStateError, match="on an instance whose attributes had other values"):
+        script(fixed, "Tool('b').both.bind()")
+    assert script(fixed, "Tool('a').both.bind()") == ("a!", "hit")
+
+
+def test_a_run_that_was_stored_without_its_instance_goes_on(script, monkeypatch):
+    """S30.3."""
+    with monkeypatch.context() as earlier:
+        earlier.setattr("durable_queue._script.marks._digest_of_instances", lambda _: "")
+        with pytest.raises(TaskFailedError, match="NameError"):
+            script(TOOL, "Tool('a').both.bind()")
+    world.taken()
+
+    assert script(TOOL.replace("BUG", "'!'"), "Tool('a').both.bind()") == ("a!", "hit")
 
 
 def test_a_global_that_the_parent_sets_is_compared(script):
