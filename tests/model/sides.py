@@ -407,7 +407,9 @@ class Side:
         self.oracle.now = now
         if passing and fault is None and not self.oracle.running:
             # Not what an expiry at this very moment frees.
-            self._must_go = self._outdated()
+            outdated = [self.oracle.items[task_id] for task_id in self._outdated()]
+            # After the clock was set back, a task can have ended before it was created. It may stay for the later time.
+            self._must_go = {item.id for item in outdated if item.place[0] + self._retention <= now}
 
     async def rest(self, *, is_stopped: bool = False) -> None:
         """Wait until the queue has nothing left to do, and hold all that it has done against the oracle."""
