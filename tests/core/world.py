@@ -166,14 +166,14 @@ def states(**statuses):
 
 
 def stranded(stored):
-    """Yield the waiting tasks whose verdict is due by S4.2 and S4.3."""
+    """Yield the waiting tasks whose verdict is due by S2.10, S4.2 and S4.3."""
     for task in stored.values():
         if task.status is not TaskStatus.WAITING:
             continue
         states = [stored[d].status if d in stored else None for d in task.depends_on]
         ended = [state for state in states if state is None or state in TERMINAL]
-        needed = [state for d, state in zip(task.depends_on, states, strict=True) if d not in task.behind]
-        bad = [state for state in needed if state in ended and state is not TaskStatus.COMPLETED]
+        needed = [stored[d].status if d in stored else None for d in task.depends_on if d not in task.behind]
+        bad = [state for state in needed if state in (None, TaskStatus.FAILED, TaskStatus.CANCELLED)]
         if len(ended) == len(states) or (bad and task.on_dependency_failure is not RUN):
             yield task.id
 

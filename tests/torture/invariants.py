@@ -19,6 +19,9 @@ def enqueued_tasks_are_there(history: History, stored: Stored) -> Iterator[str]:
         # A successor also waits for the holder of its key that was being cancelled (S2.10).
         if task.depends_on != tuple(dict.fromkeys([*history.needs[task.id], *sorted(task.behind)])):
             yield f"{told(task)} depends on {task.depends_on} and not on {history.needs[task.id]}"
+        for holder in (stored[id_] for id_ in task.behind if id_ in stored):
+            if task.deduplication_key is None or holder.deduplication_key != task.deduplication_key:
+                yield f"{told(task)} is the successor of {told(holder)}, whose key it does not have"
     names = {task.payload["name"] for task in stored.values()}
     for ask in (ask for ask in history.asks if ask.verb in ENQUEUES):
         ids = ids_of(ask)
@@ -178,7 +181,9 @@ def handlers_see_their_dependencies(history: History, stored: Stored) -> Iterato
     for task in stored.values():
         if task.on_dependency_failure is not RUN and history.last_reopening(task.id) == -1:
             for place in history.places(task.id, "saw"):
-                if not set(history.lines[place]["ids"]) >= stored.keys() & set(task.depends_on) - task.behind:
+                if not set(history.lines[place]["ids"]) >= stored.keys() & (
+                    set(task.depends_on) - task.behind
+                ):
                     yield f"{told(task)} has started and seen {history.lines[place]['ids']}"
 
 
