@@ -353,6 +353,7 @@ async def _reopen_unblocked(
 ) -> set[str]:
     """Reopen the tasks that no dependency blocks, dependencies first (S6.8), and return their ids.
 
+    The ids include those of blocked tasks that came back with another one, which takes their output.
     Two tasks of `one_tree` may have one deduplication key. The second is reopened as the successor of the first.
 
     Raises:
@@ -375,8 +376,13 @@ async def _reopen_unblocked(
         if index % CHECKPOINT_EVERY == 0 or edges >= EDGES_PER_SLICE:
             edges = 0
             await checkpoint()
-    # A task that was blocked at its turn may have been resumed by a later one that takes its output.
-    return reopened | {id_ for id_ in order if (tx.records.get(id_) or tasks[id_]).status not in REOPENABLE}
+    for task in tasks.values():
+        if (record := tx.records.get(task.id) or task).status not in REOPENABLE:
+            reopened.add(task.id)
+            if record.retry_policy != task.retry_policy:
+                # It was resumed from its stored record, which lacks the policy that the caller has asked for.
+                tx.put(changed(record, retry_policy=task.retry_policy))
+    return reopened
 
 
 async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyState]:

@@ -186,8 +186,9 @@ async def test_retry_group_counts_a_member_that_comes_back_with_its_parent(queue
     assert await statuses_of(queue, total) == ["cancelled"]
     await queue.pause()
 
-    assert await queue.retry_group("sums") == 1
-    assert await statuses_of(queue, total) == ["waiting"]
+    assert await queue.retry_group("sums", retry_policy=tries(17)) == 1
+    [reopened] = await queue.get_tasks(type=total)
+    assert_task(reopened, "waiting", retry_policy=tries(17))
 
 
 @atomic_only
