@@ -26,11 +26,11 @@ def run(
 ) -> T:
     """Run a call with all the tasks that it makes, and return its result.
 
-    The storage holds one run, which is known by its function, its arguments and the working directory. The instance of
-    a method counts as an argument. After a failure, Ctrl+C or a crash, the same call goes on: it retries what has
-    failed and repeats nothing that has completed. If only the call itself and cached functions have run, it begins anew
-    instead, which costs little and sees added files. Once a run has returned, the next one begins anew, and only the
-    results of functions with ``cache=True`` are kept.
+    The storage holds one run, which is known by its function, its arguments and the working directory. After a
+    failure, Ctrl+C or a crash, the same call goes on: it retries what has failed and repeats nothing that has
+    completed. If only the call itself and cached functions have run, it begins anew instead, which costs little and
+    sees added files. Once a run has returned, the next one begins anew, and only the results of functions with
+    ``cache=True`` are kept.
 
     Args:
         call: from ``function.bind(...)``.

@@ -15,7 +15,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from durable_queue._caching.code_definitions import Description, homes_of
-from durable_queue._caching.code_objects import is_a, name_of
+from durable_queue._caching.code_objects import attributes_of, is_a, name_of
 from durable_queue._caching.code_paths import paths_read_by
 from durable_queue._caching.code_values import Describer
 from durable_queue._caching.files import paths_among
@@ -45,21 +45,23 @@ def code_of(function: object) -> Code:
     walk = _Walk(function)
     digest = walk.digest(function).hex()
     try:
-        paths = paths_among(paths_read_by(function, walk.homes))
+        paths = paths_among(paths_read_by(function, walk.functions, walk.homes))
     except Exception:  # noqa: BLE001 - a global can be anything
         # Its files may have changed, so no other digest is to equal this one.
         digest, paths = os.urandom(32).hex(), []
     return Code(digest, sorted(paths), walk.homes.keys())
 
 
-def digest_of_data(instance: object) -> str:
-    """Return a digest of the plain data in an object. Functions and classes count only by their names."""
-    return _Walk(instance, with_code=False).digest(instance).hex()
+def digests_of_attributes(instance: object) -> dict[str, str]:
+    """Return a digest of the name and the plain data of each attribute. Functions and classes count by their names."""
+    walk = _Walk(instance, with_code=False)
+    return {name: walk.digest((name, value)).hex() for name, value in attributes_of(instance).items()}
 
 
 class _Walk:
     def __init__(self, function: object, *, with_code: bool = True) -> None:
         self.homes = homes_of(function)
+        self.functions: list[FunctionType] = []
         self._with_code = with_code
         self._describer = Describer(self.homes, self._order)
         self._depth_of_sets = 0
@@ -93,6 +95,8 @@ class _Walk:
     def _describe(self, value: Any) -> Description:
         if not self._with_code and is_a(value, (type, FunctionType)):
             return name_of(value) if is_a(value, type) else value.__qualname__, ()
+        if type(value) is FunctionType:
+            self.functions.append(value)
         return self._describer.describe(value)
 
     def _order(self, member: object) -> bytes:

@@ -39,7 +39,7 @@ Homes = Mapping[str, Mapping[str, Any]]
 
 _COLLECTIONS = (list, set, dict, deque, Counter, defaultdict, OrderedDict)
 _ONLY_ADD = {"append", "appendleft", "extend", "add", "update"}
-BOOKKEEPING = re.compile(
+_BOOKKEEPING = re.compile(
     # Line numbers, addresses, and what Python or a library derives from the rest, often on first use.
     r"__(module|dict|weakref|firstlineno|static_attributes|slotnames|signature|annotat\w+|attrs_props)__"
     r"|__pydantic_(?!fields__|decorators__)\w+|_abc_\w+|_value2member_map_|_(un)?hashable_values_\w*"
@@ -109,7 +109,7 @@ def describe_class(kind: type, homes: Homes) -> Description:
     module, name = module_of(kind), name_of(kind)
     if module not in homes:
         return f"class {module} {name}", ()
-    body = {key: value for key, value in body_of(kind).items() if not BOOKKEEPING.fullmatch(key)}
+    body = {key: value for key, value in body_of(kind).items() if not _BOOKKEEPING.fullmatch(key)}
     if "__dataclass_fields__" in body and str(body["__doc__"]).startswith(f"{name.rpartition('.')[2]}("):
         # This docstring is generated, and shows the addresses of defaults.
         del body["__doc__"]
@@ -180,13 +180,18 @@ def read_by(function: FunctionType, *, with_globals: bool) -> Iterator[object]:
 def _part_used(variable: object, use: Use) -> object:
     """Return as much of a variable as this use can see.
 
-    ``options.size`` sees one option, so another flag on the command line repeats nothing.
+    ``options.size`` and ``options["size"]`` see one option, so another flag on the command line repeats nothing.
     """
-    value, rest = variable, list(use.attributes)
+    value: Any = variable
+    rest = list(use.attributes)
     while rest and _holds(value, rest[0]):
         value = attributes_of(value)[rest.pop(0)]
     if _is_tally(value, rest, use):
         return type(value)
+    if not rest and type(value) is dict and use.key is not None:
+        value = value.get(use.key, value)
+    elif rest and is_a(value, tuple) and rest[0] in (fields := inherited(type(value), "_fields") or ()):
+        value = tuple.__getitem__(value, fields.index(rest[0]))
     if is_a(variable, ModuleType):
         # A package may load its functions and modules on first use, so it must not matter whether they are there.
         return variable if callable(value) or is_a(value, ModuleType) else (variable, value)

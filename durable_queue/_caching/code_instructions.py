@@ -23,12 +23,14 @@ class Use(NamedTuple):
         name: the variable.
         is_global: False for a variable of the closure.
         attributes: those that follow at once, as in ``name.first.second``.
+        key: the text in brackets that follows those, as in ``name.first["key"]``; None without one.
         is_updated: the statement is ``name += ...`` or ``name[...] += ...``, with any operator.
     """
 
     name: str
     is_global: bool
     attributes: tuple[str, ...]
+    key: str | None
     is_updated: bool
 
 
@@ -71,11 +73,12 @@ def uses_of(code: CodeType) -> Iterator[Use]:
     for index, one in enumerate(instructions):
         if one.opname in _LOADS_GLOBAL or (one.opname in _LOADS_CELL and one.argval in code.co_freevars):
             following = (instructions[later] for later in range(index + 1, len(instructions)))
-            attributes = takewhile(lambda later: later.opname in _LOADS_ATTRIBUTE, following)
+            attributes = list(takewhile(lambda later: later.opname in _LOADS_ATTRIBUTE, following))
             yield Use(
                 one.argval,
                 one.opname in _LOADS_GLOBAL,
                 tuple(later.argval for later in attributes),
+                _text_operand(instructions, index + 1 + len(attributes), "[]"),
                 _begins_update(instructions, index),
             )
     for constant in code.co_consts:
@@ -92,6 +95,31 @@ def words_of(code: CodeType) -> Iterator[str]:
         else:
             members = constant if isinstance(constant, tuple) else (constant,)
             yield from (member for member in members if isinstance(member, str))
+
+
+def joined_names_of(code: CodeType) -> Iterator[str]:
+    """Yield each text that this code joins to a path: ``a/b.txt`` for ``folder / "a" / "b.txt"``."""
+    instructions, index = _instructions(code), 0
+    while index < len(instructions):
+        names = []
+        while (name := _text_operand(instructions, index, "/")) is not None:
+            names.append(name)
+            index += 2
+        if names:
+            yield "/".join(names)
+        index += 1
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from joined_names_of(constant)
+
+
+def _text_operand(instructions: Sequence[dis.Instruction], index: int, operator: str) -> str | None:
+    """Return the text that is loaded at an index, if it is the right operand of this operator."""
+    match instructions[index : index + 2]:
+        case [load, use] if load.opname == "LOAD_CONST" and type(load.argval) is str:
+            found = {"BINARY_OP": use.argrepr, "BINARY_SUBSCR": "[]"}.get(use.opname)
+            return load.argval if found == operator else None
+    return None
 
 
 def _instructions(code: CodeType) -> list[dis.Instruction]:

@@ -6,16 +6,18 @@ So a function that reads ``self.template`` does not depend on the file ``self.re
 
 from __future__ import annotations
 
+import os
 import re
+import sys
 from collections import ChainMap, UserDict, UserList, defaultdict, deque
-from collections.abc import Container, Iterable, Mapping
-from functools import cached_property, partial, partialmethod
+from collections.abc import Iterable, Mapping
+from functools import cached_property, partial, partialmethod, singledispatchmethod
 from pathlib import Path
 from types import FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any
 
-from durable_queue._caching.code_definitions import BOOKKEEPING, Homes, module_of_function, read_by
-from durable_queue._caching.code_instructions import words_of
+from durable_queue._caching.code_definitions import Homes, module_of_function, read_by
+from durable_queue._caching.code_instructions import joined_names_of, words_of
 from durable_queue._caching.code_objects import attributes_of, body_of, is_a, lineage_of, module_of
 from durable_queue._methods import BoundTaskMethod, TaskMethod
 from durable_queue._util.json_text import SCALARS
@@ -24,86 +26,133 @@ _COLLECTIONS: tuple[Any, ...] = (list, tuple, deque, set, frozenset)
 _MAPPINGS: tuple[Any, ...] = (dict, MappingProxyType)
 _WRAPPERS = (
     *(MethodType, staticmethod, classmethod, property, cached_property, partial, partialmethod),
-    *(TaskMethod, BoundTaskMethod, UserDict, UserList, ChainMap),
+    *(singledispatchmethod, TaskMethod, BoundTaskMethod, UserDict, UserList, ChainMap),
 )
 """Classes that use their attributes without the application's code naming them."""
 
-_CONSTRUCTORS = frozenset({"__new__", "__init__", "__post_init__", "__attrs_post_init__"})
+_IMPLICIT = re.compile(r"__(call|get|getattr|getitem|iter|enter|exit|fspath|wrapped)__|_value_|_member_map_")
+"""The attributes that Python itself looks up when the code uses an object."""
 
-_ABOUT_ALL_FIELDS = re.compile(r"__(eq|ne|lt|le|gt|ge|hash|repr|getstate|setstate)__")
-"""A dataclass names each of its fields in these methods, which open no file."""
+_CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
+
+_REFLECTION = {"getattr", "vars", "__dict__", "asdict", "astuple", "model_dump"}
+"""Code with one of these names can read an attribute without naming it."""
 
 
-def paths_read_by(root: Any, homes: Homes) -> list[object]:
-    """Return the paths that a function can read, or that any method of a class can read."""
+def paths_read_by(root: Any, functions: Iterable[FunctionType], homes: Homes) -> list[object]:
+    """Return the paths that a function can read, or that any method of a class can read.
+
+    Args:
+        root: the function or the class.
+        functions: all whose code counts for the root. A library may call one that the root never names.
+        homes: their modules.
+    """
     search = _Search(homes)
     if is_a(root, type):
-        search.name(name for kind in lineage_of(root) for name in body_of(kind))
-        search.add_members(root, without=_CONSTRUCTORS)
+        search.allow(name for kind in lineage_of(root) for name in body_of(kind) if not name.startswith("__"))
+        search.add_members(root)
     else:
-        search.left.append(root)
+        search.add([root])
+    for function in functions:
+        if module_of_function(function) in homes:
+            search.add(value for value in _values_read_by(function) if is_a(value, Path))
     return search.finish()
 
 
 class _Search:
     def __init__(self, homes: Homes) -> None:
-        self.left: list[Any] = []
         self._homes = homes
-        self._names: set[str] = set()
-        self._unnamed: dict[str, list[object]] = defaultdict(list)
+        self._left: list[Any] = []
+        self._allowed: set[str] = set()
+        self._allows_all = False
+        self._set_aside: dict[str, list[object]] = defaultdict(list)
+        self._joined_names: set[str] = set()
+
+    def add(self, values: Iterable[object]) -> None:
+        """Add values that the code can reach."""
+        self._left += values
+
+    def add_members(self, kind: type) -> None:
+        """Add what a class and its bases define, as attributes."""
+        for base in lineage_of(kind):
+            if module_of(base) in self._homes or not _is_standard(module_of(base)):
+                self._add_attributes(body_of(base))
+
+    def allow(self, names: Iterable[str]) -> None:
+        """Let the attributes with these names count, also those of objects that were found earlier."""
+        for name in names:
+            self._allowed.add(name)
+            self.add(self._set_aside.pop(name, ()))
 
     def finish(self) -> list[object]:
-        """Look into all that is left, and return the paths."""
+        """Look into all that was added, and return the paths."""
         # The values are kept, so that no later one gets the same address.
-        seen: dict[int, object] = {}
-        while self.left:
-            value = self.left.pop()
+        seen: dict[int, Any] = {}
+        while self._left:
+            value = self._left.pop()
             if type(value) not in SCALARS and id(value) not in seen:
                 seen[id(value)] = value
                 self._look_into(value)
-        return [value for value in seen.values() if is_a(value, Path)]
-
-    def name(self, names: Iterable[str]) -> None:
-        """Let the attributes with these names count, also those of objects that were found earlier."""
-        for name in names:
-            self._names.add(name)
-            self.left += self._unnamed.pop(name, ())
-
-    def add_members(self, kind: type, *, without: Container[str] = ()) -> None:
-        """Add what a class and its bases define, as far as their code counts."""
-        for base in lineage_of(kind):
-            if module_of(base) in self._homes:
-                self._add_attributes(
-                    {
-                        name: member
-                        for name, member in body_of(base).items()
-                        if name not in without and not BOOKKEEPING.fullmatch(name)
-                    }
-                )
+        paths = [value for value in seen.values() if is_a(value, Path)]
+        # `TEMPLATES / "page.html"` is a file too. Which folder goes with which name is not known, so all pairs count.
+        folders = filter(os.path.isdir, paths) if self._joined_names else ()
+        return [*paths, *(folder / name for folder in folders for name in self._joined_names)]
 
     def _look_into(self, value: Any) -> None:
         if is_a(value, FunctionType):
-            is_ours = module_of_function(value) in self._homes
-            self.left += [*read_by(value, with_globals=is_ours), vars(value).get("__wrapped__")]
-            if is_ours:
-                self.left += [value.__defaults__, value.__kwdefaults__]
-                self.name(words_of(value.__code__))
+            self._look_into_function(value)
         elif is_a(value, type):
+            # The code may call it. The constructor of pydantic takes the defaults from the fields.
             self.add_members(value)
+            for body in map(body_of, lineage_of(value)):
+                self.add(body.get(name) for name in _CONSTRUCTORS)
+                fields = _items_of(body.get("__pydantic_fields__"))
+                self.add(
+                    attributes_of(one).get(name) for one in fields for name in ("default", "default_factory")
+                )
         elif not is_a(value, (Path, ModuleType)):
-            self.left += _items_of(value)
+            self.add(_items_of(value))
             if is_a(value, _WRAPPERS):
-                self.left += attributes_of(value).values()
+                self.add(attributes_of(value).values())
             else:
                 self._add_attributes(attributes_of(value))
-            # The instance exists already, so its constructor will read nothing.
-            self.add_members(type(value), without=_CONSTRUCTORS)
+            self.add_members(type(value))
+
+    def _look_into_function(self, function: FunctionType) -> None:
+        module, words = module_of_function(function), set(words_of(function.__code__))
+        self.add([function.__defaults__, function.__kwdefaults__])
+        self._add_attributes(vars(function))
+        self.add(read_by(function, with_globals=module in self._homes))
+        if module in self._homes or not _is_standard(module):
+            self.allow(words)
+            self._joined_names.update(joined_names_of(function.__code__))
+        if module in self._homes and words & _REFLECTION:
+            self._allows_all = True
+            self.allow([name for name in self._set_aside if not name.startswith("__")])
 
     def _add_attributes(self, attributes: Mapping[str, object]) -> None:
         for name, value in attributes.items():
-            # Python uses names such as `__call__`, and the `_value_` of an enum, without being told.
-            is_special = name.startswith("_") and name.endswith("_") and not _ABOUT_ALL_FIELDS.fullmatch(name)
-            (self.left if is_special or name in self._names else self._unnamed[name]).append(value)
+            if name in _CONSTRUCTORS:
+                # It names every attribute, and has run already unless the code reaches the class itself.
+                continue
+            if (
+                name in self._allowed
+                or _IMPLICIT.fullmatch(name)
+                or (self._allows_all and not name.startswith("__"))
+            ):
+                self._left.append(value)
+            else:
+                self._set_aside[name].append(value)
+
+
+def _values_read_by(function: FunctionType) -> list[object]:
+    """Return the values of the variables that a function reads, and the items of those that are collections."""
+    values = _items_of_all(read_by(function, with_globals=True))
+    return [*values, *_items_of_all(values)]
+
+
+def _items_of_all(values: Iterable[object]) -> list[object]:
+    return [item for value in values for item in _items_of(value)]
 
 
 def _items_of(value: object) -> list[object]:
@@ -115,3 +164,7 @@ def _items_of(value: object) -> list[object]:
         if is_a(value, base):
             return [*base.keys(value), *base.values(value)]
     return []
+
+
+def _is_standard(module: str) -> bool:
+    return module.partition(".")[0] in sys.stdlib_module_names

@@ -222,7 +222,7 @@ def _are_scalars(values: tuple[object, ...]) -> bool:
 
 
 def _is_setting(value: Any) -> bool:
-    return _are_scalars(tuple(value) if type(value) in (tuple, list) else (value,))
+    return is_a(value, PurePath) or _are_scalars(tuple(value) if type(value) in (tuple, list) else (value,))
 
 
 def _sequence(values: tuple[object, ...]) -> Description:

@@ -163,10 +163,14 @@ FOLDER_IS_NOT_CACHED = Notice(
     "file; pass the file that it reads or writes, or drop cache=True",
 )
 
+MOST_GLOBAL_PATHS = 100
+"""How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
+
 TOO_MANY_PATHS = Notice(
     "paths",
-    "the calls of {} are not cached, because it reads globals or attributes with more than 100 paths, which each call "
-    "would have to check; pass each call its own files as arguments, or drop cache=True",
+    "the calls of {} are not cached, because it reads globals or attributes with more than "
+    f"{MOST_GLOBAL_PATHS} paths, which each call would have to check; "
+    "pass each call its own files as arguments, or drop cache=True",
 )
 
 DEPENDENCIES_ARE_NOT_CACHED = Notice(

@@ -11,7 +11,7 @@ import attrs
 
 from durable_queue._display import describe_count, describe_time, label, short_id, visible
 from durable_queue._engine.registry import Registry
-from durable_queue._script.marks import ROOT_KEY, Identity
+from durable_queue._script.marks import ROOT_KEY
 from durable_queue._script.stored_run import StoredRun
 from durable_queue.errors import DurableQueueError, QueueStateError
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
@@ -82,20 +82,15 @@ class Messages:
             "has not made. Give run a file of its own"
         )
 
-    def other_run(self, root: StoredTask, kept: str, stored: Identity, new: Identity) -> QueueStateError:
+    def other_run(self, root: StoredTask, kept: str, *, is_elsewhere: bool) -> QueueStateError:
         """Return the error for a storage whose unfinished run is of another call.
 
         Args:
             root: the root of that run.
             kept: what would be forgotten.
-            stored: the identity of that run.
-            new: the identity of the call that is refused.
+            is_elsewhere: whether it was started in another working directory.
         """
-        where = ""
-        if stored.folder != new.folder:
-            where = " in another working directory"
-        elif stored.call == new.call:
-            where = " on an instance whose attributes had other values"
+        where = " in another working directory" if is_elsewhere else ""
         return QueueStateError(
             f"this storage has an unfinished run of another call: {self._call(root)}, begun at {_began(root)}{where}. "
             f"Beginning anew would forget {kept}. Finish that run by making its call again, pass fresh=True to give "

@@ -32,9 +32,11 @@ class Resuming:
     def goes_on(self, identity: Identity) -> bool:
         """Whether a run with this identity continues it; raise if that run can neither continue nor replace it."""
         run, stored = self.run, identity_in(self.root)
-        if not stored.is_continued_by(identity):
+        if stored != identity:
             if self._loss:
-                raise self.messages.other_run(self.root, self._loss, stored, identity)
+                raise self.messages.other_run(
+                    self.root, self._loss, is_elsewhere=stored.folder != identity.folder
+                )
             return False
         may_be_replaced = not (self._loss or run.is_held or run.has_uncached_parents)
         if may_be_replaced and run.has_only_cached_work:

@@ -43,9 +43,6 @@ T = TypeVar("T")
 SLOW_DISK = 1.0
 """The seconds that a transaction waits for the states of files. After a longer wait, each attempt looks for itself."""
 
-MOST_GLOBAL_PATHS = 100
-"""With a global list of all its files, each call of a function would check them all, and store their states."""
-
 
 @attrs.frozen(eq=False, repr=False)
 class Miss:
@@ -103,7 +100,7 @@ class Cache:
             [is_current] = await self._are_current([call])
             if is_current and (hit := self._outcome_of(call)):
                 return hit
-        if len(call.global_paths) > MOST_GLOBAL_PATHS:
+        if len(call.global_paths) > notices.MOST_GLOBAL_PATHS:
             task_type.notices.warn(notices.TOO_MANY_PATHS)
             return None
         if self._storage.has_steps:

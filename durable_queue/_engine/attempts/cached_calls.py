@@ -77,7 +77,7 @@ class CachedFunctions:
             name=entry_name(task.type, older_version, _payload_of(task, results), folder),
             code=" ".join([str(task_type.version), *sorted(code.digest for code in codes)]),
             paths=paths,
-            global_paths=[path for code in codes for path in code.paths],
+            global_paths=list(dict.fromkeys(path for code in codes for path in code.paths)),
             folder=folder,
         )
 
