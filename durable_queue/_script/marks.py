@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 from types import MethodType
 from typing import Any, NamedTuple, cast
@@ -36,26 +37,15 @@ ROOT_KEY = "run"
 RETURNED = "returned"
 """The value of the entry on the root of a run that has returned its result."""
 
+_MOST_ATTRIBUTES = 100
+"""How many attributes of instances are compared. Every task of the run carries their digests."""
+
 
 class Identity(NamedTuple):
-    """What a run is known by. Each part is a digest.
+    """What a run is known by: a digest of its function and arguments, and one of its working directory."""
 
-    Attributes:
-        call: of its function and arguments.
-        folder: of its working directory.
-        instances: of the data in the instances of its methods; empty if it has only functions.
-    """
-
-    call: str = ""
-    folder: str = ""
-    instances: str = ""
-
-    def __str__(self) -> str:
-        return " ".join(filter(None, self))
-
-    def is_continued_by(self, other: Identity) -> bool:
-        """Whether a new run is the same as this stored one, which an earlier version has stored without instances."""
-        return self in (other, other._replace(instances=""))
+    call: str
+    folder: str
 
 
 def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Identity:
@@ -63,21 +53,36 @@ def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Ident
     ids = map(str, count(1))
     drafts = Drafting(Drafter(registry, clock, lambda: next(ids)), one_node(call, {}), clock.now())
     calls = [(one.record.type, one.record.payload_text, one.record.payload_facts) for one in drafts]
-    return Identity(_digest(calls), _digest(os.path.normcase(Path.cwd())), _digest_of_instances(call))
+    return Identity(_digest(calls), _digest(os.path.normcase(Path.cwd())))
 
 
-def _digest_of_instances(call: Call[Any]) -> str:
+def instance_data_of(call: Call[Any]) -> dict[str, str]:
+    """Return the name of each attribute by a short digest, for the instances of the methods in a call."""
     methods = [one.function for one in declarations_in(call) if isinstance(one, MethodDeclaration)]
     if not methods:
-        return ""
-    from durable_queue._caching.code import digest_of_data  # noqa: PLC0415 - most scripts have no methods
+        return {}
+    from durable_queue._caching.code import digests_of_attributes  # noqa: PLC0415 - most scripts have no methods
 
-    return _digest([digest_of_data(cast(MethodType, method).__self__) for method in dict.fromkeys(methods)])
+    found = [digests_of_attributes(cast(MethodType, method).__self__) for method in dict.fromkeys(methods)]
+    names = {digest[:6]: name for digests in found for name, digest in digests.items()}
+    return dict(islice(names.items(), _MOST_ATTRIBUTES))
+
+
+def mark_for(identity: Identity, instance_data: Iterable[str]) -> str:
+    """Return the value of the entry for a new run."""
+    return " ".join([*identity, *instance_data])
 
 
 def identity_in(root: StoredTask) -> Identity:
     """Return the identity of the unfinished run that has this root."""
-    return Identity(*(mark_of(root) or "").split(maxsplit=2))
+    call, folder, *_ = f"{mark_of(root) or ''} ".split(" ")
+    return Identity(call, folder)
+
+
+def changed_attributes(root: StoredTask, instance_data: Mapping[str, str]) -> list[str]:
+    """Return the names of the attributes that had other values when the run of this root began."""
+    stored = (mark_of(root) or "").split()[2:]
+    return [name for digest, name in instance_data.items() if stored and digest not in stored]
 
 
 def _digest(value: object) -> str:

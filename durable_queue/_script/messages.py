@@ -23,6 +23,10 @@ ABOUT_FRESH = (
     "This run has kept the plan and the results of an earlier one. To begin anew, pass fresh=True to run."
 )
 
+ABOUT_INSTANCE = (
+    "The instance is not stored. If a finished task has set attributes on self, the others may lack them."
+)
+
 
 def say(text: str) -> None:
     """Write a line to stderr, if the program has one that is open."""
@@ -36,6 +40,19 @@ def continuing(root: StoredTask, done: int, total: int) -> str:
     """Return the line of a run that goes on."""
     verb = "is" if 1 in (done, total) else "are"
     return f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
+
+
+def replacing_outdated(changes: str) -> str:
+    """Return the line of a run that begins anew because of some changes."""
+    return f"Beginning anew, because {changes}."
+
+
+def keeping_outdated(changes: str) -> str:
+    """Return the warning of a run that goes on in spite of some changes."""
+    return (
+        f"Warning: {changes}. This run goes on with the old results, because beginning anew would forget other "
+        "work. For new results, pass fresh=True to run."
+    )
 
 
 def advice(*, needs_manual_retry: bool) -> str:
@@ -97,20 +114,16 @@ class Messages:
             f"it up, or use another file. To see its arguments: durable-queue show --payload {self.file} {ROOT_KEY}"
         )
 
-    def replacing_outdated(self, outdated: Sequence[StoredTask]) -> str:
-        """Return the line of a run that begins anew because completed tasks are out of date."""
-        return f"Beginning anew, because {self._what_has_changed(outdated)}."
-
-    def keeping_outdated(self, outdated: Sequence[StoredTask]) -> str:
-        """Return the warning of a run that goes on although completed tasks are out of date."""
-        return (
-            f"Warning: {self._what_has_changed(outdated)}. This run goes on with the old results, because beginning "
-            "anew would forget other work. For new results, pass fresh=True to run."
-        )
-
-    def _what_has_changed(self, outdated: Sequence[StoredTask]) -> str:
-        others = f" and {describe_count(len(outdated) - 1, 'other call')}" if outdated[1:] else ""
-        return f"the files, code or settings of {self._call(outdated[0])}{others} have changed"
+    def what_has_changed(self, attributes: Sequence[str], outdated: Sequence[StoredTask]) -> str:
+        """Return a clause about changed attributes of an instance and about outdated calls; empty without any."""
+        clauses = []
+        if attributes:
+            names = ", ".join(visible(f"self.{name}") for name in attributes[:MOST_LISTED])
+            clauses.append(f"{names} {'have' if attributes[1:] else 'has'} changed since the run began")
+        if outdated:
+            others = f" and {describe_count(len(outdated) - 1, 'other call')}" if outdated[1:] else ""
+            clauses.append(f"the files, code or settings of {self._call(outdated[0])}{others} have changed")
+        return ", and ".join(clauses)
 
     def tolerated(self, failures: Sequence[StoredTask]) -> str:
         """Return the lines about the failures that have not kept a run from its result."""

@@ -9,7 +9,7 @@ import attrs
 
 from durable_queue._display import describe_count
 from durable_queue._script.marks import Identity, identity_in
-from durable_queue._script.messages import Messages, say
+from durable_queue._script.messages import Messages, keeping_outdated, replacing_outdated, say
 from durable_queue._script.stored_run import StoredRun
 from durable_queue.tasks import StoredTask
 
@@ -29,8 +29,13 @@ class Resuming:
     have_steps: Callable[[Sequence[StoredTask]], bool]
     find_outdated: Callable[[Sequence[StoredTask]], Sequence[StoredTask]]
 
-    def goes_on(self, identity: Identity) -> bool:
-        """Whether a run with this identity continues it; raise if that run can neither continue nor replace it."""
+    def goes_on(self, identity: Identity, attributes: Sequence[str]) -> bool:
+        """Whether a new run continues it; raise if that run can neither continue nor replace it.
+
+        Args:
+            identity: that of the new run.
+            attributes: the names of those that have other values in the instance of the new run's method.
+        """
         run, stored = self.run, identity_in(self.root)
         if stored != identity:
             if self._loss:
@@ -42,11 +47,9 @@ class Resuming:
         if may_be_replaced and run.has_only_cached_work:
             return False
         outdated = self.find_outdated(run.completed_cached())
-        if outdated and may_be_replaced:
-            say(self.messages.replacing_outdated(outdated))
-            return False
-        if outdated:
-            say(self.messages.keeping_outdated(outdated))
+        if changes := self.messages.what_has_changed(attributes, outdated):
+            say(replacing_outdated(changes) if may_be_replaced else keeping_outdated(changes))
+            return not may_be_replaced
         return True
 
     @cached_property

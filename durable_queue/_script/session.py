@@ -116,6 +116,7 @@ class Session:
             register_functions(queue, self._registry, call)
         # First, so that a call which cannot be stored leaves the last run as it is.
         identity = marks.identity_of(call, self._registry, self._clock)
+        instance_data = marks.instance_data_of(call)
         # A task that does not decrypt is left to `start`, whose error names the missing key.
         first = [*queue.get_tasks(limit=_FIRST_TASKS), *queue.get_tasks(status=TaskStatus.RUNNING)]
         self._refuse_foreign(task for task in first if not task.is_encrypted)
@@ -123,11 +124,14 @@ class Session:
         last = StoredRun(queue.get_tasks(), self._registry)
         self._refuse_foreign(last.tasks.values())
         root = last.unfinished_root
-        if root is None or fresh or not self._goes_on(last, root, identity):
-            return self._finish(self._begin_anew(last, call, identity), progress, hits=0)
+        if root is None or fresh or not self._goes_on(last, root, identity, instance_data):
+            root_id = self._begin_anew(last, call, marks.mark_for(identity, instance_data))
+            return self._finish(root_id, progress, hits=0)
         self._internals.retry_together([task.id for task in last.to_retry()])
         completed = [task for task in last.tasks.values() if task.status is TaskStatus.COMPLETED]
         say(messages.continuing(root, len(completed), len(last.tasks)))
+        if instance_data:
+            say(messages.ABOUT_INSTANCE)
         try:
             return self._finish(root.id, progress, hits=sum(task.skipped for task in completed))
         except Exception as error:
@@ -139,16 +143,18 @@ class Session:
             if marks.mark_of(task) is None:
                 raise self._messages.foreign_storage(task)
 
-    def _goes_on(self, last: StoredRun, root: StoredTask, identity: marks.Identity) -> bool:
+    def _goes_on(
+        self, last: StoredRun, root: StoredTask, identity: marks.Identity, instance_data: Mapping[str, str]
+    ) -> bool:
         resuming = Resuming(
             last, root, self._messages, self._internals.have_steps, self._internals.find_outdated
         )
-        return resuming.goes_on(identity)
+        return resuming.goes_on(identity, marks.changed_attributes(root, instance_data))
 
-    def _begin_anew(self, last: StoredRun, call: Call[Any], identity: marks.Identity) -> str:
+    def _begin_anew(self, last: StoredRun, call: Call[Any], mark: str) -> str:
         if last.tasks:
             self._internals.forget(last.tasks)
-        return self._queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: str(identity)})
+        return self._queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: mark})
 
     def _finish(self, root_id: str, progress: Progress, *, hits: int) -> Any:
         root = self._queue.get_task(root_id)

@@ -9,7 +9,6 @@ import pytest
 from durable_queue import (
     BlockingQueue,
     MemoryQueueStorage,
-    QueueStateError,
     TaskContext,
     TaskFailedError,
     run,
@@ -62,6 +61,46 @@ def f() -> str:
 
 
 READERS = {
+    "attribute of a function": ("def helper(): pass\nhelper.page = Path('template')", "helper.page"),
+    "method with dispatch": (
+        """
+from functools import singledispatchmethod
+class Files:
+    _page = Path('template')
+    @singledispatchmethod
+    def page(self, value): pass
+    @page.register
+    def _(self, value: int): return self._page
+FILES = Files()""",
+        "FILES.page(1)",
+    ),
+    "one key": ("FILES = {'page': Path('template'), 'report': Path('report')}", "FILES['page']"),
+    "either key": ("FILES = {'a': Path('none'), 'b': Path('template')}", "FILES['b' if world else 'a']"),
+    "file in a folder": ("HERE = Path()", "(HERE / '.' / 'template')"),
+    "named tuple": (
+        "from collections import namedtuple\nF = namedtuple('F', 'page report')(Path('template'), Path('report'))",
+        "F.page",
+    ),
+    "default of a named tuple": (
+        "from typing import NamedTuple\nclass Files(NamedTuple):\n  page: Path = Path('template')",
+        "Files().page",
+    ),
+    "default of a model": (
+        "from pydantic import BaseModel\nclass Files(BaseModel):\n  page: Path = Path('template')",
+        "Files().page",
+    ),
+    "computed attribute": (
+        "class Files:\n  en_page = Path('template')",
+        "getattr(Files, 'en'.lower() + '_page')",
+    ),
+    "class of another module": (
+        "class Files:\n  __module__, page = 'settings', Path('template')",
+        "Files.page",
+    ),
+    "method that a library calls": (
+        "PAGE = Path('template')\nclass Files(dict):\n  def __missing__(self, key): return PAGE",
+        "Files()[0]",
+    ),
     "list": ("FILES = [Path('template')]", "FILES[0]"),
     "dict": ("FILES = {'page': (1, Path('template'))}", "FILES['page'][1]"),
     "class attribute": ("class Files:\n  page, report = Path('template'), Path('report')", "Files.page"),
@@ -101,6 +140,8 @@ def check_that_only_the_template_is_watched(script, source, call="f.bind()"):
 def test_a_file_is_watched_at_any_depth_of_a_global(script, reader):
     """S29.5: a file in an attribute that the code does not name is not."""
     definitions, path = READERS[reader]
+    if "pydantic" in definitions:
+        pytest.importorskip("pydantic")
     source = f"""
 {definitions}
 @task(cache=True)
@@ -114,10 +155,9 @@ def f() -> str:
 def test_a_file_is_watched_in_the_instance_of_a_method(script):
     """S29.5."""
     source = """
-REPORT = Path("report")
 class Tool:
     def __init__(self):
-        self.template, self.report = Path("template"), REPORT
+        self.template, self.report = Path("template"), Path("report")
     def read(self):
         return self.template.read_text()
     def write(self, text):
@@ -177,27 +217,27 @@ class Tool:
 """
 
 
-def test_a_run_on_an_instance_with_other_data_is_another_run(script):
-    """S30.2, S30.5: a fix in its class leaves it the same run."""
+@pytest.mark.parametrize("word", ["a", "b"])
+def test_a_run_that_goes_on_names_the_attributes_that_have_changed(script, capsys, word):
+    """S30.13: a fix in the class changes none."""
     with pytest.raises(TaskFailedError, match="NameError"):
         script(TOOL, "Tool('a').both.bind()")
-    world.taken()
-    fixed = TOOL.replace("BUG", "'!'")
 
-    with pytest.raises(QueueStateError, match="on an instance whose attributes had other values"):
-        script(fixed, "Tool('b').both.bind()")
-    assert script(fixed, "Tool('a').both.bind()") == ("a!", "hit")
+    assert script(TOOL.replace("BUG", "'!'"), f"Tool({word!r}).both.bind()")[0] == "a!"
+    said = capsys.readouterr().err
+    assert ("Warning: self.words has changed since the run began." in said) == (word == "b")
+    assert said.count("Warning") == (word == "b")
+    assert "The instance is not stored." in said
 
 
-def test_a_run_that_was_stored_without_its_instance_goes_on(script, monkeypatch):
-    """S30.3."""
-    with monkeypatch.context() as earlier:
-        earlier.setattr("durable_queue._script.marks._digest_of_instances", lambda _: "")
-        with pytest.raises(TaskFailedError, match="NameError"):
-            script(TOOL, "Tool('a').both.bind()")
-    world.taken()
+def test_a_run_with_nothing_to_lose_begins_anew_on_an_instance_with_other_data(script, capsys):
+    """S30.13: its plan has the old value."""
+    source = TOOL.replace("self.first.bind().output", "self.words[0]")
+    with pytest.raises(TaskFailedError, match="NameError"):
+        script(source, "Tool('a').both.bind()")
 
-    assert script(TOOL.replace("BUG", "'!'"), "Tool('a').both.bind()") == ("a!", "hit")
+    assert script(source.replace("BUG", "'!'"), "Tool('b').both.bind()")[0] == "b!"
+    assert "Beginning anew, because self.words has changed" in capsys.readouterr().err
 
 
 def test_a_global_that_the_parent_sets_is_compared(script):
