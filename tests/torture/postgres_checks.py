@@ -25,8 +25,10 @@ def consumers(record, _):
             yield f"a deposed consumer wrote {change} after {writer}"
 
 
-def keys(record, _):
-    """No commit leaves two active tasks with one key."""
+def keys(record, lines):
+    """No commit leaves two active tasks with one key, unless one follows another that was asked to stop (S2.10)."""
+    asked_to_stop = {line["task"] for line in _of_kind(lines, "steer") if line["verb"] == "cancel"}
+    followed = {id_: asked_to_stop & ids for id_, ids in _predecessors(record).items()}
     holders = defaultdict(set)
     for commit in record.commits:
         added = set()
@@ -37,14 +39,26 @@ def keys(record, _):
                 holders[change.key].add(change.task_id)
                 added.add(change.key)
         for key in added:
-            if len(holders[key]) > 1:
+            if len(holders[key].difference(*(followed.get(id_, ()) for id_ in holders[key]))) > 1:
                 yield f"{key} was active in {sorted(holders[key])} after change {commit[-1].number}"
+
+
+def _predecessors(record):
+    """Return for each task with a key the dependencies that have the same key."""
+    keyed = [change for change in record.changes if change.key]
+    key_of = {change.task_id: change.key for change in keyed}
+    found = defaultdict(set)
+    for change in keyed:
+        found[change.task_id].update(id_ for id_ in change.depends_on or () if key_of.get(id_) == change.key)
+    return found
 
 
 def histories(record, _):
     """A task runs after its dependencies, stays completed, is deleted only then, and has ended when the run does."""
-    statuses, completed = {}, set()
+    statuses, completed, ended = {}, set(), set()
+    predecessors = _predecessors(record)
     for commit in record.commits:
+        ended |= {change.task_id for change in commit if change.after in ("failed", "cancelled")}
         completed |= {change.task_id for change in commit if change.after == "completed"}
         for change in commit:
             if change.verb == "delete":
@@ -55,7 +69,9 @@ def histories(record, _):
                 statuses[change.task_id] = change.after
                 if change.before == "completed" != change.after:
                     yield f"a completed task was reopened: {change}"
-                if change.after == "running" and not completed.issuperset(change.depends_on):
+                # A successor starts after the last holder of its key, however that has ended (S2.10).
+                passed = predecessors[change.task_id] & ended
+                if change.after == "running" and not completed.issuperset(set(change.depends_on) - passed):
                     yield f"a task ran before its dependencies had completed: {change}"
     for task_id in statuses.keys() | record.statuses.keys():
         if (status := record.statuses.get(task_id)) != statuses.get(task_id):
