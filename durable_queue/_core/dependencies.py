@@ -220,10 +220,19 @@ async def settle(tx: Transaction, finished: Sequence[StoredTask], *, alone: bool
             level = await evaluate_waiting(tx, await tx.decided_dependents(ids, _failed_among(level)))
         level = await evaluate_waiting(tx, await tx.decided_dependents(_ended_in(tx)))
         await checkpoint()
+    _outlast_only_survivors(tx, [id_ for id_, task, _, _ in tx.journal[mark:] if task and task.outlasts])
     # After the cascade, so that a user which has fallen in it spares no input.
     for task in [*finished, *(task for _, task, _, _ in tx.journal[mark:] if task)]:
         if leaves_inputs(task):
             await cancel_trees(tx, [task])
+
+
+def _outlast_only_survivors(tx: Transaction, ids: Collection[str]) -> None:
+    """Let some tasks stop waiting for those that fell later in the same cascade, so that its order does not matter."""
+    ended = set(_ended_in(tx)) if ids else set()
+    for task in map(tx.records.get, ids):
+        if task and (survivors := task.outlasts - ended) and survivors != task.outlasts:
+            tx.put(changed(task, outlasts=survivors))
 
 
 def leaves_inputs(task: StoredTask) -> bool:

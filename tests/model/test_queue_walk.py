@@ -22,6 +22,11 @@ def test_trees_live_as_the_clauses_say():
     tell_stories(range(1, 31))
 
 
+def test_a_task_does_not_outlast_one_that_fell_in_the_same_cascade():
+    """S23.4: it would go on waiting for that task after a retry."""
+    tell_stories([3781])
+
+
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     monkeypatch.setattr(Oracle, "rest", lambda self, noticed, after_fault: 1 / 0)
