@@ -55,7 +55,9 @@ def code_of(function: object) -> Code:
 def digests_of_attributes(instance: object) -> dict[str, str]:
     """Return a digest of the name and the plain data of each attribute. Functions and classes count by their names."""
     walk = _Walk(instance, with_code=False)
-    return {name: walk.digest((name, value)).hex() for name, value in attributes_of(instance).items()}
+    # With its class, an instance that has no attributes yet still has a digest.
+    attributes = {"__class__": type(instance), **attributes_of(instance)}
+    return {name: walk.digest((name, value)).hex() for name, value in attributes.items()}
 
 
 class _Walk:

@@ -228,7 +228,7 @@ async def settle(tx: Transaction, finished: Sequence[StoredTask], *, alone: bool
 
 
 def _outlast_only_survivors(tx: Transaction, ids: Collection[str]) -> None:
-    """Let some tasks stop waiting for those that fell later in the same cascade, so that its order does not matter."""
+    """Remove from `outlasts` the tasks that ended later in the same cascade, whose order must not matter."""
     ended = set(_ended_in(tx)) if ids else set()
     for task in map(tx.records.get, ids):
         if task and (survivors := task.outlasts - ended) and survivors != task.outlasts:

@@ -57,7 +57,7 @@ def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Ident
 
 
 def instance_data_of(call: Call[Any]) -> dict[str, str]:
-    """Return the name of each attribute by a short digest, for the instances of the methods in a call."""
+    """Map a short digest of each attribute to its name, for the instances whose methods a call uses."""
     methods = [one.function for one in declarations_in(call) if isinstance(one, MethodDeclaration)]
     if not methods:
         return {}

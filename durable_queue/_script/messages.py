@@ -24,7 +24,7 @@ ABOUT_FRESH = (
 )
 
 ABOUT_INSTANCE = (
-    "The instance is not stored. If a finished task has set attributes on self, the others may lack them."
+    "The instance is not stored. If a finished task has set attributes on self, later tasks may lack them."
 )
 
 

@@ -34,7 +34,7 @@ class Resuming:
 
         Args:
             identity: that of the new run.
-            attributes: the names of those that have other values in the instance of the new run's method.
+            attributes: the attributes of a method's instance whose values differ from the stored run's.
         """
         run, stored = self.run, identity_in(self.root)
         if stored != identity:

@@ -230,6 +230,17 @@ def test_a_run_that_goes_on_names_the_attributes_that_have_changed(script, capsy
     assert "The instance is not stored." in said
 
 
+def test_a_run_warns_of_an_instance_that_began_without_attributes(script, capsys):
+    """S30.13: its tasks may have set some, and the next instance may have some."""
+    source = TOOL.replace("self.words, self.lock = [word], threading.Lock()", "pass")
+    source = source.replace("self.words[0]", "'a'")
+    with pytest.raises(TaskFailedError, match="NameError"):
+        script(source, "Tool('a').both.bind()")
+
+    script(source.replace("BUG", "'!'"), "Tool('a').both.bind()")
+    assert "The instance is not stored." in capsys.readouterr().err
+
+
 def test_a_run_with_nothing_to_lose_begins_anew_on_an_instance_with_other_data(script, capsys):
     """S30.13: its plan has the old value."""
     source = TOOL.replace("self.first.bind().output", "self.words[0]")
