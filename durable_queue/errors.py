@@ -13,7 +13,15 @@ if TYPE_CHECKING:
     from durable_queue.tasks import StoredTask
 
 StorageErrorKind: TypeAlias = Literal[
-    "full", "locked", "denied", "damaged", "missing", "unreachable", "other"
+    "full",
+    "locked",
+    "denied",
+    "damaged",
+    "missing",
+    "unreachable",
+    "login_refused",
+    "too_many_connections",
+    "other",
 ]
 """The values of `StorageError.kind`."""
 
@@ -264,9 +272,11 @@ class StorageError(DurableQueueError):
 
     Attributes:
         kind: what is wrong, for programs that explain it in their own words: ``"full"`` (no space is left),
-            ``"locked"`` (another program holds a lock), ``"denied"`` (missing permissions, or a read-only disk),
-            ``"damaged"``, ``"missing"`` (the file, its folder or the schema is gone), ``"unreachable"`` (the server
-            does not answer, or refuses the connection) or ``"other"``.
+            ``"locked"`` (another program holds a lock), ``"denied"`` (a right is missing, or the disk or the server
+            is read-only), ``"damaged"``, ``"missing"`` (the file, its folder, the database or the schema is gone),
+            ``"unreachable"`` (the server does not answer, or takes no connections now), ``"login_refused"`` (it does
+            not accept the user or the password), ``"too_many_connections"`` (the server or its pool has none to
+            spare) or ``"other"``.
     """
 
     kind: StorageErrorKind = "other"

@@ -40,6 +40,8 @@ _CAUSES: dict[StorageErrorKind | None, str] = {
     "missing": ": its file or schema is gone",
     "damaged": ": it is damaged",
     "unreachable": ": there is no connection to its server",
+    "login_refused": ": its server refuses the user or the password",
+    "too_many_connections": ": its server or pool has no connection to spare",
 }
 """What the log says in place of an error's text, which in another adapter may hold data."""
 
