@@ -21,6 +21,7 @@ from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.loop.batch import Batch
+from durable_queue._engine.loop.blockage import Blockage
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.notifier import Notifier
 from durable_queue.capabilities import MAX_ARRIVALS, Capability, ExternalChanges
@@ -105,6 +106,7 @@ class Writer:
         self._exclusive: deque[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]] = deque()
         self._task: asyncio.Task[None] | None = None
         self._is_borrowing = False
+        self._blockage: Blockage | None = None
 
     @property
     def is_idle(self) -> bool:
@@ -132,6 +134,8 @@ class Writer:
         """
         future = asyncio.get_running_loop().create_future()
         self._calls.append(_Call(decide, future, needs_consumer, on_written))
+        if self._blockage is not None:
+            self._blockage.add(future)
         self.wake()
         return future
 
@@ -151,6 +155,8 @@ class Writer:
         """Return a future of an action that runs between two transactions."""
         future = asyncio.get_running_loop().create_future()
         self._exclusive.append((action, future))
+        if self._blockage is not None:
+            self._blockage.add(future)
         self.wake()
         return future
 
@@ -374,7 +380,7 @@ class Writer:
                 if attempt.new_tasks is not None:
                     attempt.outcome, attempt.new_tasks = Parked(reason=str(error)), None
         if batch is not None:
-            stored = await worker.failed.find_stored(tx, batch, error, self._fail_if_locked)
+            stored = await self._find_stored(tx, batch, error)
         else:
             try:
                 stored = await tx.stored_ids()
@@ -397,6 +403,32 @@ class Writer:
         if len(calls) > 1 or (batch is not None and not batch.is_single):
             await self._write_one_by_one(calls)
         return False
+
+    async def _find_stored(self, tx: Transaction, batch: Batch, error: Exception) -> set[str]:
+        """Return what is stored of a failed write of the worker. That has no time limit, but the waiting calls do."""
+        blockage = self._blockage = Blockage(error, self._give_up)
+        for call in (*self._taken, *self._calls):
+            blockage.add(call.future)
+        for _, future in self._exclusive:
+            blockage.add(future)
+
+        def on_error(again: Exception) -> None:
+            blockage.error = again
+            self._fail_if_locked(again)
+
+        try:
+            return await self._worker.failed.find_stored(tx, batch, error, on_error)
+        finally:
+            blockage.end()
+            # After `abandon`, another task may have begun one of its own.
+            if self._blockage is blockage:
+                self._blockage = None
+
+    def _give_up(self, future: asyncio.Future[Any], error: Exception) -> None:
+        self._fail(future, error)
+        # Or the calls of a long outage would pile up, with their payloads.
+        while self._calls and self._calls[0].future.done():
+            self._calls.popleft()
 
     def _refuse(self, call: _Call, error: Exception) -> None:
         """Fail a call; but one that needs a locked record waits aside for a while, so that other writes go on."""

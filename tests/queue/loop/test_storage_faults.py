@@ -58,6 +58,31 @@ async def test_calls_wait_behind_a_write_that_hangs(make_queue, flaky, handler):
     assert await status_of(queue, fourth) is TaskStatus.PENDING
 
 
+@pytest.mark.parametrize("is_stored", [False, True])
+async def test_calls_raise_while_it_is_unknown_what_a_failed_write_has_stored(
+    make_queue, clock, flaky, handler, monkeypatch, is_stored
+):
+    """S10.3: those that waited already and later ones; they store nothing, and the outcome is kept."""
+    monkeypatch.setattr("durable_queue._engine.loop.blockage.PATIENCE", 0.01)
+    queue = make_queue(storage=flaky)
+    first = await started(queue, handler)
+    gate = flaky.gate("apply")
+    flaky.fail_until_cleared(WRITES, after_commit=is_stored)
+    handler.released.set()
+    await gate.reached()
+    early = [asyncio.create_task(call) for call in (queue.enqueue(Work(2)), queue.get_tasks())]
+    await settle()
+    flaky.fail_until_cleared(["get", "get_many"], error=StorageError("no reads either"))
+    gate.release()
+    for call in (*early, queue.enqueue(Work(3)), queue.cancel(first), queue.get_tasks()):
+        with pytest.raises(StorageError, match="no reads either"):
+            await call
+    flaky.clear()
+    clock.advance(SECOND)
+    assert (await queue.wait(first)).status is TaskStatus.COMPLETED
+    assert [(task.id, task.attempts) for task in await queue.get_tasks()] == [(first, 1)]
+
+
 async def test_calls_wait_once_for_a_lock(make_queue, clock, flaky, handler):
     """S10.6: when the worker's write times out on another program's lock, all calls behind it raise too."""
     queue = make_queue(storage=flaky)
