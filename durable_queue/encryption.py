@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import os
-import re
 from collections.abc import Iterable
 
 try:
@@ -15,27 +14,31 @@ except ImportError as error:
     ) from error
 
 from durable_queue._encryption.cipher import Cipher
+from durable_queue._encryption.key_text import KEY_BYTES, read_keys
 
 __all__ = ["Keys", "new_key"]
 
-_KEY_BYTES = 32
-_KEY = re.compile(r"[A-Za-z0-9_+/-]{43}=?")
+_WHICH_KEYS = (
+    "give the keys of the queue, newest first; if it is not encrypted yet, durable_queue.encryption.new_key() "
+    "makes one"
+)
 
 
 def new_key() -> str:
     """Return a random key of 256 bits, as 44 characters of URL-safe base64. Without it the tasks cannot be read."""
-    return base64.urlsafe_b64encode(os.urandom(_KEY_BYTES)).decode()
+    return base64.urlsafe_b64encode(os.urandom(KEY_BYTES)).decode()
 
 
 class Keys:
     """The keys of a queue. The first encrypts; the others decrypt what `DurableQueue.reencrypt` has not reached.
 
     Args:
-        keys: newest first, each from `new_key`, or 32 random bytes. Whitespace around one is ignored.
+        keys: newest first, each from `new_key`, or 32 random bytes. An item may also be the value of
+            ``DURABLE_QUEUE_KEY`` or the content of a key file, with several keys; it is read as the commands read it.
 
     Raises:
         TypeError: it is not a list of strings or bytes.
-        ValueError: it is empty, or one of them is no key; the message does not repeat it.
+        ValueError: it or its first item is empty, or one of them is no key; the message does not repeat it.
     """
 
     def __init__(self, keys: Iterable[str | bytes]) -> None:
@@ -43,9 +46,17 @@ class Keys:
             raise TypeError(
                 f"Keys takes a list of keys, newest first, not {type(keys).__name__}: Keys([key])"
             )
-        secrets = [_secret_of(key, number) for number, key in enumerate(keys, 1)]
+        secrets: list[bytes] = []
+        for item in keys:
+            number = len(secrets) + 1
+            if not isinstance(item, str | bytes):
+                raise TypeError(f"key {number} must be a string from new_key(), not {type(item).__name__}")
+            secrets += read_keys(item, number)
+            # Otherwise a variable that is not set would let an old key go on encrypting.
+            if not secrets:
+                raise ValueError(f"key 1 is empty; {_WHICH_KEYS}")
         if not secrets:
-            raise ValueError("Keys needs at least one key; durable_queue.encryption.new_key() makes one")
+            raise ValueError(f"Keys needs at least one key; {_WHICH_KEYS}")
         self._cipher = Cipher.from_secrets(secrets)
 
     def __repr__(self) -> str:
@@ -62,17 +73,3 @@ def cipher_of(keys: object) -> Cipher:
     if not isinstance(keys, Keys):
         raise TypeError(f"encryption must be Keys, not {type(keys).__name__}: write encryption=Keys([key])")
     return keys._cipher  # noqa: SLF001 - hidden from applications
-
-
-def _secret_of(key: object, number: int) -> bytes:
-    if isinstance(key, bytes) and len(key) == _KEY_BYTES:
-        return key
-    if not isinstance(key, str | bytes):
-        raise TypeError(f"key {number} must be a string from new_key(), not {type(key).__name__}")
-    text = (key.decode("latin-1") if isinstance(key, bytes) else key).strip()
-    if not _KEY.fullmatch(text):
-        raise ValueError(
-            f"key {number} is not 44 characters of base64; a password will not do, so make a key with "
-            "durable_queue.encryption.new_key()"
-        )
-    return base64.urlsafe_b64decode(text.rstrip("=") + "=")

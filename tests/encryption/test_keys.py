@@ -8,7 +8,7 @@ import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, StoredTask
 from durable_queue.encryption import Keys, new_key
-from tests.encryption.support import NEW, OLD, both
+from tests.encryption.support import NEW, OLD, OTHER, both
 
 RECORD = {
     "id": "a",
@@ -36,6 +36,39 @@ def test_a_new_key_is_random_and_taken_in_the_forms_that_people_keep_it_in():
 
 
 @pytest.mark.parametrize(
+    "text",
+    [
+        f"\ufeff{NEW},{OLD}\r\n",
+        f'"{NEW},{OLD}"',
+        f"\u201c{NEW}\u201d,\u00a0{OLD}\u200b",
+        f"{NEW},{OLD},",
+        f"DURABLE_QUEUE_KEY={NEW},\n{OLD}",
+    ],
+    ids=["mark", "quotes", "pasted", "comma", "name"],
+)
+def test_a_variable_is_read_whole_or_split_at_its_commas(text):
+    """S27.1."""
+    assert Keys([text]).ids == Keys(text.split(",")).ids == both.ids
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"DEBUG=1\nDURABLE_QUEUE_KEY={NEW},{OLD}\nPORT=8000\n",
+        f"set -a\r\nOLD_DURABLE_QUEUE_KEY={OTHER}\r\nexport DURABLE_QUEUE_KEY = '{NEW} {OLD}' # since May\r\n",
+        f'# DURABLE_QUEUE_KEY={OTHER}\nDURABLE_QUEUE_KEY="{NEW},\n{OLD}"\nEMPTY=\n',
+        f'NOTE="say \\"\nDURABLE_QUEUE_KEY={OTHER}\n"\nDURABLE_QUEUE_KEY={NEW},{OLD}',
+        f'UNCLOSED="a\nDURABLE_QUEUE_KEY="{NEW},{OLD}"',
+    ],
+    ids=["plain", "script", "two lines", "inside a value", "unclosed"],
+)
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_of_a_dotenv_file_only_the_variable_is_read(text, encoding):
+    """S27.1."""
+    assert Keys([text.encode(encoding)]).ids == both.ids
+
+
+@pytest.mark.parametrize(
     ("keys", "error", "message"),
     [
         (OLD, TypeError, r"Keys\(\[key\]\)"),
@@ -44,6 +77,11 @@ def test_a_new_key_is_random_and_taken_in_the_forms_that_people_keep_it_in():
         ([OLD, None], TypeError, "key 2 must be a string from new_key"),
         (["correct horse battery staple 123"], ValueError, "key 1 is not 44 characters"),
         ([OLD[:-3]], ValueError, "key 1 is not 44 characters"),
+        ([NEW, OLD[3:]], ValueError, "key 2 is not 44 characters"),
+        (["", OLD], ValueError, "key 1 is empty"),
+        ([f"A=1\n\nDURABLE_QUEUE_KEY={OLD},$horse"], ValueError, r"key 2 is not .* \(line 3\)"),
+        ([f"# keys\nhorse={OLD}"], ValueError, "line 2 sets another variable, and no line sets DURABLE"),
+        ([f"DURABLE_QUEUE_KEY={OLD}\nDURABLE_QUEUE_KEY={NEW}"], ValueError, "lines 1 and 2 both set"),
     ],
 )
 def test_what_is_no_key_is_refused_without_being_repeated(keys, error, message):

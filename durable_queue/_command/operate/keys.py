@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-import codecs
 import os
-import re
 from collections.abc import Collection
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from durable_queue import DurableQueue, EncryptionError
+from durable_queue._encryption.key_text import KEY_BYTES, VARIABLE, read_keys
 from durable_queue.storage import QueueStorage
 
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
 
-VARIABLE = "DURABLE_QUEUE_KEY"
-
 KEY_OPTION = f"--key-file FILE or {VARIABLE}"
 
-_MAX_BYTES = 65_536
-_BETWEEN_KEYS = re.compile(rf"""#.*|(?:export\s+)?{VARIABLE}\s*=|[\s,;"'\[\]\ufeff]""")
+_MAX_BYTES = 2**20
 
 
 class GivenKeys:
@@ -41,8 +37,12 @@ class GivenKeys:
         self._kind = kind
         self.path = path
         self._origin = VARIABLE if path is None else f"the key file {path}"
+        self._is_password = False
         if path is not None:
-            self._by_id = self._checked(_read(path))
+            data = _read(path)
+            self._by_id = self._checked(data)
+            # Random bytes are practically never all ASCII.
+            self._is_password = len(data) == KEY_BYTES and data.isascii()
 
     async def queue_on(self, storage: QueueStorage) -> DurableQueue:
         """Return a queue with those of the keys that an open storage has in use, so that it adds none.
@@ -60,7 +60,7 @@ class GivenKeys:
         """Return a queue with all the keys, which puts the first into use.
 
         Raises:
-            EncryptionError: a key in use is missing, or only the variable would encrypt a plain storage.
+            EncryptionError: a key in use is missing, or the variable or a password would encrypt a plain storage.
         """
         in_use = await storage.get_keys_in_use()
         if not in_use.current and self.path is None:
@@ -71,6 +71,10 @@ class GivenKeys:
             raise EncryptionError(f"reencrypt needs the keys, newest first; give them with {KEY_OPTION}")
         if lacking := (in_use.current | in_use.retired).difference(self._by_id):
             raise self._lack_of(lacking)
+        if self._is_password and not in_use.current:
+            raise EncryptionError(
+                f"{self._origin} holds a password or a part of a key; durable_queue.encryption.new_key() makes a key"
+            )
         return DurableQueue(storage, encryption=self._only(self._by_id))
 
     @property
@@ -78,15 +82,18 @@ class GivenKeys:
         return self.path is not None or bool(os.environ.get(VARIABLE, "").strip())
 
     @cached_property
-    def _by_id(self) -> dict[str, str | bytes]:
-        return self._checked(_split(os.environ[VARIABLE]))
+    def _by_id(self) -> dict[str, bytes]:
+        return self._checked(os.environ[VARIABLE])
 
-    def _checked(self, keys: list[str | bytes]) -> dict[str, str | bytes]:
+    def _checked(self, given: str | bytes) -> dict[str, bytes]:
         try:
-            _keys_of(keys)
+            keys = read_keys(given)
         except ValueError as error:
-            reason = error if keys else "it has no key; write one on each line, newest first"
-            raise EncryptionError(f"{self._origin}: {reason}") from None
+            raise EncryptionError(f"{self._origin}: {error}") from None
+        if not keys:
+            raise EncryptionError(
+                f"{self._origin}: it has no key; give the keys that the program has, newest first"
+            )
         return {_keys_of([key]).ids[0]: key for key in keys}
 
     def _only(self, ids: Collection[str]) -> Keys:
@@ -99,7 +106,7 @@ class GivenKeys:
         )
 
 
-def _keys_of(keys: list[str | bytes]) -> Keys:
+def _keys_of(keys: list[bytes]) -> Keys:
     try:
         from durable_queue.encryption import Keys  # noqa: PLC0415 - an extra
     except ImportError as error:
@@ -107,21 +114,15 @@ def _keys_of(keys: list[str | bytes]) -> Keys:
     return Keys(keys)
 
 
-def _read(path: Path) -> list[str | bytes]:
+def _read(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
-            data = file.read(_MAX_BYTES)
+            data = file.read(_MAX_BYTES + 1)
     except OSError as error:
         # Without the path, which may be the key itself.
         raise EncryptionError(
             f"cannot read the key file: {error.strerror}; --key-file takes the path of a file with the keys"
         ) from None
-    # Random bytes, which `Keys` takes too, and not a password of that length.
-    if len(data) == 32 and not data.isascii():
-        return [data]
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return _split(data.decode("utf-16" if is_wide else "utf-8", "replace"))
-
-
-def _split(text: str) -> list[str | bytes]:
-    return [key for line in text.splitlines() for key in _BETWEEN_KEYS.split(line) if key]
+    if len(data) > _MAX_BYTES:
+        raise EncryptionError(f"the key file {path} is too large; --key-file takes a file with the keys")
+    return data

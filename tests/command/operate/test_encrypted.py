@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import BlockingQueue
+from durable_queue.encryption import Keys
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 from tests.command.operate.support import nightly, states, store
 from tests.encryption.support import (
@@ -178,8 +179,10 @@ def test_the_file_goes_before_the_variable_and_stays_in_advice(cli, encrypted, m
         f"# Schlüssel\r{OLD}  # until May\r".encode("cp1252"),
         f'export DURABLE_QUEUE_KEY="{NEW}, {OLD}"\n'.encode(),
         f'["{NEW}", "{OLD}"]'.encode(),
+        f"DEBUG=1\nDURABLE_QUEUE_KEY={OLD}\nSECRET_KEY={OTHER}\n".encode(),
+        f"{OLD}\u00a0".encode("cp1252"),
     ],
-    ids=["notepad", "powershell", "comments", "variable", "list"],
+    ids=["notepad", "powershell", "comments", "variable", "list", "dotenv", "no-break space"],
 )
 def test_a_key_file_is_read_as_people_save_it(cli, encrypted, content):
     Path("key").write_bytes(content)
@@ -192,11 +195,13 @@ def test_a_key_file_is_read_as_people_save_it(cli, encrypted, content):
     [
         (OTHER, "key", f"with the key {old.ids[0]}, and the key file key has only {other.ids[0]}"),
         (f"{OLD}\n{OTHER[:30]}", "key", "the key file key: key 2 is not 44 characters"),
-        (OTHER[:32], "key", "key 1 is not 44 characters"),
+        (OTHER[:33], "key", "key 1 is not 44 characters"),
+        (OTHER[:32], "key", "give the keys that the program has"),
+        (OLD + " " * 2**20, "key", "is too large"),
         ("\n", "key", "it has no key"),
         ("", OTHER, "cannot read the key file: No such file"),
     ],
-    ids=["wrong", "cut", "password", "empty", "key as path"],
+    ids=["wrong", "cut", "password", "32 characters", "large", "empty", "key as path"],
 )
 def test_keys_that_cannot_be_used_are_refused_and_not_repeated(cli, encrypted, content, option, message):
     """S27.10."""
@@ -208,6 +213,20 @@ def test_keys_that_cannot_be_used_are_refused_and_not_repeated(cli, encrypted, c
     assert message in result.err
     assert OTHER[:20] not in result.err
     assert OLD[:20] not in result.err
+    assert "make" not in result.err
+
+
+def test_a_key_of_32_letters_opens_the_file_of_a_program_but_encrypts_no_other(cli):
+    """S27.10."""
+    Path("key").write_bytes(b"0123456789abcdef" * 2)
+    with closing(program(Keys([Path("key").read_bytes()]))) as queue:
+        queue.enqueue(echo.bind(SECRET))
+    store(*nightly(), path="plain.db")
+
+    assert SECRET in cli("list q.db --payload --key-file key").out
+    assert cli("reencrypt q.db --key-file key").status == 0
+    refused = cli("reencrypt plain.db --key-file key")
+    assert (refused.status, "holds a password" in refused.err) == (2, True)
 
 
 def test_a_task_that_does_not_decrypt_says_why(cli, encrypted):
