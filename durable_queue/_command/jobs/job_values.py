@@ -64,6 +64,12 @@ _SHELL_EXAMPLE = '["bash", "-euo", "pipefail", "-c"]'
 _ESCAPE_IN_TEXT = re.compile(r"""[\b\f]|(?:^[a-z]|(?<![^\s"'=;])[A-Z]):(?:\\[^\\\t\n\r]+)*[\t\n\r](?=\w)""")
 _ESCAPE_IN_PATH = re.compile(r"[\w.~%$=\\-]+([\t\n\r])\w[\w.*\\\t\n\r-]*")
 
+# What web pages and word processors put into a command: other spaces, invisible marks, dashes and curly quotes.
+_UNSEEN = re.compile(r"[\u00a0\u00ad\u2000-\u200b\u200e\u200f\u2028-\u202f\u205f\u2060\u3000\ufeff]")
+_DASH_OF_OPTION = re.compile(r"(?<!\S)[\u2010-\u2014\u2212](?=-?[A-Za-z])")
+_OPENING_QUOTE = re.compile(r"(?<![^\s=])[\u2018\u201c\u201e]")
+_QUOTED = re.compile(r""""[^"]*"|'[^']*'""")
+
 
 class BadValueError(Exception):
     """A value is invalid; the message completes a sentence that begins with its key."""
@@ -112,6 +118,15 @@ def accidental_escape(text: str, *, is_script: bool) -> str | None:
     return found[1] if found else None
 
 
+def pasted_characters(text: str, *, is_script: bool) -> list[str]:
+    """Return the characters that pass for plain ones or for none, but that a shell or a program takes for text."""
+    if not is_script:
+        return _UNSEEN.findall(text) + [found[0] for found in [_DASH_OF_OPTION.match(text)] if found]
+    # Between plain quotation marks, dashes and curly quotes are prose.
+    bare = _QUOTED.sub("''", text)
+    return _UNSEEN.findall(text) + _DASH_OF_OPTION.findall(bare) + _OPENING_QUOTE.findall(bare)
+
+
 def _text(value: object) -> str:
     if not isinstance(value, str):
         raise BadValueError(f"must be a string, not {_kind(value)}")
@@ -138,8 +153,11 @@ def _name(value: object) -> str:
 
 
 def _texts(value: object) -> tuple[str, ...]:
-    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
-        raise BadValueError("must be a list of strings")
+    if not isinstance(value, list):
+        raise BadValueError(f"must be a list of strings, not {_kind(value)}")
+    for number, item in enumerate(value, 1):
+        if not isinstance(item, str):
+            raise BadValueError(f"must be a list of strings, but item {number} {_is_no_string(item)}")
     if any("\0" in item for item in value):
         raise BadValueError("must not contain a NUL character")
     return tuple(value)
@@ -191,6 +209,8 @@ def _policy(value: object) -> DependencyFailurePolicy:
 
 def _integer(lowest: int, highest: int) -> Callable[[object], int]:
     def read(value: object) -> int:
+        if isinstance(value, float):
+            raise BadValueError(f"must be a whole number without a decimal point, not {value}")
         if type(value) is not int:
             raise BadValueError(f"must be a whole number, not {_kind(value)}")
         if not lowest <= value <= highest:
@@ -228,11 +248,13 @@ def _timeout(value: object) -> timedelta:
 
 
 def _environment(value: object) -> dict[str, str]:
-    if not isinstance(value, dict) or not all(isinstance(text, str) for text in value.values()):
-        raise BadValueError("must be a table of strings")
+    if not isinstance(value, dict):
+        raise BadValueError(f'must be a table of strings such as {{ PORT = "8080" }}, not {_kind(value)}')
     for name, text in value.items():
+        if not isinstance(text, str):
+            raise BadValueError(f"must be a table of strings, but {quoted(name)} {_is_no_string(text)}")
         if not name or "=" in name or "\0" in name + text:
-            raise BadValueError("holds a name that is empty or has '=', or a NUL character")
+            raise BadValueError(f"holds a name that is empty or has '=', or a NUL character: {quoted(name)}")
         if name.upper().startswith(ENVIRONMENT_PREFIX):
             raise BadValueError(f"must not set {name}: such names are set by the command itself")
     return dict(value)
@@ -265,6 +287,11 @@ _KINDS = {
     list: "a list",
     dict: "a table",
 }
+
+
+def _is_no_string(value: object) -> str:
+    cure = "" if isinstance(value, list | dict) else "; write it in quotation marks"
+    return f"is {_kind(value)}{cure}"
 
 
 def _kind(value: object) -> str:

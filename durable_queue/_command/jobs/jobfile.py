@@ -25,6 +25,7 @@ from durable_queue._command.jobs.job_values import (
     accidental_escape,
     did_you_mean,
     nearest_key,
+    pasted_characters,
     read_limit,
     suggestion,
 )
@@ -134,7 +135,7 @@ def read_job_file(path: Path, *, first_run: bool = False) -> JobFile:
     content = _content(path)
     text = _decoded(path, content)
     lines = KeyLines(text)
-    reader = _Reader(lines, Path.cwd() if is_stream(path) else path.absolute().parent)
+    reader = _Reader(text, lines, Path.cwd() if is_stream(path) else path.absolute().parent)
     reader.read(_parsed(path, text), first_run=first_run)
     if reader.errors:
         raise JobFileError(_messages(path, lines, reader.errors, "error"))
@@ -229,7 +230,7 @@ class _Names:
 class _Reader:
     """Validates each table, then the references between them, and collects errors and warnings."""
 
-    def __init__(self, lines: KeyLines, folder: Path) -> None:
+    def __init__(self, text: str, lines: KeyLines, folder: Path) -> None:
         self.jobs: dict[str, Job] = {}
         self.limits: dict[str, int] = {}
         self.errors: list[tuple[KeyPath, str]] = []
@@ -239,6 +240,8 @@ class _Reader:
         self._positions: dict[str, int] = {}
         self._nearest_key = functools.cache(nearest_key)
         self._is_folder = functools.cache(os.path.isdir)
+        # A character that the file has only as an escape was not pasted.
+        self._is_literal = functools.cache(text.__contains__)
 
     def read(self, data: dict[str, Any], *, first_run: bool) -> None:
         for key in data:
@@ -349,6 +352,9 @@ class _Reader:
                 if escape := accidental_escape(text, is_script=text is job.run):
                     self.warnings.append(self._about(job, key, _describe_escape(key, escape)))
                     break
+            found = [each for text in values for each in pasted_characters(text, is_script=text is job.run)]
+            if pasted := next(filter(self._is_literal, found), None):
+                self.warnings.append(self._about(job, key, _describe_pasted(key, pasted)))
 
     def _resolve_references(self) -> None:
         jobs, limits = _Names(self.jobs), _Names(self.limits)
@@ -409,3 +415,9 @@ def _gives_lines_to_cmd(job: Job) -> bool:
 def _describe_escape(key: str, character: str) -> str:
     cure = r"to keep a backslash, write the string in single quotes, as in 'D:\new'"
     return f"{key} contains the control character {quoted(character)}; {cure}"
+
+
+def _describe_pasted(key: str, character: str) -> str:
+    name = f"U+{ord(character):04X} {unicodedata.name(character)}"
+    escape = f"\\u{ord(character):04x}"
+    return f"{key} contains {name}; type that place again, or if it is meant, write {escape} in double quotes"

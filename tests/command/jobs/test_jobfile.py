@@ -121,14 +121,17 @@ def test_durations(write, text, expected):
         ('need = ["b"]', 'unknown key "need"; did you mean "needs"?'),
         ("colour = 1", 'unknown key "colour"'),
         ('needs = "b"', 'needs must be a list of strings, such as ["b"]'),
-        ("needs = [1]", "needs must be a list of strings"),
+        (
+            "needs = [1]",
+            "needs must be a list of strings, but item 1 is a number; write it in quotation marks",
+        ),
         ('needs = ["b"]', 'needs "b", which is not a job of this file'),
         ('needs = ["A"]', 'needs "A", which is not a job of this file; did you mean "a"?'),
         ('needs = ["a"]', "needs itself"),
         ('if_needed_fails = "skip"', 'if_needed_fails must be "cancel", "fail" or "run"'),
         ("if_needed_fails = true", 'if_needed_fails must be "cancel", "fail" or "run"'),
         ("priority = true", "priority must be a whole number, not true or false"),
-        ("priority = 1.0", "priority must be a whole number, not a number"),
+        ("priority = 1.0", "priority must be a whole number without a decimal point, not 1.0"),
         ("priority = 2147483648", "priority must be from -2147483648 to 2147483647"),
         ("retries = -1", "retries must be from 0 to 1000000"),
         ("retries = 1000001", "retries must be from 0 to 1000000"),
@@ -161,11 +164,14 @@ def test_durations(write, text, expected):
         ("cwd = 3", "cwd must be a string, not a number"),
         ('cwd = " "', "cwd must not be blank"),
         ('cwd = "a\\u0000b"', "cwd must not contain a NUL character"),
-        ("env = {A = 1}", "env must be a table of strings"),
-        ('env = ["A"]', "env must be a table of strings"),
-        ('env = {"" = "1"}', "env holds a name that is empty or has '=', or a NUL character"),
-        ('env = {"A=B" = "1"}', "env holds a name that is empty or has '=', or a NUL character"),
-        ('env = {A = "\\u0000"}', "env holds a name that is empty or has '=', or a NUL character"),
+        (
+            'env = {A = "1", B = 2}',
+            'env must be a table of strings, but "B" is a number; write it in quotation marks',
+        ),
+        ('env = ["A"]', 'env must be a table of strings such as { PORT = "8080" }, not a list'),
+        ('env = {"" = "1"}', "env holds a name that is empty or has '=', or a NUL character: \"\""),
+        ('env = {"A=B" = "1"}', "env holds a name that is empty or has '=', or a NUL character: \"A=B\""),
+        ('env = {A = "\\u0000"}', "env holds a name that is empty or has '=', or a NUL character: \"A\""),
         (
             'env = {DURABLE_QUEUE_TASK = "x"}',
             "env must not set DURABLE_QUEUE_TASK: such names are set by the command itself",
@@ -202,7 +208,7 @@ def test_faulty_names(write, text, expected):
         ('"  "', "run must not be blank"),
         ("[]", "run must begin with the program to run"),
         ('["", "x"]', "run must begin with the program to run"),
-        ('["x", 1]', "run must be a list of strings"),
+        ('["x", 1]', "run must be a list of strings, but item 2 is a number; write it in quotation marks"),
         ('["x", "\\u0000"]', "run must not contain a NUL character"),
     ],
 )
@@ -273,7 +279,7 @@ X = 1
     assert problems(write(content)) == [
         'jobs.toml:2: job "a": retries must be from 0 to 1000000',
         'jobs.toml:8: job "b": run is missing',
-        'jobs.toml:10: job "b": env must be a table of strings',
+        'jobs.toml:10: job "b": env must be a table of strings, but "X" is a number; write it in quotation marks',
     ]
 
 

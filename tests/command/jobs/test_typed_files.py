@@ -143,6 +143,37 @@ def test_intended_control_characters_get_no_warning(read, run):
     assert read('shell = ["sh", "-c"]\n', job(run=run)).warnings == ()
 
 
+@pytest.mark.parametrize(
+    ("lines", "named"),
+    [
+        ('run = "dump >\u00a0shop.sql"', "run contains U+00A0 NO-BREAK SPACE"),
+        ('run = "rm \u2013r old"', "run contains U+2013 EN DASH"),
+        ('run = "touch \u201cmy file\u201d"', "run contains U+201C LEFT DOUBLE QUOTATION MARK"),
+        ('run = ["sync", "\u2014delete"]', "run contains U+2014 EM DASH"),
+        ('env.TOKEN = "abc\u200b"\nrun = "x"', "env contains U+200B ZERO WIDTH SPACE"),
+    ],
+    ids=ascii,
+)
+def test_a_character_that_was_pasted_into_a_command_gets_a_warning(read, lines, named):
+    (warning,) = read('[[job]]\nname = "a"\n', lines).warnings
+
+    assert warning.startswith(f'jobs.toml:3: warning: job "a": {named};')
+
+
+@pytest.mark.parametrize(
+    "run",
+    [
+        r'"echo 10\u00a0km"',
+        "\"echo 'the \u201cnew\u201d one \u2013or not'\"",
+        '"cp Anna\u2019s 2020\u2013now"',
+        '["say", "\u201cyes\u201d \u2014or no"]',
+    ],
+    ids=ascii,
+)
+def test_an_escape_and_prose_get_no_warning(read, run):
+    assert read('[[job]]\nname = "a"\nrun = ', run).warnings == ()
+
+
 def test_control_characters_in_cwd_are_refused(read):
     with pytest.raises(JobFileError, match=r':4: job "a": cwd .* control character "\\n"; .*single quotes'):
         read(job(cwd="D:\new"))
