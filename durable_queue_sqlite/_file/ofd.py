@@ -38,7 +38,8 @@ ABIS: Final = {
     "linux": Abi(36, 37, "@hhqqi4x", ("kind", "whence", "start", "length", "pid")),
     "darwin": Abi(92, 90, "@qqihh", ("start", "length", "pid", "kind", "whence")),
 }
-ABI = ABIS.get(sys.platform)
+# Android is Linux, and had that name until Python 3.13.
+ABI = ABIS.get("linux" if sys.platform == "android" else sys.platform)
 
 
 def set_shared(descriptor: int, start: int, length: int, *, keep: bool = True) -> bool:

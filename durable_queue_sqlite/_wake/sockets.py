@@ -18,7 +18,7 @@ from durable_queue_sqlite._wake.hints import Hint
 
 assert sys.platform != "win32"  # noqa: S101 - for the type checker
 
-HAS_ABSTRACT_NAMES = sys.platform == "linux"
+HAS_ABSTRACT_NAMES = sys.platform in ("linux", "android")
 
 _MAX_DATAGRAMS = 1000
 """How many are read at once, so that a sender that never pauses cannot hold the receiver."""

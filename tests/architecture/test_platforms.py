@@ -2,10 +2,14 @@
 
 import ast
 import re
+import runpy
+import sys
 
 import pytest
 
+import durable_queue_sqlite
 from tests.architecture.sources import MODULES, ROOT, files
+from tests.platforms import not_on_windows
 from tests.sqlite.support import run_python
 
 IMPORT_WITHOUT_POSIX = """
@@ -40,6 +44,18 @@ def test_every_test_module_can_be_imported_without_what_windows_lacks():
     modules = [".".join(file.relative_to(ROOT).with_suffix("").parts) for file in paths]
 
     assert run_python(IMPORT_WITHOUT_POSIX, ROOT, *modules).splitlines() == []
+
+
+@not_on_windows("it loads modules for POSIX")
+def test_android_has_the_locks_and_sockets_of_linux(monkeypatch):
+    """Python calls it "android" from 3.13 on."""
+    folder = durable_queue_sqlite.__path__[0]
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "android")
+        locks, sockets = (runpy.run_path(f"{folder}/{name}.py") for name in ("_file/ofd", "_wake/sockets"))
+
+    assert locks["ABI"] == locks["ABIS"]["linux"]
+    assert sockets["HAS_ABSTRACT_NAMES"]
 
 
 def test_no_statement_numbers_its_parameters():
