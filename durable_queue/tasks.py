@@ -569,9 +569,11 @@ def _build(
     for field in _OPTIONAL:
         if field.key in record:
             fields[field.name] = field.read(reader, field.key, default=field.default)
+    # The commands print what a parent has returned under another key, so that nobody takes it for the result.
+    result_key = "resultTemplate" if "resultTemplate" in record and record.get("result") is None else "result"
     fields |= texts or {
         "payload": reader.json("payload", dict),
-        "result": reader.json("result", object, default=None),
+        "result": reader.json(result_key, object, default=None),
         "metadata": reader.converted("metadata", _stored_metadata, default=None),
     }
     try:
