@@ -16,7 +16,7 @@ from durable_queue._command.operate.shell_jobs import (
     is_job_failure,
 )
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
-from durable_queue._core.family import Family
+from durable_queue._core.family import MAX_CHILDREN, Family
 from durable_queue._core.transitions import is_parked_parent
 from durable_queue._display import (
     SHORT_ID_LENGTH,
@@ -251,9 +251,13 @@ def cause_id(task: StoredTask) -> str | None:
 
 
 def related_ids(tasks: Collection[StoredTask]) -> set[str]:
-    """Return the ids of the tasks that `Output.note` may name."""
+    """Return the ids of the tasks that `Output.note` may name or count."""
     waiting = [task for task in tasks if task.status is TaskStatus.WAITING and task.children is None]
-    needed = {one for task in waiting for one in task.depends_on[:50]}
+    needed: set[str] = set()
+    # Narrow tasks first, so that a wide one does not use up their reads.
+    for task in sorted(waiting, key=lambda task: len(task.depends_on)):
+        is_affordable = len(needed) + len(task.depends_on) <= MAX_CHILDREN
+        needed.update(task.depends_on if is_affordable else task.depends_on[:50])
     return needed | set(filter(None, map(cause_id, tasks)))
 
 
@@ -267,11 +271,9 @@ def describe_needs(task: StoredTask, related: Mapping[str, StoredTask], family: 
         return describe_family(family) if family else "its children"
     needed = [related[one] for one in task.depends_on if one in related]
     names = [name_of(one) for one in needed if not one.status.is_terminal]
-    return (
-        some_of(names)
-        if names and len(needed) == len(task.depends_on)
-        else f"{len(task.depends_on):,} in all"
-    )
+    if names and len(needed) == len(task.depends_on):
+        return some_of(names)
+    return f"what is left of its dependencies ({len(task.depends_on):,} in all)"
 
 
 def _turn_of(task: StoredTask, related: Mapping[str, StoredTask]) -> list[str]:

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from durable_queue import task
+from durable_queue import StoredTask, task
 from tests.command.operate import support
 from tests.command.operate.support import DEADLINE, FUTURE, states, store
 from tests.waiting import until
@@ -181,6 +181,24 @@ def test_keys_are_confidential_and_a_template_is_no_result(cli, site):
     [record] = cli(f"show q.db {root} --payload --json").objects
     assert record["result"] is None
     assert "$outputs" in record["resultTemplate"]
+
+
+def test_an_export_is_read_back_whole_also_with_a_parent_that_waits(cli, site):
+    site.crawl(2, slow=[0])
+
+    exported = map(StoredTask.from_json, cli("export q.db --payload").objects)
+
+    assert list(exported) == site.queue.get_tasks()
+
+
+def test_a_note_names_only_what_is_left_of_many_dependencies(cli, monkeypatch):
+    parts = [support.task(f"part{n}", "failed" if n == 70 else "completed") for n in range(80)]
+    store(*parts, support.task("total", "cancelled", needs=[one.name for one in parts], cause="part70"))
+
+    assert "-> waits for part70" in cli("retry q.db --failed").out
+    assert "needs part70" in cli("list q.db --status waiting").out
+    monkeypatch.setattr("durable_queue._command.operate.output.MAX_CHILDREN", 60)
+    assert "what is left of its dependencies (80 in all)" in cli("list q.db --status waiting").out
 
 
 @pytest.mark.parametrize("as_inputs", [False, True])
