@@ -130,7 +130,7 @@ class _ReadOnlySession(Session):
         if version < len(MIGRATIONS):
             with closing(database) as source:
                 # SQLite keeps a database without a name in a private file, which is gone however the process ends.
-                database = self._database = sqlite3.connect("", isolation_level=None, check_same_thread=False)
+                database = self._database = opening.connect_target("")
                 source.backup(database)
             self.is_live, self.is_outdated = False, True
         if is_shared(database):

@@ -78,7 +78,7 @@ class SqliteQueueStorage(QueueStorage):
             accepts either, and makes a new file the queue's own.
 
     Raises:
-        ValueError: the path is empty, or `synchronous` is neither.
+        ValueError: the path is empty or a URI such as ``file:queue.db``, or `synchronous` is neither.
     """
 
     def __init__(

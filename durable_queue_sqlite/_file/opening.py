@@ -47,6 +47,7 @@ _FIXED_SQLITE: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))
 WAL_LIMIT: Final = 64 * 1024 * 1024
 """The longest write-ahead log that is left as it is."""
 
+_URI: Final = re.compile(r"file:|sqlite3?(?:\+\w+)?:/")
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _HOT_JOURNAL: Final = bytes.fromhex("d9d505f920a163d7")
@@ -75,14 +76,28 @@ def resolve(path: str | os.PathLike[str]) -> str:
 
     Raises:
         TypeError: it is not a path.
-        ValueError: it is empty or holds a NUL.
+        ValueError: it is empty, holds a NUL, or is a URI and the name of no file.
     """
     name = os.fspath(path)
     if not isinstance(name, str):
         raise TypeError(f"path must be a str or a Path, not {type(name).__name__}")
     if not name or "\0" in name:
         raise ValueError("path must not be empty and must not contain a NUL character")
+    # An earlier release made a file of such a name, which may hold tasks.
+    if _URI.match(name) and not os.path.lexists(name):
+        raise ValueError(_describe_uri(name))
     return MEMORY if name == MEMORY else os.path.realpath(name)
+
+
+def _describe_uri(uri: str) -> str:
+    # Without the URI, because that of an encrypting build of SQLite holds a password.
+    problem = "give the plain path of a file, not a URI such as file:NAME or sqlite:///NAME"
+    if re.search(r":memory:|[?&]mode=memory|://$", uri):
+        return (
+            f'{problem}. A database in memory cannot be shared: give ":memory:" for one of the queue alone, or use a '
+            'file, which for the tests of Django is DATABASES["default"]["TEST"]["NAME"]'
+        )
+    return f"{problem}; leave out that beginning and any parameters"
 
 
 def open_database(path: str, synchronous: str, shared: bool | None) -> sqlite3.Connection:
@@ -345,6 +360,12 @@ def connect(path: str, mode: str) -> sqlite3.Connection:
     """Open an existing database in a mode of SQLite's URIs."""
     uri = f"file:{quote(os.fsencode(path))}?mode={mode}"
     return sqlite3.connect(uri, uri=True, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False)
+
+
+def connect_target(path: str) -> sqlite3.Connection:
+    """Open a database that `sqlite3.Connection.backup` can write to."""
+    # Tracing tools make `sqlite3.connect` return a proxy, which `backup` refuses as its target.
+    return sqlite3.Connection(path, isolation_level=None, check_same_thread=False)
 
 
 def is_writable(path: str) -> bool:

@@ -118,7 +118,7 @@ class Backup:
 
         # Readable by its owner only, like the database.
         os.close(os.open(part, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
-        with closing(sqlite3.connect(part, isolation_level=None)) as copy:
+        with closing(opening.connect_target(part)) as copy:
             copy.execute("PRAGMA journal_mode = OFF").fetchall()
             # A plain fsync on macOS leaves the data in the drive's cache. Other systems ignore this.
             copy.execute("PRAGMA fullfsync = ON").fetchall()

@@ -97,6 +97,34 @@ async def test_a_database_in_memory_leaves_no_file(tmp_path, monkeypatch):
     assert names(tmp_path) == []
 
 
+@pytest.mark.parametrize(
+    ("uri", "advice"),
+    [
+        ("file:memorydb_default?mode=memory&cache=shared", "Django"),
+        ("file::memory:", '":memory:"'),
+        ("sqlite://", '":memory:"'),
+        ("file:queue.db?mode=rwc", "leave out"),
+        (Path("sqlite+aiosqlite:///queue.db"), "leave out"),
+    ],
+    ids=str,
+)
+def test_a_uri_is_not_taken_for_a_name(uri, advice):
+    """S10.9."""
+    with pytest.raises(ValueError, match=f"not a URI.*{advice}"):
+        SqliteQueueStorage(uri, shared=True)
+
+
+@not_on_windows("Windows forbids this name")
+async def test_a_file_that_is_named_like_a_uri_keeps_its_tasks(tmp_path, monkeypatch):
+    """S10.9."""
+    monkeypatch.chdir(tmp_path)
+    async with SqliteQueueStorage("./file:queue.db") as storage:
+        await storage.save(task("a"))
+
+    async with SqliteQueueStorage("file:queue.db") as storage:
+        assert await storage.get("a") == task("a")
+
+
 @needs_modes
 def test_a_new_file_is_for_its_owner_only(tmp_path):
     """S1.1: payloads may be confidential, so neither the file nor SQLite's own files can be read by others."""

@@ -142,6 +142,11 @@ def _checked_database(path: Path, database: Path | None) -> Path:
         raise RefusedError(f"{path}: is a folder; name a jobs file")
     if database is None and is_stream(path):
         raise RefusedError(f"{path}: the run cannot be kept beside this input; name a database with --db")
+    if database is not None:
+        try:
+            SqliteQueueStorage(database)
+        except ValueError as error:
+            raise RefusedError(f"--db: {error}") from None
     database = database or database_of(path)
     if str(database) in (":memory:", "-") or _is_volatile(database):
         raise RefusedError(f"{database}: a run is kept in a file that survives a restart; name one with --db")
@@ -219,7 +224,7 @@ class _Call:
             self._journal.path.unlink(missing_ok=True)
         elif (status := await self._end_without_migration()) is not None:
             return status
-        async with self._open(SqliteQueueStorage(self._database, shared=None)) as queue:
+        async with self._open(SqliteQueueStorage(self._database.absolute(), shared=None)) as queue:
             return await self._run(queue)
 
     async def _end_without_migration(self) -> int | None:
@@ -297,7 +302,7 @@ class _Call:
     async def _release_others(self) -> None:
         # A signal closes the first queue, so this takes a second. After an error the next call releases them.
         with suppress(RefusedError, *_DATABASE_ERRORS):
-            async with self._open(SqliteQueueStorage(self._database, shared=None)) as queue:
+            async with self._open(SqliteQueueStorage(self._database.absolute(), shared=None)) as queue:
                 await self._take_lock(queue, await find_run(queue, self._file, self._database))
                 await release_others(queue, await find_run(queue, self._file, self._database), self._journal)
 

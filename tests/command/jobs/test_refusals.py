@@ -97,6 +97,7 @@ def test_a_database_that_cannot_be_used(bench):
         assert message.count("\n") == 1, name
         assert name == "folder.db" or (bench.folder / name).read_bytes() == before
     assert bench.run("--db", ":memory:").status == 2
+    assert "not a URI" in bench.run("--db", "file:run.db").refusal()
     assert bench.read("done") == []
 
 
