@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 
 from durable_queue._ordering import can_expire
+from durable_queue._util.storage_faults import with_cause
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
@@ -19,8 +20,9 @@ _QUEUE_SENTENCES = {
     ReasonKind.QUEUE_IDLE: "This queue is not started; a program that runs these tasks can say more.",
     ReasonKind.QUEUE_PAUSED: "The queue is paused.",
     ReasonKind.QUEUE_STOPPING: "The queue is stopping.",
-    ReasonKind.STORAGE: "The storage is failing, and nothing starts until it works.",
 }
+
+_REASONS_OF_THE_QUEUE = (*_QUEUE_SENTENCES, ReasonKind.STORAGE)
 
 _WITH_OWNER = "with the task or group that it belongs to"
 
@@ -155,10 +157,11 @@ def render_state(explanation: Explanation, style: Style = PLAIN) -> str:
     parts += [
         f"Besides, it {_reason_phrase(explanation, one, style)}." for one in _own_reasons(explanation)[1:]
     ]
-    kinds = [reason.kind for reason in explanation.reasons]
+    reasons = [reason for reason in explanation.reasons if reason.kind in _REASONS_OF_THE_QUEUE]
     if explanation.is_unanswered or not style.is_about_queue:
-        kinds = [kind for kind in kinds if kind is not ReasonKind.QUEUE_IDLE]
-    parts += [_QUEUE_SENTENCES[kind] for kind in kinds if kind in _QUEUE_SENTENCES]
+        reasons = [reason for reason in reasons if reason.kind is not ReasonKind.QUEUE_IDLE]
+    parts += [_queue_sentence(explanation, reason) for reason in reasons]
+    kinds = [reason.kind for reason in explanation.reasons]
     if explanation.expires_at is not None and ReasonKind.EXPIRED not in kinds:
         parts.append(f"It will be cancelled unless it starts by {style.format_time(explanation.expires_at)}.")
     return " ".join(parts)
@@ -180,6 +183,25 @@ def render_group(group: GroupExplanation, why_unanswered: str | None = None) -> 
     if why_unanswered:
         parts.append(_unanswered_sentence(why_unanswered))
     return " ".join(parts)
+
+
+def _queue_sentence(task: Explanation, reason: ExplanationReason) -> str:
+    if reason.is_for_standby:
+        return "This standby has not taken over yet."
+    if reason.kind is not ReasonKind.STORAGE:
+        return _QUEUE_SENTENCES[reason.kind]
+    return f"The storage {_storage_phrase(task, reason)}."
+
+
+def _storage_phrase(task: Explanation, reason: ExplanationReason) -> str:
+    write = "outcome" if _has_unstored_outcome(task) else "start"
+    state = f"has not accepted the {write} yet" if reason.is_for_task else "is failing"
+    return with_cause(state, reason.storage_fault)
+
+
+def _has_unstored_outcome(task: Explanation) -> bool:
+    is_attempted = any(reason.kind is ReasonKind.RUNNING for reason in task.reasons)
+    return is_attempted and any(reason.is_for_task for reason in task.reasons)
 
 
 def _has_setbacks(task: Explanation) -> bool:
@@ -219,7 +241,7 @@ def _name(task_id: str, task_type: str | None, style: Style, *, noun: str = "tas
 
 
 def _own_reasons(task: Explanation) -> list[ExplanationReason]:
-    return [reason for reason in task.reasons if reason.kind not in _QUEUE_SENTENCES]
+    return [reason for reason in task.reasons if reason.kind not in _REASONS_OF_THE_QUEUE]
 
 
 def _state_phrase(task: Explanation, style: Style) -> str:
@@ -235,7 +257,9 @@ def _state_phrase(task: Explanation, style: Style) -> str:
 
 def _cause_phrase(cause: Explanation, style: Style, since: str = "") -> str:
     """Return the name and state of a cause, as part of the sentence about another task."""
-    return f"{_name(cause.task_id, cause.task_type, style)}, which {since}{_state_phrase(cause, style)}"
+    phrase = f"{_name(cause.task_id, cause.task_type, style)}, which {since}{_state_phrase(cause, style)}"
+    refusal = next((reason for reason in cause.reasons if reason.is_for_task), None)
+    return phrase if refusal is None else f"{phrase}, but the storage {_storage_phrase(cause, refusal)}"
 
 
 def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -> str:
@@ -285,6 +309,8 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
             return f"waits for the gate {reason.name!r} to open"
         case ReasonKind.SLOTS:
             return f"waits for a slot{_position_phrase(reason)}"
+        case ReasonKind.RUNNING if _has_unstored_outcome(task):
+            return f"has ended attempt {task.attempts} of {task.max_attempts}"
         case ReasonKind.RUNNING:
             began = f", which began at {since}" if since else ""
             asked = ", and has been asked to stop" if task.cancel_requested else ""

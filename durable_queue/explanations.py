@@ -66,6 +66,10 @@ class ExplanationReason:
         is_for_key: for `LIMIT` and `RATE` whether it counts for each key of `limit_by`.
         is_for_turn: for `DEPENDENCY` whether the first of `task_ids` only has to come before this task's turn.
         is_for_output: for `DEPENDENCY` whether this task takes the output of the first of `task_ids`.
+        storage_fault: for `STORAGE` what is wrong, as in `QueueHealth`; None from a consumer of an earlier release.
+        is_for_task: for `STORAGE` whether the write that fails is this task's own claim or outcome. Other tasks may
+            run meanwhile.
+        is_for_standby: for `QUEUE_IDLE` whether the queue is a standby, which has not taken over yet.
     """
 
     kind: ReasonKind
@@ -79,6 +83,9 @@ class ExplanationReason:
     is_for_key: bool = False
     is_for_turn: bool = False
     is_for_output: bool = False
+    storage_fault: str | None = None
+    is_for_task: bool = False
+    is_for_standby: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -98,7 +105,9 @@ class Explanation:
         retries: the ids to `retry` in order, with their dependents, to reopen a task that has ended; else empty.
         steps: the names of its stored steps, in the order in which they were stored.
         is_unanswered: whether another queue consumes the storage and gave no answer, so that reasons may be missing.
-        why_unanswered: then who the consumer is, and that it did not answer or was not asked; otherwise None.
+        why_unanswered: then who the consumer is, and why there is no answer; otherwise None.
+        storage_fault: then what is wrong with the storage, as in `QueueHealth`, if the question or the consumer's last
+            write has failed; otherwise None.
         updated_at: when its record last changed; for a task that has ended, when it did. None if a consumer of an
             earlier release has answered: the fields below then have their defaults, whatever is stored.
         attempts: how many attempts have begun.
@@ -141,6 +150,7 @@ class Explanation:
     held_with_owner: bool = False
     cancelled_with_owner: bool = False
     outlasts_tree: bool = False
+    storage_fault: str | None = None
 
     def __str__(self) -> str:
         return self.sentence

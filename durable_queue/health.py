@@ -76,6 +76,8 @@ class Consumer:
         is_stopped: whether its queue has stopped, and keeps the lock until a handler ends.
         outage: as in its `QueueHealth`.
         is_confirmed: false if this user may not read the lock, so that there may be no such process.
+        storage_fault: what is wrong, as in `QueueHealth`, if its last write has failed. Only SQLite tells this, and
+            not of a lock.
     """
 
     pid: int | None = None
@@ -86,6 +88,7 @@ class Consumer:
     is_stopped: bool = False
     outage: Outage | None = None
     is_confirmed: bool = True
+    storage_fault: str | None = None
 
     @classmethod
     def of_this_process(cls, *, is_borrowed: bool = False) -> Consumer:
@@ -110,6 +113,7 @@ class Consumer:
                 is_borrowed=data["borrowed"],
                 is_stopped=data.get("stopped", False),
                 outage=Outage.from_json(data["outage"]) if "outage" in data else None,
+                storage_fault=data.get("storageFault"),
             )
         except (ValueError, LookupError, TypeError):
             return cls()
@@ -136,6 +140,7 @@ class Consumer:
             **({"stopped": True} if self.is_stopped else {}),
             **({"outage": self.outage.to_json()} if self.outage else {}),
             **({} if self.is_confirmed else {"confirmed": False}),
+            **({"storageFault": self.storage_fault} if self.storage_fault else {}),
         }
 
 
@@ -259,12 +264,15 @@ class QueueHealth:
             they are processed.
         throughput: finished attempts per second over the last minute.
         durations: how long attempts take, by type name.
-        storage_failures: the number of consecutive storage failures in the worker; normally 0.
+        storage_failures: how often in a row a storage operation of the worker has failed; normally 0.
+        storage_fault: what is wrong with the storage, or None: the `StorageError.kind` of that failure, of the question
+            to the consumer, or of the count. It is ``"record_locked"`` for a `RecordLockedError`, and ``"other"`` for
+            an error of another class. Later releases may add values.
         recovery: what the last start has recovered; None before the first.
         file_bytes: the size of the storage's file; None where there is none.
         log_bytes: the size of the write-ahead log beside it.
-        warning: a warning about the storage for the operator, or None; for example, a SQLite version that can
-            corrupt a file with several writers.
+        warning: a warning about the storage for the operator, or None: why the consumer gave no answer, the
+            `storage_fault` in words, or a SQLite version that can corrupt a file with several writers.
         consumer: the other process that consumes the storage, if there is one. Run state, slots, throughput, durations,
             failures and recovery are then its own, unless `is_storage_only`.
         outage: why tasks on a cluster cannot go on, or None; of several, the oldest.
@@ -289,6 +297,7 @@ class QueueHealth:
     warning: str | None = None
     consumer: Consumer | None = None
     outage: Outage | None = None
+    storage_fault: str | None = None
 
     @property
     def is_storage_only(self) -> bool:
@@ -303,6 +312,8 @@ class QueueHealth:
             optional |= {"consumer": self.consumer.to_json(), "storageOnly": self.is_storage_only}
         if self.outage is not None:
             optional["outage"] = self.outage.to_json()
+        if self.storage_fault is not None:
+            optional["storageFault"] = self.storage_fault
         return {
             "at": format_instant(self.at),
             "runState": self.run_state.value,

@@ -18,6 +18,7 @@ from durable_queue._compat.adapters import answers as answers
 from durable_queue._compat.adapters import is_borrowing as is_borrowing
 from durable_queue._util.error_json import error_from_json
 from durable_queue._util.pause import Pause
+from durable_queue._util.storage_faults import describe_failed_write
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.capabilities import Request as Request
 from durable_queue.clock import QueueClock, SystemQueueClock
@@ -147,10 +148,10 @@ class Mailbox(ABC):
             self._callers -= 1
         await self._discard(request.id, force=True)
         if not answer:
+            consumer = await self.consumer()
             raise QueueInUseError(
-                f"{await self.consumer() or 'the consumer'} has not taken up the request to {verb} within "
-                f"{REQUEST_TIMEOUT:.0f} s, so nothing was changed; it is blocked or stopped, cannot write, or "
-                "takes no requests because it is too old or its storage has no mailbox"
+                f"{consumer or 'the consumer'} has not taken up the request to {verb} within "
+                f"{REQUEST_TIMEOUT:.0f} s, so nothing was changed; {_why_untaken(consumer)}"
             )
         if "error" in answer:
             raise error_from_json(answer["error"])
@@ -179,3 +180,12 @@ class Mailbox(ABC):
             # Many callers look less often, or their looks would take the time that their answers need.
             await pause.wait(seconds, at_least=min((self._callers - 1) / 2000, SHORT_TIMEOUT))
             seconds = min(2 * seconds, 0.05)
+
+
+def _why_untaken(consumer: Consumer | None) -> str:
+    if consumer is not None and consumer.storage_fault:
+        return describe_failed_write(consumer.storage_fault)
+    return (
+        "it is blocked or stopped, cannot write, or takes no requests because it is too old or its storage has no "
+        "mailbox"
+    )

@@ -19,7 +19,6 @@ from functools import partial
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, overload
 
-import attrs
 import cattrs
 
 from durable_queue._compat.adapters import capabilities_of
@@ -1414,16 +1413,7 @@ class DurableQueue:
         million unfinished tasks, and other calls wait meanwhile.
         """
         self._lifecycle.bind()
-        (answer, consumer), counts = (
-            await self._dispatcher.ask(operations.Health()),
-            await self._queries.survey(),
-        )
-        if answer is None and consumer is not None:
-            counts["outage"] = consumer.outage
-            counts["warning"] = (
-                f"the consumer, {consumer}, {self._dispatcher.silence}, so this is the stored state only"
-            )
-        return attrs.evolve(answer or self._queries.health(), consumer=consumer, **counts)
+        return await self._queries.whole_health(await self._dispatcher.ask(operations.Health()))
 
     async def explain(self, task_id: str) -> Explanation:
         """Return why a task is not running, or how it ended.
@@ -1573,15 +1563,16 @@ class DurableQueue:
         subject: str,
     ) -> _Explained:
         self._lifecycle.bind()
-        answer, consumer = await self._dispatcher.ask(query(subject))
-        if answer is not None:
-            return answer
+        reply = await self._dispatcher.ask(query(subject))
+        if reply.answer is not None:
+            return reply.answer
         # A program that knows no type at all only looks at the file.
         only_reads = self._storage.consumer_mailbox is not None and not (
             self._registry.types or self._worker.is_started
         )
-        found = await self._queries.explain(rule, subject, is_elsewhere=consumer is not None or only_reads)
-        return found if consumer is None else explaining.unanswered(found, consumer, self._dispatcher.silence)
+        why = reply.why_unanswered
+        found = await self._queries.explain(rule, subject, is_elsewhere=why is not None or only_reads)
+        return found if why is None else explaining.unanswered(found, why, reply.fault)
 
 
 def _check_many(task_ids: object) -> None:

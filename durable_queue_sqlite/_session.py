@@ -198,6 +198,18 @@ class Session:
             work: what to do in it.
             as_consumer: whether to verify the consumer lock, if this session holds one.
         """
+        try:
+            result = self._write_to_log(work, as_consumer)
+        except (sqlite3.OperationalError, OSError) as error:
+            # A lock is met often and briefly, and whoever asks the consumer meets it too.
+            if (kind := kind_of(error, self.path)) != "locked":
+                self.consumer_lock.publish_fault(kind)
+            raise
+        self.consumer_lock.publish_fault(None)
+        self.on_commit(self.consumer_lock.is_held)
+        return result
+
+    def _write_to_log(self, work: Callable[[], _Result], as_consumer: bool) -> _Result:
         self.ensure_log()
         result = self._write(work, as_consumer)
         while self.ensure_log():
@@ -207,7 +219,6 @@ class Session:
                 result = self._write(work, as_consumer)
             finally:
                 self.is_repeating = False
-        self.on_commit(self.consumer_lock.is_held)
         return result
 
     def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:

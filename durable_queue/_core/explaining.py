@@ -22,7 +22,7 @@ from durable_queue._sentences import record_fields, render, render_group, render
 from durable_queue.clock import EPOCH
 from durable_queue.errors import CorruptRecordError
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
-from durable_queue.health import Consumer, RunState
+from durable_queue.health import RunState
 from durable_queue.storage import TaskFilter
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskFailure, TaskStatus, kind_of
 
@@ -66,13 +66,13 @@ class Situation:
         slots: the number of slots.
         free_slots: how many of them are free.
         running: the ids of the tasks that hold one.
-        storage_failures: how often in a row the storage has failed.
+        storage: the failure of the storage that concerns every task, or None.
         has_handler: whether a handler is registered for a type name.
         parked_failure: why this program cannot run a task at all, or None.
         obstacles: the limits, gates and rates that keep a ready task from starting now.
         has_keyed_rate: whether a rate limit with keys applies to a type name.
         outage: why the cluster of a task cannot run it, or None.
-        refused_writes: by task id, how often the storage has refused its claim or outcome.
+        refused_writes: by task id, the failure of the storage that keeps its claim or outcome unwritten.
     """
 
     now: datetime
@@ -80,13 +80,13 @@ class Situation:
     slots: int
     free_slots: int
     running: Collection[str]
-    storage_failures: int
+    storage: ExplanationReason | None
     has_handler: Callable[[str], bool]
     parked_failure: Callable[[StoredTask], TaskFailure | None]
     obstacles: Callable[[StoredTask], Sequence[ExplanationReason]]
     has_keyed_rate: Callable[[str], bool] = lambda _: False
     outage: Callable[[StoredTask], ExplanationReason | None] = lambda _: None
-    refused_writes: Mapping[str, int] = attrs.Factory(dict)
+    refused_writes: Mapping[str, ExplanationReason] = attrs.Factory(dict)
 
 
 async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explanation:
@@ -128,15 +128,14 @@ async def explain_group(tx: Transaction, group: str, situation: Situation) -> Gr
     return attrs.evolve(found, sentence=render_group(found))
 
 
-def unanswered(found: _Explained, consumer: Consumer, silence: str = "did not answer") -> _Explained:
+def unanswered(found: _Explained, why: str, storage_fault: str | None = None) -> _Explained:
     """Return an explanation from the storage alone, marked as lacking the answer of the consumer (S19.7)."""
-    why = f"the consumer, {consumer}, {silence}"
     if isinstance(found, GroupExplanation):
         found = attrs.evolve(
-            found, members=tuple(unanswered(one, consumer, silence) for one in found.members)
+            found, members=tuple(unanswered(one, why, storage_fault) for one in found.members)
         )
         return attrs.evolve(found, sentence=render_group(found, why))
-    found = attrs.evolve(found, is_unanswered=True, why_unanswered=why)
+    found = attrs.evolve(found, is_unanswered=True, why_unanswered=why, storage_fault=storage_fault)
     return attrs.evolve(found, sentence=render(found))
 
 
@@ -236,8 +235,8 @@ def _terminal_reasons(task: StoredTask) -> list[ExplanationReason]:
 
 def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationReason]:
     """Return the reasons why an unfinished task waits; at least one."""
-    failures = situation.refused_writes.get(task.id, situation.storage_failures)
-    storage = [ExplanationReason(kind=ReasonKind.STORAGE, count=failures)] if failures else []
+    failure = situation.refused_writes.get(task.id, situation.storage)
+    storage = [failure] if failure else []
     if task.status is TaskStatus.RUNNING:
         return [_running_reason(task, situation), *(storage if task.id in situation.refused_writes else ())]
     if is_expired(task, situation.now):
@@ -251,7 +250,8 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
         reasons = [ExplanationReason(kind=ReasonKind.DEPENDENCY)]
         reasons += [ExplanationReason(kind=ReasonKind.HELD)] if is_held(task) else []
     if situation.run_state in _RUN_STATE_REASONS:
-        reasons.append(ExplanationReason(kind=_RUN_STATE_REASONS[situation.run_state]))
+        kind = _RUN_STATE_REASONS[situation.run_state]
+        reasons.append(ExplanationReason(kind=kind, is_for_standby=situation.run_state is RunState.STANDBY))
     reasons += storage
     if not reasons and situation.free_slots <= 0:
         reasons.append(ExplanationReason(kind=ReasonKind.SLOTS, count=situation.slots))

@@ -13,6 +13,7 @@ from typing import TypeVar
 from durable_queue._core.failures import trace_of
 from durable_queue._engine.hooks import Hooks
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
+from durable_queue._util.storage_faults import fault_of, name_with_cause
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import (
     CorruptRecordError,
@@ -20,7 +21,6 @@ from durable_queue.errors import (
     RecordLockedError,
     StorageClosedError,
     StorageError,
-    StorageErrorKind,
 )
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
@@ -32,18 +32,6 @@ logger = logging.getLogger("durable_queue")
 LOG_RESET_AFTER = timedelta(minutes=1)
 """The time without a failure after which the log counts from one again, so that an intermittent fault counts as one."""
 
-
-_CAUSES: dict[StorageErrorKind | None, str] = {
-    "locked": ": another connection holds its lock",
-    "full": ": its disk is full",
-    "denied": ": it is read-only, or a permission is missing",
-    "missing": ": its file or schema is gone",
-    "damaged": ": it is damaged",
-    "unreachable": ": there is no connection to its server",
-    "login_refused": ": its server refuses the user or the password",
-    "too_many_connections": ": its server or pool has no connection to spare",
-}
-"""What the log says in place of an error's text, which in another adapter may hold data."""
 
 _T = TypeVar("_T")
 
@@ -59,6 +47,8 @@ class Faults:
 
     Attributes:
         consecutive: how often in a row the storage has failed; 0 while it works.
+        fault: the fault behind the latest failure.
+        is_for_task: whether the latest failure was that of one task's claim or outcome, written alone.
         is_failing: whether `clear` has something to do.
     """
 
@@ -71,6 +61,8 @@ class Faults:
         self.delay = delay
         self._emit = emit
         self.consecutive = 0
+        self.fault = "other"
+        self.is_for_task = False
         self._write_failed = False
         self._logged = 0
         self._failed_at = -math.inf
@@ -79,7 +71,13 @@ class Faults:
         self._unreadable: set[str | None] = set()
 
     def report(
-        self, operation: str, error: BaseException, failures: int = 0, *, is_write: bool = False
+        self,
+        operation: str,
+        error: BaseException,
+        failures: int = 0,
+        *,
+        is_write: bool = False,
+        is_single: bool = False,
     ) -> None:
         """Publish a failure, and log it at exponentially growing intervals.
 
@@ -88,8 +86,11 @@ class Faults:
             error: what the storage raised.
             failures: how often this write has failed, even if others have succeeded in between.
             is_write: whether a write failed; a successful read then does not clear the fault.
+            is_single: whether the call was for one claim or one outcome.
         """
         self.is_failing = True
+        self.fault = fault_of(error)
+        self.is_for_task = is_write and is_single and not is_locked(error)
         self._write_failed = is_write
         self.consecutive = max(self.consecutive + 1, failures)
         self.announce(operation, error, self.consecutive)
@@ -107,8 +108,7 @@ class Faults:
             logger.warning(
                 "the storage failed in %s with %s (failure %d); trying again every %s s",
                 operation,
-                type(error).__name__
-                + _CAUSES.get(error.kind if isinstance(error, StorageError) else None, ""),
+                name_with_cause(error),
                 self._logged,
                 self.delay.total_seconds(),
             )
@@ -131,7 +131,7 @@ class Faults:
             self.announce("release_consumer", error)
             logger.warning(
                 "the consumer lock could not be released (%s); no queue can start until the storage is closed",
-                type(error).__name__,
+                name_with_cause(error),
             )
 
     def announce(

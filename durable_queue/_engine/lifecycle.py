@@ -26,6 +26,7 @@ from durable_queue._engine.retention import Retention
 from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._engine.status import Status
 from durable_queue._util.fork import Process
+from durable_queue._util.storage_faults import name_with_cause
 from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RecoveryReport, RunState
@@ -150,7 +151,12 @@ class Lifecycle:
         async def take_over() -> None:
             if any(attempt.is_running for attempt in (*self._abandoned, *aborted)):
                 raise QueueInUseError("handlers from before the lock was lost are still running")
-            await self._consume(paused=True)
+            try:
+                await self._consume(paused=True)
+            except QueueInUseError:
+                # The storage has answered, and a standby makes no write that would end an earlier fault.
+                self._faults.clear(wrote=True, quiet=False)
+                raise
             if not standby.is_paused:
                 self.resume()
 
@@ -469,5 +475,5 @@ class Lifecycle:
 
 
 def _refusal(error: Exception) -> str:
-    name = type(error).__name__
+    name = name_with_cause(error)
     return f"another queue consumes this storage ({name})" if isinstance(error, QueueInUseError) else name

@@ -106,7 +106,7 @@ class Load:
 
     async def _count(self) -> None:
         at, writes = self._clock.now(), self.writes
-        found = await self._queries.survey()
+        found, _ = await self._queries.survey()
         self._counts = _Counts(found["ready"], found["oldest_ready_age"], at, writes) if found else None
 
 

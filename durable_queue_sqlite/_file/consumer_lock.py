@@ -162,7 +162,15 @@ class ConsumerLock:
 
     def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
         """Change what `holder` returns while this lock is held."""
-        self._note = attrs.evolve(self._note, is_stopped=is_stopped, outage=outage)
+        self._change_note(is_stopped=is_stopped, outage=outage)
+
+    def publish_fault(self, fault: str | None) -> None:
+        """Tell others why the last write has failed, or None. A holder that cannot write cannot answer them either."""
+        if fault != self._note.storage_fault and self._is_held:
+            self._change_note(storage_fault=fault)
+
+    def _change_note(self, **fields: Any) -> None:
+        self._note = attrs.evolve(self._note, **fields)
         if self._lock is not None and not self.needs_renewal():
             self._write_note()
 

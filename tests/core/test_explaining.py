@@ -17,7 +17,7 @@ CLEAR = Situation(
     slots=4,
     free_slots=4,
     running=(),
-    storage_failures=0,
+    storage=None,
     has_handler=lambda _: True,
     parked_failure=lambda _: None,
     obstacles=lambda _: [],
@@ -30,6 +30,10 @@ AGAIN = " It does not run again by itself; queue.retry('t') reopens it."
 def failure(error_type="ValueError", **fields):
     """A failure whose text must not appear in a sentence."""
     return TaskFailure(error="SECRET", error_type=error_type, failed_at=EARLIER, **fields)
+
+
+def failing(fault):
+    return ExplanationReason(kind=ReasonKind.STORAGE, count=3, storage_fault=fault)
 
 
 def sentence_of(task, *others, **situation):
@@ -55,7 +59,10 @@ RUNNING = {"status": TaskStatus.RUNNING, "attempts": 1, "retry_policy": RETRY}
         ),
         ({}, {"run_state": RunState.PAUSED}, "is ready. The queue is paused."),
         ({}, {"run_state": RunState.STOPPING}, "is ready. The queue is stopping."),
-        ({}, {"storage_failures": 3}, "is ready. The storage is failing, and nothing starts until it works."),
+        ({}, {"run_state": RunState.STANDBY}, "is ready. This standby has not taken over yet."),
+        ({}, {"storage": failing("full")}, "is ready. The storage is failing: its disk is full."),
+        ({}, {"storage": failing(None)}, "is ready. The storage is failing."),
+        ({}, {"storage": failing("of a later release")}, "is ready. The storage is failing."),
         ({}, {"free_slots": 0}, "is ready and waits for a slot: all 4 are taken, and it is the next."),
         (
             {},
@@ -328,7 +335,7 @@ def test_a_missing_answer_is_mentioned_once_in_place_of_the_idle_queue(status):
     """S19.7: for a task, and for a group with or without unfinished members."""
     world, idle = World(record("t", group="g", status=status)), attrs.evolve(CLEAR, run_state=RunState.IDLE)
     for found in world.decide(explain, "t", idle), world.decide(explain_group, "g", idle):
-        sentence = unanswered(found, "process 7").sentence
+        sentence = unanswered(found, "the consumer, process 7, did not answer").sentence
 
         assert sentence.endswith(". This is the stored state only: the consumer, process 7, did not answer.")
         assert sentence.count("stored state") == 1

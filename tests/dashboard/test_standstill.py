@@ -1,8 +1,12 @@
 """The list says why nothing runs although a process has the file."""
 
+import sqlite3
 import threading
+from contextlib import closing
 from datetime import timedelta
 
+from durable_queue import BlockingQueue
+from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.operate.support import store, task
 from tests.support import Other
 from tests.waiting import until
@@ -24,3 +28,17 @@ def test_an_outage_and_a_stopped_queue_are_shown(queue, file, mount, web, reques
     began.wait()
     queue.stop(grace=timedelta(0))
     until(lambda: "keeps the lock" in outside.get(headers=REFRESH).text)
+
+
+def test_a_locked_file_is_named_in_place_of_a_silent_consumer(queue, file, mount):
+    queue.start()
+    with (
+        closing(BlockingQueue(SqliteQueueStorage(file))) as other,
+        closing(sqlite3.connect(file, isolation_level=None)) as forgotten,
+    ):
+        other.counts()
+        forgotten.execute("BEGIN IMMEDIATE")
+        page = mount(other).get(headers=REFRESH).text
+
+    assert page.count("another connection holds its lock") == 1
+    assert "does not answer" not in page

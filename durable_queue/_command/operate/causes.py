@@ -33,12 +33,14 @@ class Search:
         is_deep: whether to search without bounds.
         is_sampled: whether tasks were left out, so that counts are too low.
         is_complete: whether no cause can have been missed.
+        other_running: the running tasks that `to_ask_about` has left out.
     """
 
     _store: Store
     is_deep: bool
     is_sampled: bool = False
     is_complete: bool = True
+    other_running: list[StoredTask] = attrs.Factory(list)
 
     async def stored(self) -> dict[str, StoredTask]:
         """Return, by id, the tasks that their stored state explains."""
@@ -73,8 +75,10 @@ class Search:
                 ]
         started = await store.page([TaskStatus.RUNNING], newest_first=True, limit=SAMPLE)
         started += await self._older_examples(started)
+        running = [one for one in started if category_of(one) == "running"]
+        self.other_running = running[:-1]
         return [
-            *[one for one in started if category_of(one) == "running"][-1:],
+            *running[-1:],
             *{one.type: one for one in started if category_of(one) == "handed off"}.values(),
             *{one.type: one for one in ready if store.group in (None, one.group)}.values(),
         ]

@@ -21,7 +21,10 @@ from durable_queue.mailbox import Mailbox
 if TYPE_CHECKING:
     from durable_queue.postgres import PostgresQueueStorage
 
-_UNASKED = "This role may only read, so the program was not asked about its gates, limits and slots."
+_UNASKED = (
+    "This role may only read, or the server is read-only, so the program was not asked about its gates, limits and "
+    "slots."
+)
 
 
 class QueueDatabase(Store):
@@ -65,8 +68,8 @@ class QueueDatabase(Store):
         self.queue = await self.keys.queue_on(self.storage)
 
     def is_outage(self, error: StorageError) -> bool:
-        """Return whether an error may be that of a server that is out of reach."""
-        return error.kind == "unreachable"
+        """Return whether an error is that of a server that gives no connection now, and may give one later."""
+        return error.kind in ("unreachable", "too_many_connections", "login_refused")
 
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[None]:

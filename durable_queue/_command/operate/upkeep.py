@@ -11,6 +11,7 @@ from durable_queue import DurableQueueError, TaskStatus
 from durable_queue._command.operate.output import Output, describe_counts, describe_size
 from durable_queue._command.operate.store import Store
 from durable_queue._display import describe_count, describe_duration, describe_stopped
+from durable_queue._util.storage_faults import describe_failed_write
 
 
 async def check(store: Store, options: Namespace, out: Output) -> int:
@@ -46,6 +47,8 @@ async def check(store: Store, options: Namespace, out: Output) -> int:
         problems.append(describe_stopped(consumer))
     else:
         notes.append(store.describe_consumer(consumer))
+    if consumer is not None and consumer.storage_fault:
+        notes.append(describe_failed_write(consumer.storage_fault))
     if not problems:
         notes.insert(0, describe_counts(counts, store.noun))
     if survey.warning is not None:

@@ -84,19 +84,20 @@ async def watch(store: Store, options: Namespace, out: Output) -> int:
     task = None if options.task is None else await store.find(options.task)
     history: deque[tuple[float, int]] = deque(maxlen=_RATE_FRAMES)
     progress: Mapping[str, ProgressReport] = {}
-    drawn, began, has_warned, is_out = 0, time.process_time(), False, False
+    drawn, began, has_warned = 0, time.process_time(), False
+    outage: str | None = None
     while True:
         try:
             frame = await _read(store, task)
         except StorageError as error:
             if not (history and store.is_outage(error)):
                 raise
-            if not is_out:
+            if error.kind != outage:
                 warn(f"{error}. Trying again until Ctrl+C.")
-            drawn, is_out = 0, True
+            drawn, outage = 0, error.kind
             await asyncio.sleep(options.every.total_seconds() if options.every else 1)
             continue
-        is_out = False
+        outage = None
         unfinished = frame.total - frame.ended
         history.append((time.monotonic(), unfinished))
         # By how fast the backlog shrinks: tasks may be enqueued and purged meanwhile.

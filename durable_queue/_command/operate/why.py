@@ -48,8 +48,9 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import Store
 from durable_queue._core.family import owners_of
-from durable_queue._display import describe_count, describe_explanation, describe_stopped
+from durable_queue._display import describe_count, describe_explanation, describe_stopped, visible
 from durable_queue._sentences import Style, named_ids
+from durable_queue._util.storage_faults import advice_on_fault
 from durable_queue.tasks import ACTIVE_STATUSES
 
 MAX_CAUSES = 10
@@ -62,7 +63,6 @@ _FOR_THE_PROGRAM = {
     ReasonKind.GATE: "Only the program can open the gate.",
     ReasonKind.QUEUE_PAUSED: "Only the program can resume it.",
     ReasonKind.QUEUE_STOPPING: "The program has to start it again.",
-    ReasonKind.STORAGE: "Look at the free space of the disk and at the program's log.",
 }
 _FOR_THE_CLUSTER = "Look at the cluster and at the program's log."
 _START = "Start the program that runs these tasks."
@@ -76,6 +76,7 @@ class _Finding:
     text: str
     reasons: list[str]
     cause_id: str | None = None
+    storage_fault: str | None = None
     is_stuck: bool = False
     command: str | None = None
     purpose: str = ""
@@ -105,6 +106,7 @@ class _Finding:
                 "stuck": self.is_stuck,
                 "reasons": self.reasons,
                 "causeId": self.cause_id,
+                "storageFault": self.storage_fault,
                 "sentence": self.text,
                 "command": self.command,
             }
@@ -192,10 +194,15 @@ class _Examiner:
         """Print the counts, and return a finding for each cause; those with a command come last."""
         store, out = self.store, self.out
         asked = await search.to_ask_about() if self._can_ask else []
-        answers, tasks, counts = await asyncio.gather(
-            asyncio.gather(*map(self._ask, asked)), search.stored(), store.counts()
+        answers, refused, tasks, counts = await asyncio.gather(
+            asyncio.gather(*map(self._ask, asked)),
+            self._refused_outcomes(search.other_running),
+            search.stored(),
+            store.counts(),
         )
-        findings = [one for one in answers if one is not None and not one.task.status.is_terminal]
+        findings = [
+            one for one in (*answers, *refused) if one is not None and not one.task.status.is_terminal
+        ]
         # The stored state explains a hand-off, unless it is stuck.
         findings = [one for one in findings if one.is_stuck or category_of(one.task) != "handed off"]
         for finding in findings:
@@ -242,6 +249,12 @@ class _Examiner:
             return await self._finding(task, await self.store.queue.explain(task.id), is_asked=True)
         except TaskNotFoundError:
             return None
+
+    async def _refused_outcomes(self, running: Sequence[StoredTask]) -> list[_Finding]:
+        """Return the findings of those tasks whose outcome the storage refuses; no record shows that."""
+        if not running or not (await self.store.queue.health()).storage_failures:
+            return []
+        return [one for one in await asyncio.gather(*map(self._ask, running)) if one and one.storage_fault]
 
     async def _stored(self, task: StoredTask) -> Explanation:
         # Inside a snapshot the consumer is not asked.
@@ -308,6 +321,7 @@ class _Examiner:
                 details = await store.command_on("log", [source.id])
             else:
                 details = await store.command_on("show", [source.id], "--payload")
+        faults = [reason.storage_fault for reason in (*root.reasons, *told.reasons)]
         # The library's queue is idle here even while another process consumes.
         hidden = ReasonKind.QUEUE_IDLE if self.consumer else None
         return _Finding(
@@ -315,6 +329,7 @@ class _Examiner:
             text=describe_explanation(told, tasks, style),
             reasons=[reason.kind.value for reason in told.reasons if reason.kind is not hidden],
             cause_id=told.cause.task_id if told.cause else None,
+            storage_fault=told.storage_fault or next(filter(None, faults), None),
             details=details,
         )
 
@@ -360,10 +375,7 @@ class _Examiner:
         if told.cause is None and any(reason.task_ids for reason in told.reasons):
             advice.append("Restore a backup, or have the program delete that record.")
         if is_asked and self.consumer and told.is_unanswered:
-            advice.append(
-                f"Process {self.store.process_of(self.consumer)} works on the {self.store.kind} but did not answer: "
-                "it is blocked or stopped."
-            )
+            advice.append(self._describe_silence(self.consumer, told))
         for text in advice:
             finding.add(text)
         finding.is_stuck = bool(advice or held or not told.can_run)
@@ -379,6 +391,14 @@ class _Examiner:
             finding.purpose = "The chain is too long to follow. To search all tasks for a cause"
             finding.command = self.store.command("why")
         return finding
+
+    def _describe_silence(self, consumer: Consumer, told: Explanation) -> str:
+        if told.storage_fault and told.why_unanswered:
+            return f"{as_sentence(visible(told.why_unanswered))} {advice_on_fault(told.storage_fault)}"
+        return (
+            f"Process {self.store.process_of(consumer)} works on the {self.store.kind} but did not answer: "
+            "it is blocked or stopped, or it cannot write. Look at the program's log."
+        )
 
     async def _advise_release(
         self, finding: _Finding, ids: Sequence[str], pronoun: str | None = None
@@ -408,6 +428,8 @@ class _Examiner:
 
 
 def _advice_on(reason: ExplanationReason) -> str | None:
+    if reason.kind is ReasonKind.STORAGE:
+        return advice_on_fault(reason.storage_fault)
     return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM.get(reason.kind)
 
 

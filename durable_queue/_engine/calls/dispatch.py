@@ -12,16 +12,18 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
 from durable_queue._engine.calls.bodies import Bodies
 from durable_queue._engine.calls.operations import OPERATIONS, Engine, Operation, Progress, Query
+from durable_queue._engine.calls.replies import Reply
 from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Caller, Writer
+from durable_queue._util.storage_faults import fault_of
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.errors import (
     QueueClosedError,
     QueueInUseError,
     StorageError,
 )
-from durable_queue.health import Consumer, ProgressReport
+from durable_queue.health import ProgressReport
 from durable_queue.mailbox import Mailbox, Request, Stopwatch
 from durable_queue.storage import QueueStorage
 
@@ -92,11 +94,11 @@ class Dispatcher:
             self._is_closed = True
         self.stop()
 
-    async def ask(self, query: Query[T]) -> tuple[T | None, Consumer | None]:
-        """Return the answer of another queue that consumes the store, None if there is none in time, and who it is."""
+    async def ask(self, query: Query[T]) -> Reply[T]:
+        """Return who else consumes the store, and its answer if that comes in time."""
         mailbox, consumer = self._storage.consumer_mailbox, None
         if mailbox is None or self._writer.has_consumer:
-            return None, None
+            return Reply()
         waited, is_late = Stopwatch(self._engine.clock), False
 
         async def meanwhile() -> None:
@@ -109,21 +111,21 @@ class Dispatcher:
         try:
             consumer = await mailbox.consumer()
             if consumer is None or consumer.is_borrowed:
-                return None, None
+                return Reply()
             if not mailbox.allows_questions:
-                return None, consumer
-            return await self._send(query, meanwhile), consumer
-        except (TimeoutError, QueueInUseError, StorageError):
-            return None, consumer
-
-    @property
-    def silence(self) -> str:
-        """Why `ask` has no answer from a consumer, as the end of a sentence about that."""
-        return "did not answer" if self._mailbox.allows_questions else "was not asked"
+                return Reply(consumer=consumer, is_asked=False)
+            return Reply(consumer=consumer, answer=await self._send(query, meanwhile))
+        except StorageError as error:
+            return Reply(consumer=consumer, own_fault=fault_of(error))
+        except (TimeoutError, QueueInUseError):
+            # The write that has failed may be that of this very answer.
+            with suppress(StorageError):
+                consumer = await mailbox.consumer() or consumer
+            return Reply(consumer=consumer)
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each running task, wherever it runs."""
-        reports, _ = await self.ask(Progress())
+        reports = (await self.ask(Progress())).answer
         self._progress = reports or {}, Stopwatch(self._engine.clock)
         return self._worker.progress.latest() if reports is None else dict(reports)
 

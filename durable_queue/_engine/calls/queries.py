@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
@@ -13,15 +12,18 @@ import attrs
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import parked_failure, reason_of, status_of
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.calls.replies import Reply
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
+from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.status import Status
 from durable_queue._ordering import order_key
+from durable_queue._util.storage_faults import fault_of, with_cause
 from durable_queue.clock import QueueClock, later
-from durable_queue.explanations import ExplanationReason
+from durable_queue.explanations import ExplanationReason, ReasonKind
 from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
 from durable_queue.storage import PAGE_SIZE, QueueStorage, TaskFilter
@@ -146,18 +148,45 @@ class Queries:
             slots=worker.slots,
             free_slots=worker.slots - worker.slots_used,
             running=worker.attempts.keys(),
-            storage_failures=self._faults.consecutive,
+            storage=self._common_failure(),
             has_handler=worker.registry.has_handler,
             parked_failure=failure_if_parked,
             obstacles=obstacles,
             has_keyed_rate=worker.limiter.has_keyed_rate,
             outage=worker.outages.reason_for,
-            refused_writes=worker.failed.failures_by_task,
+            refused_writes=self._refused_writes(),
         )
+
+    def _common_failure(self) -> ExplanationReason | None:
+        """Return the failure of the storage that concerns every task; not one that other tasks pass by (S10.5)."""
+        faults, refused = self._faults, self._worker.failed.by_task.values()
+        if faults.consecutive and not faults.is_for_task:
+            return _storage_reason(faults.consecutive, faults.fault)
+        has_all_slots = len(refused) >= self._worker.slots
+        for single in refused:
+            if has_all_slots or single.failures < MAX_WRITE_FAILURES:
+                return _storage_reason(single.failures, single.fault)
+        return None
+
+    def _refused_writes(self) -> dict[str, ExplanationReason]:
+        """Return, by task id, the failure that keeps a claim or an outcome unwritten."""
+        worker, faults, refused = self._worker, self._faults, {}
+        if faults.consecutive and not faults.is_for_task:
+            ended = (id_ for id_, attempt in worker.attempts.items() if not attempt.is_running)
+            refused = dict.fromkeys(
+                ended, _storage_reason(faults.consecutive, faults.fault, is_for_task=True)
+            )
+        for task_id, single in worker.failed.by_task.items():
+            refused[task_id] = _storage_reason(single.failures, single.fault, is_for_task=True)
+        return refused
 
     def health(self) -> QueueHealth:
         """Return the state of the queue as far as it is in memory."""
         worker = self._worker
+        failures, fault = max(
+            [(self._faults.consecutive, self._faults.fault)]
+            + [(single.failures, single.fault) for single in worker.failed.by_task.values()]
+        )
         return QueueHealth(
             at=self._clock.now(),
             run_state=self._status.state,
@@ -165,19 +194,46 @@ class Queries:
             slots_allowed=worker.slots,
             throughput=worker.meter.throughput(),
             durations=worker.meter.durations(),
-            storage_failures=max([self._faults.consecutive, *worker.failed.failures_by_task.values()]),
+            storage_failures=failures,
+            storage_fault=fault if failures else None,
             recovery=self._status.recovery,
             outage=worker.outages.oldest(),
         )
 
-    async def survey(self) -> dict[str, Any]:
-        """Return the fields of `QueueHealth` that come from the storage; none while that fails (S15.4)."""
+    async def whole_health(self, reply: Reply[QueueHealth]) -> QueueHealth:
+        """Return the consumer's state, or else this queue's, with the counts of the storage unless it fails (S15.4)."""
+        counts, count_fault = await self.survey()
+        health = attrs.evolve(reply.answer or self.health(), consumer=reply.consumer, **counts)
+        if reply.consumer and (why := reply.why_unanswered):
+            warning = f"this is the stored state only: {why}"
+            return attrs.evolve(
+                health, outage=reply.consumer.outage, storage_fault=reply.fault, warning=warning
+            )
+        if health.storage_failures:
+            times = "once" if health.storage_failures == 1 else f"{health.storage_failures:,} times in a row"
+            warning = with_cause(f"a call to the storage has failed {times}", health.storage_fault)
+            return attrs.evolve(health, warning=warning)
+        if fault := count_fault or reply.own_fault:
+            return attrs.evolve(
+                health, storage_fault=fault, warning=with_cause("the storage cannot be read", fault)
+            )
+        return health
+
+    async def survey(self) -> tuple[dict[str, Any], str | None]:
+        """Return the fields of `QueueHealth` that come from the storage; or none of them, and the fault."""
         now = self._clock.now()
-        with suppress(Exception):
+        try:
             found = attrs.asdict(await self._storage.survey(now))
             since, _ = found.pop("ready_since"), found.pop("running")
-            return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}
-        return {}
+            return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}, None
+        except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+            return {}, fault_of(error)
+
+
+def _storage_reason(failures: int, fault: str, *, is_for_task: bool = False) -> ExplanationReason:
+    return ExplanationReason(
+        kind=ReasonKind.STORAGE, count=failures, storage_fault=fault, is_for_task=is_for_task
+    )
 
 
 def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationReason:

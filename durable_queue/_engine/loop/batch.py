@@ -19,9 +19,11 @@ class Batch:
         claimed: the running records of the tasks that it claims.
         is_single: whether it is one outcome or one claim of a batch whose write has failed.
         failures: how often its write has failed in a row.
+        fault: the fault behind the latest of these failures.
     """
 
     attempts: list[Attempt]
     claimed: Sequence[StoredTask] = ()
     is_single: bool = False
     failures: int = 0
+    fault: str = "other"

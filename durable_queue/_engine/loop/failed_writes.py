@@ -15,6 +15,7 @@ from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.named_calls import NamedCalls
 from durable_queue._engine.notifier import Notifier
+from durable_queue._util.storage_faults import fault_of
 from durable_queue.clock import QueueClock, TimerHandle
 
 MAX_WRITE_FAILURES = 3
@@ -73,10 +74,10 @@ class FailedWrites:
         return [task.id for single in self.waiting for task in single.claimed]
 
     @property
-    def failures_by_task(self) -> dict[str, int]:
-        """By task id, how often the storage has refused a claim or outcome that is still unwritten."""
+    def by_task(self) -> dict[str, Batch]:
+        """By task id, the claims and outcomes that the storage has refused and that are still unwritten."""
         return {
-            task.id: single.failures
+            task.id: single
             for single in self._unwritten
             for task in (*single.claimed, *(attempt.task for attempt in single.attempts))
         }
@@ -104,10 +105,11 @@ class FailedWrites:
     def report(self, batch: Batch, error: Exception, *, is_write: bool) -> None:
         """Report a failed read or write, and begin the delay (S10.1)."""
         batch.failures += 1
+        batch.fault = fault_of(error)
         if self._timer is None:
             self._timer = self._clock.call_later(self._faults.delay, self._end_delay)
         operation = "apply" if is_write else self._storage.name_of(error)
-        self._faults.report(operation, error, batch.failures, is_write=is_write)
+        self._faults.report(operation, error, batch.failures, is_write=is_write, is_single=batch.is_single)
 
     async def find_stored(
         self, tx: Transaction, batch: Batch, error: Exception, on_error: Callable[[Exception], object]
@@ -143,8 +145,8 @@ class FailedWrites:
             is_locked: whether each single write would wait for another program's lock in turn.
         """
         self._turns_without_hits = HITS_PER_WRITE
-        singles = [Batch([attempt], (), True, batch.failures) for attempt in batch.attempts]
-        singles += [Batch([], [task], True, batch.failures) for task in batch.claimed]
+        singles = [Batch([attempt], (), True, batch.failures, batch.fault) for attempt in batch.attempts]
+        singles += [Batch([], [task], True, batch.failures, batch.fault) for task in batch.claimed]
         if is_locked or batch.is_single or not singles:
             self.retry_later(batch)
         elif can_succeed_alone or len(singles) > 1:

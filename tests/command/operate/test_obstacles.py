@@ -217,13 +217,13 @@ def refuse(scene, status):
 @obstacle
 def refused_claim(scene):
     refuse(scene, 2)
-    return Truth("id-a", "storage is failing", is_stuck=True, is_overdue=True)
+    return Truth("id-a", "has not accepted the start", is_stuck=True, is_overdue=True)
 
 
 @obstacle
 def refused_outcome(scene):
     refuse(scene, 4)
-    return Truth("id-a", "storage is failing", is_stuck=True)
+    return Truth("id-a", "has not accepted the outcome", is_stuck=True)
 
 
 @pytest.mark.parametrize("arrange", OBSTACLES)
