@@ -18,7 +18,7 @@ import pytest
 
 # An adapter's author sees the values that differ only if the asserts are rewritten.
 pytest.register_assert_rewrite(
-    "contract_tests._capabilities", "contract_tests._methods", "contract_tests._walk"
+    "contract_tests._capabilities", "contract_tests._methods", "contract_tests._sizes", "contract_tests._walk"
 )
 
 from contract_tests._base import Damage, LoseClaim, OpenStorage, WriteMarker, make_task
@@ -48,6 +48,7 @@ from contract_tests._methods.queries import QueriesArea
 from contract_tests._methods.readiness import ReadinessArea
 from contract_tests._methods.records import RecordsArea
 from contract_tests._methods.unreadable import UnreadableArea
+from contract_tests._sizes import SizesArea
 from contract_tests._walk import WalkArea
 
 __all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteMarker", "make_task"]
@@ -56,6 +57,7 @@ __all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteM
 # Pytest runs the tests of the last base first, so read this list from the bottom.
 class QueueStorageContract(
     WalkArea,
+    SizesArea,
     # The capabilities
     CacheArea,
     RewritingArea,
@@ -88,6 +90,6 @@ class QueueStorageContract(
     """Every test of the contract. Subclass it under a name that begins with ``Test`` and override `open_storage`.
 
     The tests of a `Capability` run when the storage declares it. The flags `durable`, `answers_expiry` and
-    `claims_whole_store`, and the fixtures `damage`, `lose_claim` and `write_marker`, widen what is checked. What is
-    left out is skipped with a sentence.
+    `claims_whole_store`, and the fixtures `damage`, `lose_claim` and `write_marker`, widen what is checked.
+    `opens_twice`, `max_text_bytes` and `max_changes` narrow it. What is left out is skipped with a sentence.
     """

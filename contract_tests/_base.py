@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from base64 import b64encode
-from collections.abc import Awaitable, Callable, Collection, Iterable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from datetime import UTC, datetime, timedelta
 from itertools import takewhile, zip_longest
 from typing import Any, ClassVar, TypeAlias
@@ -22,6 +23,7 @@ from durable_queue import (
     TaskFailure,
     TaskStatus,
 )
+from durable_queue.changes import Change
 from durable_queue.serialization import JsonText
 from durable_queue.storage import Capability, ExternalChanges, ForwardingStorage, StorageListener, Survey
 
@@ -33,6 +35,18 @@ WriteMarker: TypeAlias = Callable[[QueueStorage, StoredTask, JsonText | None], A
 T0 = datetime(2026, 3, 1, 12, 0, 0, 500_000, tzinfo=UTC)
 TICK = timedelta(microseconds=1)
 SECOND = timedelta(seconds=1)
+
+LARGEST_TEXT = 22 * 2**20
+"""The room that the largest payload or result needs once it is encrypted, in bytes."""
+
+LONG_LIST = 3_000
+"""The changes of a list that stands for a large graph or cascade; the queue has no limit."""
+
+SHORT_LIST = 100
+"""The changes that every adapter has to take in one list, whatever `max_changes` its test class declares."""
+
+SECONDS_TO_OPEN = 30
+"""How long a second storage object may take. One that waits for the first to close would wait for ever."""
 
 ACTIVE = (TaskStatus.PENDING, TaskStatus.WAITING, TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED)
 TERMINAL = (TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED)
@@ -62,6 +76,9 @@ NASTY = (
 )
 """Strings that an adapter may meet as an id, a type, a key or a group; no two of them are equal."""
 
+LONG_NAME = "".join(chr(0x20000 + number * 7_919 % 40_000) for number in range(1_000))
+"""A thousand different characters of four bytes each, which no index can compress."""
+
 LOOKALIKES = ("Key", "key", "KEY", "key ", "ke_", "ke%", "\uff4b\uff45\uff59")
 """Strings that are equal only after case folding, trimming, normalizing or pattern matching."""
 
@@ -73,6 +90,10 @@ class ContractBase:
         durable: what was acknowledged is there when the store is opened again.
         answers_expiry: `get_expired` and `get_next_expiry_at` answer exactly, instead of nothing.
         claims_whole_store: the consumer lock also holds against other objects over the same store.
+        opens_twice: a second object can open a durable store and read it while the first is open. Only that shows
+            whether a write is stored before `close`.
+        max_text_bytes: the largest payload or result that the store takes; at least 150,000.
+        max_changes: the longest list that `apply` takes; at least 100.
         walk_examples: how many random walks are compared with the reference storage.
         walk_steps: how many steps each of them takes at most.
     """
@@ -80,6 +101,9 @@ class ContractBase:
     durable: ClassVar[bool] = False
     answers_expiry: ClassVar[bool] = False
     claims_whole_store: ClassVar[bool] = False
+    opens_twice: ClassVar[bool] = True
+    max_text_bytes: ClassVar[int] = LARGEST_TEXT
+    max_changes: ClassVar[int] = LONG_LIST
     walk_examples: ClassVar[int] = 20
     walk_steps: ClassVar[int] = 25
 
@@ -117,6 +141,34 @@ class ContractBase:
         It is given the open storage object, the task and the result, and commits the marker as a handler would.
         """
         return None
+
+    def _needs_durable(self) -> None:
+        if not self.durable:
+            pytest.skip("this adapter does not outlive its process: durable is not set")
+
+    @asynccontextmanager
+    async def _as_after_a_crash(self, open_storage: OpenStorage) -> AsyncIterator[QueueStorage]:
+        """Open the store beside an object that is still open, to see what would be left if its process were killed."""
+        self._needs_durable()
+        if not self.opens_twice:
+            pytest.skip("opens_twice is False, so it is not checked that a write is stored before close")
+        with noting(
+            "A second storage object looked for what the first had acknowledged, while the first was still open. "
+            "Commit each write before its call returns. "
+            "If the store cannot be opened twice, set opens_twice = False in the test class."
+        ):
+            async with asyncio.timeout(SECONDS_TO_OPEN), open_storage() as storage:
+                yield storage
+
+
+@contextmanager
+def noting(advice: str) -> Iterator[None]:
+    """Add advice to a failure, whether it is an assertion or an error of the store."""
+    try:
+        yield
+    except Exception as error:
+        error.add_note(advice)
+        raise
 
 
 class Listener(StorageListener):
@@ -235,7 +287,13 @@ def encrypted(key_id: str, data: bytes = b"secret", *, schedule: str | None = No
 
 async def fill(storage: QueueStorage, *tasks: StoredTask) -> None:
     """Store records, in the order given."""
-    await storage.apply([Save(task) for task in tasks])
+    await apply_in_parts(storage, [Save(task) for task in tasks])
+
+
+async def apply_in_parts(storage: QueueStorage, changes: Sequence[Change]) -> None:
+    """Carry out changes in lists that every adapter takes."""
+    for start in range(0, len(changes), SHORT_LIST):
+        await storage.apply(changes[start : start + SHORT_LIST])
 
 
 def ids(tasks: Iterable[StoredTask | None]) -> list[str | None]:

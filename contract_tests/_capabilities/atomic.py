@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -109,3 +110,25 @@ class AtomicArea(ContractBase):
 
             await storage.apply([Delete("root"), Save(make_task("new"), preconditions=holding)])
             assert set(await storage.get_many(["new", "root"])) == {"new"}
+
+    @pytest.mark.asyncio
+    async def test_preconditions_hold_until_the_commit(self, open_storage: OpenStorage) -> None:
+        """C9.8, S7.14: of several lists at the same time that each need a key to be free, one is stored."""
+        free = Preconditions(holders={"key": ()})
+        async with AsyncExitStack() as stack:
+            first = await stack.enter_async_context(open_storage())
+            needs(first, Capability.ATOMIC)
+            second = await stack.enter_async_context(open_storage()) if self.claims_whole_store else first
+            outcomes = await asyncio.gather(
+                *(
+                    storage.apply([Save(make_task(f"t{n}", deduplication_key="key"), preconditions=free)])
+                    for n, storage in enumerate([first, second] * 3)
+                ),
+                return_exceptions=True,
+            )
+            if outcomes == [None] * 6 and _compat.is_earlier(first):
+                pytest.skip("this adapter checks no preconditions, so the calls of two queues can race")
+
+            stored = [f"t{n}" for n, outcome in enumerate(outcomes) if outcome is None]
+            assert len(stored) == 1, outcomes
+            assert ids(await first.get_all()) == stored

@@ -14,6 +14,7 @@ from contract_tests._base import (
     TICK,
     ContractBase,
     OpenStorage,
+    apply_in_parts,
     encrypted,
     in_status,
     make_task,
@@ -29,25 +30,26 @@ def _entry(name: str, text: str = "1", stored_at: datetime = T0) -> CacheEntry:
     return CacheEntry(name, text, stored_at)
 
 
-def _needs_cache(storage: QueueStorage) -> None:
+def needs_cache(storage: QueueStorage) -> None:
+    """Skip the test unless the storage answers for `Capability.CACHE`."""
     needs(storage, Capability.CACHE)
     _compat.needs_declared(storage, Capability.CACHE)
 
 
 async def _save(storage: QueueStorage, *entries: CacheEntry) -> None:
-    await storage.apply([SaveEntry(entry) for entry in entries])
+    await apply_in_parts(storage, [SaveEntry(entry) for entry in entries])
 
 
 class CacheArea(ContractBase):
     @pytest.mark.asyncio
     async def test_entries_come_back_by_name(self, open_storage: OpenStorage) -> None:
         """C20.1: only those that are asked for, each as it was stored."""
-        texts = ('{"z": 1.0, "a": "é😀\\u0000"}', "null", f'"{"x" * 300_000}"')
+        texts = ('{"z": 1.0, "a": "é😀\\u0000"}', "null", f'"{"x" * 100_000}"')
         names = [*LOOKALIKES, *(f"{number:064x}" for number in range(1_200))]
         entries = {name: _entry(name, str(n), T0 + n * TICK) for n, name in enumerate(names)}
         entries |= {name: _entry(name, text) for name, text in zip("abc", texts, strict=True)}
         async with open_storage() as storage:
-            _needs_cache(storage)
+            needs_cache(storage)
             await _save(storage, *entries.values())
 
             assert await storage.get_entries([]) == {}
@@ -58,11 +60,21 @@ class CacheArea(ContractBase):
                 assert await storage.get_entries(entries.keys()) == entries
 
     @pytest.mark.asyncio
+    async def test_an_entry_is_stored_before_close(self, open_storage: OpenStorage) -> None:
+        """C20.1, C10.1: an entry is in the store when `apply` returns."""
+        async with open_storage() as storage:
+            needs_cache(storage)
+            await storage.acquire_consumer()
+            await _save(storage, _entry("name"))
+            async with self._as_after_a_crash(open_storage) as successor:
+                assert await successor.get_entries(["name"]) == {"name": _entry("name")}
+
+    @pytest.mark.asyncio
     async def test_an_entry_replaces_the_one_with_its_name(self, open_storage: OpenStorage) -> None:
         """C20.2: also within one list, and also if its instant is earlier."""
         last = _entry("name", "3", T0 - SECOND)
         async with open_storage() as storage:
-            _needs_cache(storage)
+            needs_cache(storage)
             await _save(storage, _entry("name"))
             await _save(storage, _entry("name", "2"), last)
 
@@ -73,7 +85,7 @@ class CacheArea(ContractBase):
         """C20.2: `SaveEntry` is a change like the others."""
         completed, entry = in_status(TaskStatus.COMPLETED, "task"), _entry("name")
         async with open_storage() as storage:
-            _needs_cache(storage)
+            needs_cache(storage)
             await storage.save(make_task())
             with pytest.raises(TaskNotFoundError):
                 await storage.apply([SaveEntry(entry), Update(make_task("gone"))])
@@ -88,7 +100,7 @@ class CacheArea(ContractBase):
         """C20.3: also where the name of an entry is the id of a task."""
         completed, entry = in_status(TaskStatus.COMPLETED, "task"), _entry("task")
         async with open_storage() as storage:
-            _needs_cache(storage)
+            needs_cache(storage)
             await storage.save(make_task())
             await storage.apply([Update(completed), SaveEntry(entry)])
             await storage.delete("task")
@@ -104,7 +116,7 @@ class CacheArea(ContractBase):
         old = [_entry("a", stored_at=T0 - SECOND), _entry("b", stored_at=T0 - TICK), _entry("c")]
         young = _entry("young", stored_at=T0 + TICK)
         async with open_storage() as storage:
-            _needs_cache(storage)
+            needs_cache(storage)
             await _save(storage, _entry("young", stored_at=T0 - SECOND), *old)
             await _save(storage, young)
             with pytest.raises(ValueError):  # noqa: PT011 - the words are the adapter's
@@ -119,7 +131,7 @@ class CacheArea(ContractBase):
         completed, current = in_status(TaskStatus.COMPLETED, "task"), _entry("current", encrypted(_CURRENT))
         others = [_entry("plain"), _entry("retired", encrypted(_RETIRED)), _entry("current")]
         async with open_storage() as storage:
-            _needs_cache(storage)
+            needs_cache(storage)
             needs(storage, Capability.ENCRYPTION)
             await storage.save(make_task())
             await storage.set_keys_in_use(

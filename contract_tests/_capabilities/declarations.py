@@ -42,10 +42,13 @@ class DeclarationsArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_capabilities_do_not_change(self, open_storage: OpenStorage) -> None:
-        """C16.3: the queue reads them once, so neither a write nor the consumer lock changes them."""
-        async with open_storage() as storage:
+        """C16.3: the queue reads them once, so neither opening, a write nor the consumer lock changes them."""
+        opening = open_storage()
+        before = capabilities_of(opening) if isinstance(opening, QueueStorage) else None
+        async with opening as storage:
             _needs_declaration(storage)
             declared = storage.capabilities
+            assert before in (None, declared)
             await storage.acquire_consumer()
             await fill(storage, make_task())
 

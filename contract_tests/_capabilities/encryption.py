@@ -99,6 +99,15 @@ class EncryptionArea(ContractBase):
                 assert await storage.get_keys_in_use() == _KEYS
 
     @pytest.mark.asyncio
+    async def test_the_keys_are_stored_before_close(self, open_storage: OpenStorage) -> None:
+        """C19.2, C10.1: the keys are in the store when `set_keys_in_use` returns."""
+        async with open_storage() as storage:
+            needs_encryption(storage)
+            await storage.set_keys_in_use(_KEYS, _NO_KEYS)
+            async with self._as_after_a_crash(open_storage) as successor:
+                assert await successor.get_keys_in_use() == _KEYS
+
+    @pytest.mark.asyncio
     async def test_only_the_expected_keys_are_replaced(self, open_storage: OpenStorage) -> None:
         """C19.3: both sets count, and a call that is repeated answers as it did."""
         async with open_storage() as storage:

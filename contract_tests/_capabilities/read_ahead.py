@@ -93,6 +93,8 @@ class AheadArea(ContractBase):
         huge = make_task("huge", priority=1, payload={"text": "x" * 5 * MEBIBYTE})
         async with open_storage() as storage:
             needs(storage, Capability.READ_AHEAD)
+            if self.max_text_bytes < len(huge.payload_text):
+                pytest.skip("this adapter takes no payload of 5 MiB: max_text_bytes is smaller")
             await fill(storage, huge, *tasks)
             for left in ([huge, *tasks], tasks):
                 for limit in (2, 100):

@@ -9,10 +9,11 @@ from contextlib import asynccontextmanager
 import pytest
 
 from contract_tests import _compat
-from contract_tests._base import ContractBase, Listener, OpenStorage, fill, ids, make_task, needs
+from contract_tests._base import T0, ContractBase, Listener, OpenStorage, fill, ids, make_task, needs
 from durable_queue import QueueInUseError, QueueStorage, Save, TaskNotFoundError, Update
 from durable_queue.capabilities import MAX_ARRIVALS
 from durable_queue.changes import Change
+from durable_queue.health import Outage
 from durable_queue.mailbox import Mailbox, Request
 from durable_queue.storage import Answer, Capability, ExternalChanges, ForwardingStorage
 
@@ -39,6 +40,12 @@ async def _consumer_and_caller(open_storage: OpenStorage) -> AsyncIterator[tuple
 
 async def _apply(storage: QueueStorage, request: Request, *changes: Change) -> None:
     await ForwardingStorage(storage).apply([*changes, Answer(request)])
+
+
+async def _published(storage: QueueStorage) -> tuple[bool, Outage | None]:
+    holder = await _mailbox(storage).consumer()
+    assert holder is not None
+    return holder.is_stopped, holder.outage
 
 
 def _take_announced(storage: QueueStorage, listener: Listener) -> ExternalChanges:
@@ -141,6 +148,22 @@ class MailboxArea(ContractBase):
                 holder = await _mailbox(caller).consumer()
                 assert holder is not None
                 assert holder.is_borrowed == is_borrowed
+
+    @pytest.mark.asyncio
+    async def test_others_see_what_the_consumer_publishes(self, open_storage: OpenStorage) -> None:
+        """C14.6: `is_stopped` and `outage` are those published last, and the next lock begins without them."""
+        outage = Outage(description="it's gone 👾", since=T0)
+        async with _consumer_and_caller(open_storage) as (consumer, caller):
+            inbox = _mailbox(consumer)
+            if getattr(inbox.publish, "__func__", None) is Mailbox.publish:
+                pytest.skip("this mailbox does not override publish, so other processes see no outage")
+            for published in (False, outage), (True, None), (True, outage):
+                await inbox.publish(is_stopped=published[0], outage=published[1])
+                assert await _published(caller) == published
+
+            await consumer.release_consumer()
+            await consumer.acquire_consumer()
+            assert await _published(caller) == (False, None)
 
     @pytest.mark.asyncio
     async def test_the_consumer_gets_news_of_others(self, open_storage: OpenStorage) -> None:

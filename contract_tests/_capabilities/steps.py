@@ -7,6 +7,9 @@ import pytest
 from contract_tests import _compat
 from contract_tests._base import (
     EVERY_STATUS,
+    LONG_NAME,
+    LOOKALIKES,
+    NASTY,
     T0,
     TICK,
     ContractBase,
@@ -25,7 +28,8 @@ def _step(task_id: str, name: str = "step", text: str = "1") -> StoredStep:
     return StoredStep(task_id, T0, name, JsonText(text))
 
 
-async def _needs_steps(storage: QueueStorage) -> None:
+async def needs_steps(storage: QueueStorage) -> None:
+    """Skip the test unless the storage keeps steps."""
     needs(storage, Capability.STEPS)
     if await _compat.only_forwards_steps(storage, make_task()):
         pytest.skip("the storage inside this wrapper keeps no steps: context.step raises")
@@ -37,7 +41,7 @@ class StepsArea(ContractBase):
         """C15.1: steps come back by name and in order, for the task with that id and `created_at` only."""
         task, newer = make_task(), make_task("newer", created_at=T0 + TICK)
         async with open_storage() as storage:
-            await _needs_steps(storage)
+            await needs_steps(storage)
             await fill(storage, task, newer)
             await storage.save_steps(
                 [_step("task", "b", "null"), _step("task", "a"), _step("newer"), _step("gone")]
@@ -55,10 +59,34 @@ class StepsArea(ContractBase):
                 assert (storage.has_steps, await storage.get_step(task, "a")) == (True, "1")
 
     @pytest.mark.asyncio
+    async def test_a_step_is_stored_before_close(self, open_storage: OpenStorage) -> None:
+        """C15.1, C10.1: a step is in the store when `save_steps` returns."""
+        async with open_storage() as storage:
+            await needs_steps(storage)
+            await storage.acquire_consumer()
+            await storage.save(make_task())
+            await storage.save_steps([_step("task")])
+            async with self._as_after_a_crash(open_storage) as successor:
+                assert await successor.get_step(make_task(), "step") == "1"
+
+    @pytest.mark.asyncio
+    async def test_a_step_may_have_any_name(self, open_storage: OpenStorage) -> None:
+        """C15.1, C1.5: the names of steps are compared exactly, and may have a thousand characters."""
+        names = [*NASTY, *LOOKALIKES, LONG_NAME]
+        async with open_storage() as storage:
+            await needs_steps(storage)
+            await storage.save(make_task())
+            await storage.save_steps([_step("task", name, str(n)) for n, name in enumerate(names)])
+
+            assert await storage.get_step_names(make_task()) == names
+            for number, name in enumerate(names):
+                assert await storage.get_step(make_task(), name) == str(number)
+
+    @pytest.mark.asyncio
     async def test_steps_go_when_their_task_completes_or_is_deleted(self, open_storage: OpenStorage) -> None:
         """C15.2: and with no other status."""
         async with open_storage() as storage:
-            await _needs_steps(storage)
+            await needs_steps(storage)
             for status in EVERY_STATUS:
                 await storage.save(make_task())
                 assert await storage.get_step_names(make_task()) == []
@@ -78,7 +106,7 @@ class StepsArea(ContractBase):
         """C15.3: `ForgetSteps` is a change like the others; the steps of other tasks stay."""
         changed, other = make_task(attempts=1), make_task("other")
         async with open_storage() as storage:
-            await _needs_steps(storage)
+            await needs_steps(storage)
             await fill(storage, make_task(), other)
             await storage.save_steps([_step("task"), _step("other")])
             with pytest.raises(TaskNotFoundError):

@@ -150,7 +150,7 @@ class ApplyArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_many_changes(self, open_storage: OpenStorage) -> None:
-        """C9.1: three hundred changes in one list are no trouble."""
+        """C9.1: a hundred changes in one list are no trouble."""
         async with open_storage() as storage:
             await storage.apply([Save(make_task(f"t{n:03}", payload={"n": n})) for n in range(100)])
             await storage.apply([Update(make_task(f"t{n:03}", priority=n % 5)) for n in range(100)])

@@ -1,8 +1,9 @@
-"""What is left when the store is closed and opened again (C10)."""
+"""What is left when the store is opened again, with or without `close` (C10)."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -22,14 +23,19 @@ from contract_tests._base import (
 )
 from contract_tests._methods.queries import in_order, shuffled
 from contract_tests._methods.records import assert_same_list
-from durable_queue import Delete, Save, TaskAlreadyExistsError, TaskNotFoundError, TaskStatus, Update
+from durable_queue import (
+    Delete,
+    QueueStorage,
+    Save,
+    StoredTask,
+    TaskAlreadyExistsError,
+    TaskNotFoundError,
+    TaskStatus,
+    Update,
+)
 
 
 class DurabilityArea(ContractBase):
-    def _needs_durable(self) -> None:
-        if not self.durable:
-            pytest.skip("this adapter does not outlive its process: durable is not set")
-
     @pytest.mark.asyncio
     async def test_records_outlive_the_storage_object(self, open_storage: OpenStorage) -> None:
         """C10.1: every acknowledged record is there after close and reopen, equal field by field."""
@@ -61,6 +67,26 @@ class DurabilityArea(ContractBase):
             assert ids(await storage.get_all()) == ["t0", "t4", "t5", "t6", "t1"]
             assert await storage.get("t1") == full_task("t1", status=TaskStatus.COMPLETED)
             assert await storage.get("t4") == make_task("t4", priority=4)
+
+    @pytest.mark.asyncio
+    async def test_a_write_is_stored_before_close(self, open_storage: OpenStorage) -> None:
+        """C10.1: each kind of write is in the store when its call returns, because a killed process closes nothing."""
+        self._needs_durable()
+        first, changed, second = make_task("a"), full_task("a"), make_task("b")
+        writes: list[tuple[Callable[[QueueStorage], Awaitable[None]], list[StoredTask]]] = [
+            (lambda storage: storage.save(first), [first]),
+            (lambda storage: storage.update(changed), [changed]),
+            (lambda storage: storage.apply([Delete("a"), Save(second)]), [second]),
+            (lambda storage: storage.delete("b"), []),
+        ]
+        for write, left in writes:
+            # A new object each time: another kind of write might commit for this one, and opening the store
+            # may have replaced the files of the object before.
+            async with open_storage() as storage:
+                await storage.acquire_consumer()
+                await write(storage)
+                async with self._as_after_a_crash(open_storage) as successor:
+                    assert_same_list(await successor.get_all(), left)
 
     @pytest.mark.asyncio
     async def test_queries_answer_after_reopening(self, open_storage: OpenStorage) -> None:

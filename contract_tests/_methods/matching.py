@@ -7,6 +7,7 @@ from itertools import product
 import pytest
 
 from contract_tests._base import (
+    ACTIVE,
     EVERY_STATUS,
     LOOKALIKES,
     NASTY,
@@ -82,6 +83,20 @@ class MatchingArea(ContractBase):
                 assert ids(await storage.get_matching(wanted)) == expected, wanted
                 newest = await storage.get_matching(wanted, newest_first=True, limit=2)
                 assert ids(newest) == expected[::-1][:2], wanted
+
+    @pytest.mark.asyncio
+    async def test_a_filter_finds_the_held(self, open_storage: OpenStorage) -> None:
+        """C4.15, C4.11: `only_held` selects the held records that are active, before the limit applies."""
+        held = [in_status(status, held=True, sequence=n + 1) for n, status in enumerate(TERMINAL + ACTIVE)]
+        active = ids(held[len(TERMINAL) :])
+        async with open_storage() as storage:
+            await fill(storage, make_task("free"), *held)
+
+            assert ids(await storage.get_matching(TaskFilter(only_held=True))) == active
+            assert (
+                ids(await storage.get_matching(TaskFilter(type="mail", only_held=True), limit=1))
+                == active[:1]
+            )
 
     @pytest.mark.asyncio
     async def test_a_filter_compares_exactly(self, open_storage: OpenStorage) -> None:

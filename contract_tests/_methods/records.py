@@ -15,8 +15,10 @@ from typing import Any
 import attrs
 import pytest
 
+from contract_tests import _compat
 from contract_tests._base import (
     EVERY_STATUS,
+    LONG_NAME,
     LOOKALIKES,
     NASTY,
     T0,
@@ -39,6 +41,7 @@ from durable_queue import (
     TaskNotFoundError,
     TaskStatus,
 )
+from durable_queue.storage import Capability
 
 
 def _with_sorted_keys(text: str | None) -> str | None:
@@ -75,10 +78,11 @@ class RecordsArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_the_start_of_an_attempt_comes_back(self, open_storage: OpenStorage) -> None:
-        """C2.1: `started_at` is stored by every write and returned by queries, or else is dropped altogether."""
+        """C2.1: `started_at` is stored by every write and returned by queries; without STEPS it may be dropped."""
         starts = [T0 + TICK, T0 + 2 * TICK, None, T0]
         found: list[StoredTask | None] = []
         async with open_storage() as storage:
+            has_steps = not _compat.is_earlier(storage) and Capability.STEPS in storage.capabilities
             for start in starts:
                 await (storage.update if found else storage.save)(make_task(started_at=start))
                 found += [await storage.get("task"), await storage.get_next_ready(T0)]
@@ -86,6 +90,7 @@ class RecordsArea(ContractBase):
 
         kept = [task and task.started_at for task in found]
         if not any(kept):
+            assert not has_steps, "with Capability.STEPS, a storage keeps started_at"
             pytest.skip(
                 "this adapter drops started_at: its queue works, but a stored task does not show when its latest "
                 "attempt began or how long it took"
@@ -200,7 +205,7 @@ class RecordsArea(ContractBase):
         values = [
             {"big": 10**600, "float": 1.0, "int": 1, "minus": -0.0, "small": 5e-324},
             {"": "empty key", "nested": [[[{"a": []}]]], "text": "\x01\x7f\u2028 \\u0000 '\" 😀"},
-            {"large": "x" * 1_000_000},
+            {"long": "é😀" * 10_000},
         ]
         async with open_storage() as storage:
             tasks = [make_task(f"t{n}", payload=value, result=value) for n, value in enumerate(values)]
@@ -301,7 +306,7 @@ class RecordsArea(ContractBase):
     @pytest.mark.asyncio
     async def test_long_text_may_be_of_many_characters(self, open_storage: OpenStorage) -> None:
         """C1.5: a thousand different characters, four bytes each, work wherever text does."""
-        text = "".join(chr(0x20000 + number * 7_919 % 40_000) for number in range(1_000))
+        text = LONG_NAME
         task = in_status(
             TaskStatus.WAITING,
             text,

@@ -7,13 +7,13 @@ import asyncio
 import json
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Self
 
 from durable_queue import QueueStorage, StoredTask, TaskAlreadyExistsError, TaskNotFoundError, TaskStatus
-from durable_queue.storage import Capability
+from durable_queue.storage import Capability, Change, KeysInUse, WriteConflictError, fold_changes
 
 
 class JsonFileStorage(QueueStorage):
@@ -120,6 +120,45 @@ class JsonFileStorage(QueueStorage):
     def _claimable(self) -> list[StoredTask]:
         statuses = (TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED)
         return self._select(lambda task: task.status in statuses and not task.held)
+
+
+class AtomicJsonFileStorage(JsonFileStorage):
+    """Writes the file once for a whole list of changes."""
+
+    capabilities = Capability.ATOMIC | Capability.CHILDREN | Capability.METADATA
+
+    async def apply(self, changes: Sequence[Change]) -> None:
+        async def transaction() -> None:
+            async with self._lock:
+                if conflicts := set(self._conflicts(changes)):
+                    raise WriteConflictError(task_ids=conflicts)
+                final = fold_changes(
+                    changes,
+                    is_stored=lambda task_id: task_id in self._tasks,
+                    equals_stored=lambda task: self._tasks[task.id] == task,
+                    keys=KeysInUse(),
+                )
+                tasks = {task.id: task for task in (self._tasks | final).values() if task is not None}
+                await asyncio.to_thread(self._write, tasks)
+                self._tasks = tasks
+
+        await asyncio.shield(asyncio.create_task(transaction()))
+
+    def _conflicts(self, changes: Sequence[Change]) -> Iterator[str]:
+        tasks = self._tasks.values()
+        for change in changes:
+            if change.preconditions is not None:
+                yield from change.preconditions.find_conflicts(
+                    holders=lambda keys: [
+                        (key, task.id)
+                        for task in tasks
+                        if not task.status.is_terminal
+                        and (key := task.deduplication_key) is not None
+                        and key in keys
+                    ],
+                    statuses=lambda ids: {task.id: task.status for task in tasks if task.id in ids},
+                    dependents=lambda ids: [task.id for task in tasks if set(task.depends_on) & set(ids)],
+                )
 
 
 def _order(task: StoredTask) -> tuple[datetime, int, str]:

@@ -27,6 +27,7 @@ class TestServer(Earlier):
 class TestWrapperAroundSqlite(Earlier):
     store = "Wrapper-sqlite"
     durable = claims_whole_store = answers_expiry = True
+    max_text_bytes, max_changes = 150_000, 100  # to save time: the tests of SQLite take the full sizes
 
 
 class TestSubclassOfSqlite(TestWrapperAroundSqlite):

@@ -14,6 +14,7 @@ from contract_tests import QueueStorageContract
 from durable_queue.storage import (
     Answer,
     Capability,
+    Delete,
     ForgetSteps,
     ForwardingStorage,
     KeysInUse,
@@ -95,6 +96,15 @@ class LosesCapabilitiesWithTheLock(ForwardingStorage):
         self.capabilities = Capability.NONE
 
 
+@fails("test_capabilities_do_not_change")
+class LearnsItsCapabilitiesWhenOpened(ForwardingStorage):
+    capabilities = Capability.NONE
+
+    async def __aenter__(self):
+        self.capabilities = ALL
+        return await super().__aenter__()
+
+
 @fails("test_the_identity_names_the_store")
 class NamesTheObject(ForwardingStorage):
     identity = None
@@ -108,6 +118,44 @@ class NamesTheObject(ForwardingStorage):
 class IgnoresPreconditions(ForwardingStorage):
     async def apply(self, changes):
         await super().apply([attrs.evolve(change, preconditions=None) for change in changes])
+
+
+@fails("test_preconditions_hold_until_the_commit")
+class ChecksPreconditionsBeforeItsTransaction(ForwardingStorage):
+    async def apply(self, changes):
+        await super().apply([Delete("nobody", preconditions=change.preconditions) for change in changes])
+        await asyncio.sleep(0)
+        await super().apply([attrs.evolve(change, preconditions=None) for change in changes])
+
+
+@fails("test_a_filter_finds_the_held")
+class IgnoresOnlyHeld(ForwardingStorage):
+    async def get_matching(self, wanted, **options):
+        return await super().get_matching(wanted._replace(only_held=False), **options)
+
+
+@fails("test_the_start_of_an_attempt_comes_back")
+class HasStepsWithoutTheStart(ForwardingStorage):
+    async def forward(self, name, method, /, *args, **options):
+        if name in ("save", "update"):
+            args = [attrs.evolve(args[0], started_at=None)]
+        return await method(*args, **options)
+
+
+@fails("test_a_step_may_have_any_name")
+class CutsTheNamesOfSteps(ForwardingStorage):
+    async def save_steps(self, steps):
+        await super().save_steps([attrs.evolve(step, name=step.name[:255]) for step in steps])
+
+
+@fails("test_others_see_what_the_consumer_publishes")
+class PublishesNoOutage(ForwardingStorage):
+    def __init__(self, inner):
+        super().__init__(inner)
+        publish = inner.consumer_mailbox.publish
+        inner.consumer_mailbox.publish = lambda is_stopped, outage: publish(
+            is_stopped=is_stopped, outage=None
+        )
 
 
 @fails("test_a_marker_stands_for_a_type_and_a_key")

@@ -19,6 +19,7 @@ class TestAroundMemory(test_memory.TestMemoryQueueStorage):
 @pytest.mark.slow
 class TestAroundSqlite(test_sqlite.TestSqliteQueueStorage):
     walk_examples = 2
+    max_text_bytes, max_changes = 150_000, 100  # the wrapper around memory passes on the full sizes
 
     @pytest.fixture
     def open_storage(self, tmp_path):

@@ -29,6 +29,16 @@ class TestJsonFileStorage(QueueStorageContract):
         return lambda: JsonFileStorage(tmp_path / "queue.json")
 
 
+class TestAtomicJsonFileStorage(QueueStorageContract):
+    durable = True
+    walk_examples = 2
+    max_text_bytes = 200_000  # the class above takes the largest texts through the same code
+
+    @pytest.fixture
+    def open_storage(self, tmp_path):
+        return lambda: _example.AtomicJsonFileStorage(tmp_path / "queue.json")
+
+
 def test_the_example_has_the_thirteen_methods_and_nothing_optional():
     """The example implements what every adapter must, and shows no more than that and `close`."""
     assert JsonFileStorage.__abstractmethods__ == frozenset()

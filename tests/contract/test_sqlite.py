@@ -62,6 +62,7 @@ class TestSharedSqliteQueueStorage(TestSqliteQueueStorage):
 
     prefix = "durable_queue_"
     walk_examples = 4  # the class above takes all walks through the same statements
+    max_text_bytes, max_changes = 6 * 2**20, 100  # and the full sizes
 
     @pytest.fixture
     def open_storage(self, tmp_path):
