@@ -1,50 +1,61 @@
-"""Where a queue is: a database and a schema. Only `Address.options` has the password."""
+"""Where a queue is: a database and a schema. Only `Address.ask` returns the password."""
 
 from __future__ import annotations
 
-import re
+import inspect
+from collections.abc import Callable
 from typing import Any, Final
 
-import psycopg
-from psycopg.conninfo import conninfo_to_dict
+from durable_queue.errors import StorageError
+from durable_queue.postgres._dsn import parse
 
 DEFAULT_SCHEMA: Final = "durable_queue"
 
 _MAX_NAME_BYTES: Final = 63
-_URL: Final = re.compile(r"postgres(?:ql)?(?:\+\w+)?://")
-"""Also with SQLAlchemy's name of a driver."""
-
-_DEFAULTS: Final = {
-    "connect_timeout": 5,
-    "fallback_application_name": "durable_queue",
-    "keepalives_idle": 5,
-    "keepalives_interval": 5,
-    "keepalives_count": 3,
-}
 
 
 class Address:
     """The arguments of a storage, checked.
 
     Attributes:
-        options: for `psycopg.connect`.
         schema: the name of the schema.
 
     Raises:
-        TypeError: an argument is no string.
+        TypeError: an argument has another type.
         ValueError: one is malformed; the message does not repeat the address.
     """
 
-    def __init__(self, dsn: str, schema: str) -> None:
-        self.options: dict[str, Any] = {**_DEFAULTS, **_parse(dsn), "client_encoding": "UTF8"}
+    def __init__(self, dsn: str | Callable[[], str], schema: str) -> None:
+        if inspect.iscoroutinefunction(dsn):
+            raise TypeError("the function for the address must be a plain one; it is called in a thread")
+        self._function = dsn if callable(dsn) else None
+        self._options = None if callable(dsn) else parse(dsn)
         self.schema = check_schema(schema)
 
     def __str__(self) -> str:
-        user, host, port, database = map(self.options.get, ("user", "host", "port", "dbname"))
+        suffix = "" if self.schema == DEFAULT_SCHEMA else f", schema {self.schema!r}"
+        if self._options is None:
+            return f"PostgreSQL{suffix}"
+        user, host, port, database = map(self._options.get, ("user", "host", "port", "dbname"))
         place = f"{f'{user}@' if user else ''}{host or ''}{f':{port}' if port else ''}/{database or ''}"
-        return f"postgresql://{place}" + (
-            "" if self.schema == DEFAULT_SCHEMA else f", schema {self.schema!r}"
-        )
+        return f"postgresql://{place}{suffix}"
+
+    def ask(self) -> dict[str, Any]:
+        """Return libpq's options for the next connection. It may block, and raises StorageError."""
+        if self._function is None:
+            return self._options or {}
+        try:
+            dsn = self._function()
+        except Exception as error:
+            # The service that gives out the passwords may be down for a moment, like the server itself.
+            raise StorageError(
+                f"{self}: the function for the address raised {type(error).__name__}", kind="unreachable"
+            ) from error
+        try:
+            self._options = options = parse(dsn)
+        except (TypeError, ValueError) as error:
+            raise StorageError(f"{self}: the function has returned no usable address: {error}") from None
+        return options
 
 
 def check_schema(schema: str) -> str:
@@ -57,41 +68,3 @@ def check_schema(schema: str) -> str:
     if schema.startswith("pg_") or schema == "$user":
         raise ValueError(f"PostgreSQL reserves the name {schema!r}; give another schema")
     return schema
-
-
-def _parse(dsn: str) -> dict[str, Any]:
-    if not isinstance(dsn, str):
-        raise TypeError(
-            f"dsn must be a string such as 'postgresql://user@host/database', not {type(dsn).__name__}; "
-            "of SQLAlchemy's URL, pass url.render_as_string(hide_password=False)"
-        )
-    dsn = dsn.strip()
-    if scheme := _URL.match(dsn):
-        rest = dsn[scheme.end() :]
-        authority, _, path = rest.partition("/")
-        # libpq would take the end of such a password for a host or a database, and name it in its errors.
-        if authority.partition("@")[2].partition("?")[0].count("@") or "@" in path.partition("?")[0]:
-            raise ValueError("the address has a misplaced @; in a password, write @ as %40 and / as %2F")
-        dsn = f"postgresql://{rest}"
-    try:
-        options = conninfo_to_dict(dsn)
-    except (psycopg.Error, UnicodeError):
-        # Its message quotes the address.
-        options = None
-    if options is None or "\0" in dsn or _is_misread(options):
-        raise ValueError(
-            "the address cannot be read; write postgresql://user:password@host:port/database, with only libpq's "
-            "parameters after a ?, and with special characters percent-encoded, such as % as %25"
-        )
-    return options
-
-
-def _is_misread(options: dict[str, Any]) -> bool:
-    """Whether a password may have landed in a part that errors name."""
-    user, host, port, database = (str(options.get(name, "")) for name in ("user", "host", "port", "dbname"))
-    return (
-        ":" in user
-        or "password=" in (user + host + database).lower()
-        or any(re.search(r":.*@", part) for part in (host, database))
-        or not re.fullmatch(r"[\d,]*", port)
-    )

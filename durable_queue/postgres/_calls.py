@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeAlias
 
-from durable_queue.postgres._link import Row
+from durable_queue.postgres._wire import Row
 
 Call: TypeAlias = Callable[..., Awaitable[list[Row]]]
 """Returns the rows of a function, given its name and its arguments."""

@@ -16,10 +16,10 @@ from durable_queue.postgres._background import Background
 from durable_queue.postgres._calls import call_of
 from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._consumer_lock import ConsumerLock
-from durable_queue.postgres._link import Row
 from durable_queue.postgres._news import News
 from durable_queue.postgres._rows import ROWS_PER_TURN, read_task
 from durable_queue.postgres._watchers import Watchers
+from durable_queue.postgres._wire import Row
 from durable_queue.storage import KeysInUse, QueueStorage
 from durable_queue.tasks import StoredTask
 

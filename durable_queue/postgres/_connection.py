@@ -13,7 +13,8 @@ from durable_queue.errors import StorageClosedError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
 from durable_queue.postgres._errors import READ_ONLY, error_for
-from durable_queue.postgres._link import Link, Row
+from durable_queue.postgres._link import Link
+from durable_queue.postgres._wire import Row
 
 _T = TypeVar("_T")
 
@@ -35,11 +36,13 @@ class Connection:
 
     Attributes:
         sessions: how many it has made.
+        is_pooled: whether the last one went through a pooler.
         on_connect: awaited on each new session before any operation; if it raises, the session is closed.
     """
 
     def __init__(self, address: Address, background: Callable[[], Background]) -> None:
         self.sessions = 0
+        self.is_pooled = False
         self.on_connect: Callable[[], Awaitable[None]] | None = None
         self._address = address
         self._background = None if runs_psycopg(asyncio.get_running_loop()) else background()
@@ -59,7 +62,9 @@ class Connection:
         await self._turn.acquire()
         self._operation = task = asyncio.Task(self._perform(name, operation), name="durable_queue postgres")
         task.add_done_callback(self._end_turn)
-        return await asyncio.shield(task)
+        # Not `asyncio.shield`, which logs the error of an operation whose caller has been cancelled.
+        await asyncio.wait([task])
+        return task.result()
 
     async def query(self, name: str, statement: str, /, **parameters: Any) -> list[Row]:
         """Return the rows of an operation that is one statement."""
@@ -67,8 +72,16 @@ class Connection:
 
     def fetch(self, statement: str, parameters: Mapping[str, Any] | None = None) -> Awaitable[list[Row]]:
         """Return the rows of a statement; only for the operation under way. It raises psycopg's errors."""
+        return self.use(lambda link: link.fetch(statement, parameters))
+
+    def use(self, work: Callable[[Link], Coroutine[Any, Any, _T]]) -> Awaitable[_T]:
+        """Return the result of work on the session; only for the operation under way."""
         assert self._link is not None  # noqa: S101 - `_perform` has connected
-        return self._where_possible(self._link.fetch(statement, parameters))
+        return self.where_possible(work(self._link))
+
+    def where_possible(self, coroutine: Coroutine[Any, Any, _T]) -> Awaitable[_T]:
+        """Return the result of a coroutine that uses a `Link`, from an event loop that can run it."""
+        return coroutine if self._background is None else self._background.run(coroutine)
 
     async def close(self) -> None:
         """End the session; operations that have not begun raise StorageClosedError."""
@@ -77,42 +90,39 @@ class Connection:
         if operation is not None and operation.get_loop() is asyncio.get_running_loop():
             await asyncio.wait([operation], timeout=CLOSE_SECONDS)
             if not operation.done() and self._link is not None:
-                self._link.abort()
+                self._link.wire.abort()
             await asyncio.wait([operation])
-        await self.disconnect()
+        self._disconnect()
 
-    async def disconnect(self) -> None:
-        """End the session; the next operation makes another."""
+    def _disconnect(self) -> None:
         link, self._link = self._link, None
         if link is not None:
-            await link.close()
+            link.close()
 
     async def _perform(self, name: str, operation: Callable[[], Awaitable[_T]]) -> _T:
         if self._is_closed:
             raise StorageClosedError(f"{self._address}: the storage is closed")
         try:
-            if self._link is None or self._link.has_ended():
+            if self._link is None or self._link.wire.has_ended():
                 await self._connect()
             return await operation()
         except (psycopg.Error, UnicodeError) as error:
             if getattr(error, "sqlstate", None) == READ_ONLY:
                 # After a failover the same name leads to another server.
-                await self.disconnect()
+                self._disconnect()
             raise error_for(self._address, name, error)  # noqa: B904 - it has its cause
 
     async def _connect(self) -> None:
-        await self.disconnect()
-        self._link = await self._where_possible(Link.open(self._address))
+        self._disconnect()
+        self._link = await self.where_possible(Link.open(self._address))
+        self.is_pooled = self._link.is_pooled
         self.sessions += 1
         try:
             if self.on_connect is not None:
                 await self.on_connect()
         except BaseException:
-            await self.disconnect()
+            self._disconnect()
             raise
-
-    def _where_possible(self, coroutine: Coroutine[Any, Any, _T]) -> Awaitable[_T]:
-        return coroutine if self._background is None else self._background.run(coroutine)
 
     def _end_turn(self, operation: asyncio.Task[Any]) -> None:
         self._operation = None

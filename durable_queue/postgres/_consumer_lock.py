@@ -13,18 +13,21 @@ import secrets
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 import attrs
 import psycopg
 
-from durable_queue.errors import QueueInUseError, RecordLockedError
+from durable_queue.errors import QueueInUseError, RecordLockedError, StorageError
 from durable_queue.health import Consumer, Outage
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
 from durable_queue.postgres._connection import Connection
-from durable_queue.postgres._errors import DEPOSED, UNLOCKED, error_for
+from durable_queue.postgres._errors import DEPOSED, UNLOCKED, error_for, is_connection_lost
+from durable_queue.postgres._link import Link
 from durable_queue.postgres._listener import Listener
+from durable_queue.postgres._poolers import AskBackend, check_keeps_sessions
 from durable_queue.postgres._rows import to_json
 
 _T = TypeVar("_T")
@@ -32,23 +35,33 @@ _T = TypeVar("_T")
 GIVE_UP_AFTER = 15.0
 """Seconds without an answer after which a consumer stops its handlers; before the server lets another take over."""
 
+COME_BACK_WITHIN = 3.0
+"""Seconds that a standby leaves the lock to a consumer whose connections were cut together with its own."""
+
 _HOLDER: Final = "SELECT get_consumer()"
 _BEGIN_TENURE: Final = """
 UPDATE consumer SET tenure = %(tenure)s, locker = %(locker)s, writer = pg_backend_pid(), renewals = 0,
     holder = %(holder)s
-WHERE locker() = %(locker)s RETURNING true
+WHERE locker() = %(locker)s RETURNING advance_sequences()
 """
 _GO_ON: Final = """
 UPDATE consumer SET locker = %(locker)s, writer = pg_backend_pid(), renewals = %(renewals)s
 WHERE tenure = %(tenure)s AND renewals < %(renewals)s
-RETURNING %(last_write)s <= (SELECT coalesce(max(number), 0) FROM writes)
+RETURNING %(last_write)s <= (SELECT coalesce(max(number), 0) FROM writes), advance_sequences()
+"""
+_IS_UP_TO_DATE: Final = """
+SELECT FROM consumer
+WHERE tenure = %(tenure)s AND %(last_write)s <= (SELECT coalesce(max(number), 0) FROM writes) AND (
+    NOT %(is_in_doubt)s OR NOT pg_is_in_recovery() AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE pid = writer)
+)
 """
 _COUNT_WRITE: Final = """
 SELECT count_write(%(last_write)s)
 FROM (SELECT FROM consumer WHERE tenure = %(tenure)s AND writer = pg_backend_pid() FOR SHARE) AS held
 """
 _END_OWN_SESSION: Final = """
-SELECT pg_terminate_backend(locker, 2000) FROM consumer WHERE tenure = %(tenure)s AND locker = locker()
+SELECT set_config('role', %(role)s, true), pg_terminate_backend(locker, 2000)
+FROM consumer WHERE tenure = %(tenure)s AND locker = locker()
 """
 _PUBLISH: Final = "UPDATE consumer SET holder = %(holder)s WHERE tenure = %(tenure)s"
 
@@ -89,8 +102,9 @@ class ConsumerLock:
         self._holder = Consumer()
         self._listener: Listener | None = None
         self._locker: int | None = None
-        self._session = self._renewals = 0
-        self._was_lost = self._is_acquiring = False
+        self._session = self._renewals = self._drops = 0
+        self._consumer_seen_on: int | None = None
+        self._was_lost = self._is_acquiring = self._is_write_in_doubt = self._has_tested_pooler = False
         self._deadline: asyncio.TimerHandle | None = None
         connection.on_connect = self._go_on
 
@@ -107,9 +121,17 @@ class ConsumerLock:
         self._is_acquiring = True
         try:
             # Asked first, because a standby tries twice a second, and each try would be a new session.
-            holder = await self.holder()
+            holder = await self._holder_after_cut()
             self._holder = Consumer.of_this_process(is_borrowed=is_borrowed)
-            if holder is not None or not await self._try_lock():
+            ask_writer = partial(self._connection.run, "acquire_consumer", self._ask_writer)
+            if (
+                holder is not None
+                and self._connection.is_pooled
+                and not (is_borrowed or self._has_tested_pooler)
+            ):
+                # A standby that could never take over has to learn that now, and not when it is needed.
+                (await self._open_session(ask_writer)).close()
+            if holder is not None or not await self._try_lock(ask_writer):
                 raise QueueInUseError(
                     f"{self._address}: {holder or 'another queue'} consumes it; stop that, or start with standby=True"
                 )
@@ -126,7 +148,19 @@ class ConsumerLock:
         finally:
             self._is_acquiring = False
         self.tenure, self._session, self._was_lost = tenure, self._connection.sessions, False
-        self.last_write = 0
+        self.last_write, self._is_write_in_doubt = 0, False
+
+    async def _holder_after_cut(self) -> Consumer | None:
+        """Return who holds the lock. If the consumer went together with our own session, wait for it to come back."""
+        holder = await self.holder()
+        if self._consumer_seen_on not in (None, self._connection.sessions):
+            until = self._loop.time() + COME_BACK_WITHIN
+            while holder is None and self._loop.time() < until:
+                await asyncio.sleep(0.1)
+                holder = await self.holder()
+        is_consumed = holder is not None and not holder.is_borrowed
+        self._consumer_seen_on = self._connection.sessions if is_consumed else None
+        return holder
 
     async def release(self) -> None:
         """Release the lock; a no-op without it."""
@@ -137,6 +171,7 @@ class ConsumerLock:
     def drop(self, after: Callable[[], bool] | None = None) -> Listener | None:
         """Begin to release the lock, at once or when `after` returns False, and return its session."""
         listener, self._listener, self.tenure = self._listener, None, None
+        self._drops += 1
         self._cancel_deadline()
         if listener is not None:
             listener.stop(after)
@@ -170,7 +205,11 @@ class ConsumerLock:
             while tenure is not None and await self._is_held(tenure, is_unlocked=is_unlocked):
                 try:
                     return await operation(tenure)
+                except StorageError:
+                    self._is_write_in_doubt = True
+                    raise
                 except psycopg.Error as error:
+                    self._is_write_in_doubt |= is_connection_lost(error)
                     if error.sqlstate not in (DEPOSED, UNLOCKED):
                         raise
                     if error.sqlstate == DEPOSED:
@@ -190,8 +229,15 @@ class ConsumerLock:
 
     async def _go_on(self) -> None:
         # Before reads too: the queue asks whether the write that has failed is stored, and relies on the answer.
-        if self.tenure is not None:
-            await self._is_held(self.tenure, is_unlocked=False)
+        if (tenure := self.tenure) is None:
+            return
+        try:
+            await self._is_held(tenure, is_unlocked=False)
+        except psycopg.errors.ReadOnlySqlTransaction:
+            # Reads can go on if the server has all our writes, and none of them may still be under way.
+            values = {"tenure": tenure, "last_write": self.last_write, "is_in_doubt": self._is_write_in_doubt}
+            if not await self._connection.fetch(_IS_UP_TO_DATE, values):
+                raise
 
     async def _is_held(self, tenure: str, *, is_unlocked: bool) -> bool:
         """Restore what a lost session has taken away, unless another queue has had the lock since."""
@@ -201,9 +247,8 @@ class ConsumerLock:
         if not needs_lock and self._session == self._connection.sessions:
             return True
         if needs_lock:
-            # The server may not have noticed yet that the session is lost.
-            await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure})
-        if not needs_lock or (tenure == self.tenure and await self._try_lock()):
+            await self._end_own_session(tenure)
+        if not needs_lock or (tenure == self.tenure and await self._try_lock(self._ask_writer)):
             self._session, self._renewals = 0, self._renewals + 1
             # This waits for a write of the lost session that is under way, and fences off one that arrives later.
             values = {
@@ -214,11 +259,11 @@ class ConsumerLock:
             }
             rows = await self._connection.fetch(_GO_ON, values)
             # After a failover the last writes may be gone. Only a recovery finds the tasks that are running again.
-            if has_all := rows == [(True,)]:
+            if has_all := bool(rows and rows[0][0]):
                 # Also a write whose answer was lost, and which the queue is about to find stored.
                 await self.count_write(tenure)
             if has_all and tenure == self.tenure:
-                self._session = self._connection.sessions
+                self._session, self._is_write_in_doubt = self._connection.sessions, False
                 self._cancel_deadline()
                 self._notice_loss()
                 self._on_renewed()
@@ -226,7 +271,35 @@ class ConsumerLock:
         self._lose(tenure)
         return False
 
-    async def _try_lock(self) -> bool:
+    async def _end_own_session(self, tenure: str) -> None:
+        """End the session that held the lock, in case the server has not noticed that it is lost."""
+        # A login that acts as a group role may end its own sessions only as itself. With passwords that rotate, the
+        # session may be that of an earlier login, which only the group role may be allowed to end.
+        [(present_role,)] = await self._connection.fetch("SELECT current_setting('role')")
+        for role in dict.fromkeys(["none", present_role]):
+            with suppress(psycopg.errors.InsufficientPrivilege):
+                await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure, "role": role})
+
+    def _ask_writer(self) -> Awaitable[int]:
+        return self._connection.use(Link.ask_backend)
+
+    async def _open_session(self, ask_writer: AskBackend) -> Link:
+        """Return a new connection that is known to keep its session."""
+        run = self._connection.where_possible
+        try:
+            link = await run(Link.open(self._address))
+            try:
+                if link.is_pooled:
+                    await check_keeps_sessions(self._address, ask_writer, lambda: run(link.ask_backend()))
+            except BaseException:
+                link.close()
+                raise
+        except psycopg.Error as error:
+            raise error_for(self._address, "acquire_consumer", error) from error
+        self._has_tested_pooler = True
+        return link
+
+    async def _try_lock(self, ask_writer: AskBackend) -> bool:
         # The session must not keep a storage alive that was dropped.
         notice_loss, loop, wake = weakref.WeakMethod(self._notice_loss), self._loop, self._wake
 
@@ -238,13 +311,19 @@ class ConsumerLock:
         if self._listener is not None:
             self._expect_silence()
             self._listener.stop()
-        first = (
-            "SELECT try_consumer_lock(false)"
-            if self._holder.is_borrowed
-            else "SELECT try_consumer_lock(true)"
-        )
+        drops, self._listener = self._drops, None
+        link = await self._open_session(ask_writer)
+        if drops != self._drops:
+            # The lock was given up, or the storage closed, while it connected.
+            link.close()
+            return False
+
+        async def connect() -> Link:
+            return link
+
+        first = "try_consumer_lock(false)" if self._holder.is_borrowed else "try_consumer_lock(true)"
         listener = self._listener = Listener(
-            self._background(), self._address, first, on_notice=wake, on_lost=on_lost
+            self._background(), connect, first, on_notice=wake, on_lost=on_lost
         )
         try:
             self._locker = await asyncio.wrap_future(listener.started)

@@ -11,11 +11,11 @@ from durable_queue.blocking import BlockingQueue
 from durable_queue.errors import CorruptRecordError, StorageError
 from durable_queue.postgres._address import DEFAULT_SCHEMA
 from durable_queue.postgres._calls import Call
-from durable_queue.postgres._link import Row
 from durable_queue.postgres._rows import keys_from_text, keys_to_text, names_to_json, read_task, searchable
 from durable_queue.postgres._schema import check_version
 from durable_queue.postgres._storage import PostgresQueueStorage
 from durable_queue.postgres._transaction import AnyConnection, CallerTransaction
+from durable_queue.postgres._wire import Row
 from durable_queue.postgres._writing import Write
 from durable_queue.queue import DurableQueue
 from durable_queue.storage import KeysInUse, Preconditions, Save

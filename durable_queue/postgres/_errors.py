@@ -14,8 +14,13 @@ UNLOCKED: Final = "DQ002"
 
 READ_ONLY: Final = "25006"
 
+RIGHTS: Final = (
+    "USAGE on the schema, SELECT, INSERT, UPDATE and DELETE on its tables, and EXECUTE on its functions"
+)
+
 _LOCKED: Final = ("55P03", "40P01")
-_CONNECTION_LOST: Final = (None, "57P01", "57P02")
+_CONNECTION_LOST: Final = (None, "08P01", "08006", "57P01", "57P02", "57P05")
+"""A pooler uses the first code for all its own errors, such as the loss of its server."""
 _NO_QUEUE: Final[tuple[StorageErrorKind, str]] = (
     "missing",
     "check the database and the schema, and open a PostgresQueueStorage there once to make the queue's tables",
@@ -24,17 +29,18 @@ _BY_SQLSTATE: Final[dict[str | None, tuple[StorageErrorKind, str]]] = {
     "42501": (
         "denied",
         (
-            "the role needs USAGE on the schema and SELECT, INSERT, UPDATE and DELETE on its tables; "
+            f"the role needs {RIGHTS}; "
             "to make them, CREATE on the schema or the database; "
             "to migrate those of an older release, open a PostgresQueueStorage once with the role that owns them"
         ),
     ),
-    READ_ONLY: ("denied", "connect to the primary, with a role that may write"),
+    READ_ONLY: ("denied", "the server is a replica, or it or the role has been made read-only"),
     "3F000": _NO_QUEUE,
     "42883": _NO_QUEUE,
     "42P01": _NO_QUEUE,
     "DQ003": ("other", "open a PostgresQueueStorage there once, with the role that owns it"),
     "42P07": ("other", "give the queue a schema of its own"),
+    "53300": ("too_many_connections", "close other connections, or raise the limit"),
     "53100": ("full", "make room on the disk of the server"),
     "XX001": ("damaged", "restore a backup"),
     "XX002": ("damaged", "run REINDEX on the schema"),
@@ -58,7 +64,7 @@ def error_for(place: object, name: str, error: psycopg.Error | UnicodeError) -> 
         )
     else:
         kind, advice = _BY_SQLSTATE.get(error.sqlstate, ("other", ""))
-        if isinstance(error, psycopg.OperationalError) and error.sqlstate in _CONNECTION_LOST:
+        if is_connection_lost(error):
             kind = "unreachable"
         # The further lines may quote a row.
         said = error.diag.message_primary or first_line(error)
@@ -67,6 +73,11 @@ def error_for(place: object, name: str, error: psycopg.Error | UnicodeError) -> 
             wrapped.__cause__ = error
     wrapped.__suppress_context__ = True
     return wrapped
+
+
+def is_connection_lost(error: psycopg.Error) -> bool:
+    """Return whether an error has ended the connection, so that the statement may or may not have been committed."""
+    return isinstance(error, psycopg.OperationalError) and error.sqlstate in _CONNECTION_LOST
 
 
 def first_line(error: Exception) -> str:

@@ -1,22 +1,27 @@
-"""`Link`: one session on the server, set up for the queue, on which no statement waits for ever."""
+"""`Link`: a connection on which nothing is left behind, and no statement waits for ever.
+
+A pooler may lend the server's session to another client after each transaction. So every statement is sent in a
+transaction of its own, together with the settings that it needs, and none is prepared.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import socket
-from collections.abc import Mapping
+import secrets
+from collections.abc import Awaitable, Mapping
 from contextlib import suppress
-from typing import Any, Final, Self, TypeAlias
+from typing import Any, Final, Self, TypeVar
 from weakref import WeakSet
 
 import psycopg
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import Address
-from durable_queue.postgres._errors import first_line
+from durable_queue.postgres._connecting import ConnectTimeoutError, connect
+from durable_queue.postgres._wire import Row, Statement, Wire, encode
 
-Row: TypeAlias = tuple[Any, ...]
+_T = TypeVar("_T")
 
 PATIENCE = 10.0
 """Seconds without an answer after which the server is asked whether it works on the statement."""
@@ -24,156 +29,181 @@ PATIENCE = 10.0
 SLOWEST_UPLOAD: Final = 100_000
 """Bytes a second; the server does not work on a statement that it is still receiving."""
 
-_SET_UP: Final = """
-SELECT set_config('search_path', quote_ident(%(schema)s) || ', pg_temp', false), count(set_config(name, value, false))
-FROM (VALUES
-    ('default_transaction_isolation', 'read committed'), ('lock_timeout', '5s'),
-    ('statement_timeout', '0'), ('transaction_timeout', '0'), ('DateStyle', 'ISO'), ('TimeZone', 'UTC'),
-    ('tcp_keepalives_idle', '5'), ('tcp_keepalives_interval', '5'), ('tcp_keepalives_count', '3'),
-    ('enable_seqscan', 'off'), ('enable_bitmapscan', 'off'), ('enable_sort', 'off'), ('jit', 'off'),
-    ('plan_cache_mode', 'force_generic_plan')
-) AS setting (name, value)
-WHERE current_setting(name, true) IS NOT NULL
-"""
-"""A large cascade is one statement, which a timeout of the role would refuse for ever. And each query is written for
-one index; by the statistics of an idle queue, the planner would scan and sort instead."""
+KEEPALIVES: Final = {"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
+"""With these the server notices a machine that has vanished, and frees its locks."""
+
+_SETTINGS: Final = {
+    "lock_timeout": "5s",
+    # A large cascade is one statement, which a timeout of the role would refuse for ever.
+    "statement_timeout": "0",
+    # Each query is written for one index. By the statistics of an idle queue, the planner would scan and sort instead.
+    "enable_seqscan": "off",
+    "enable_bitmapscan": "off",
+    "enable_sort": "off",
+    "jit": "off",
+    "plan_cache_mode": "force_generic_plan",
+    **KEEPALIVES,
+}
+_HAS_TRANSACTION_TIMEOUT: Final = 170000
+
+_BEGIN: Final = Statement(b"BEGIN ISOLATION LEVEL READ COMMITTED")
 
 _MAY_BE_WORKING: Final = """
-SELECT FROM pg_stat_activity WHERE pid = %(backend)s AND state IN ('active', 'disabled')
+SELECT FROM pg_stat_activity
+WHERE usename = session_user AND pid <> pg_backend_pid() AND (
+    state = 'disabled' OR state = 'active' AND starts_with(query, %(tag)s) AND wait_event IS DISTINCT FROM 'ClientRead'
+)
 """
+_AS_LOGIN: Final = Statement(b"SET LOCAL ROLE NONE")
+"""A login that acts as a group role sees nothing of its own sessions."""
 
 _open: WeakSet[Link] = WeakSet()
 
 
 class Link:
-    """A connection in autocommit mode, for one statement at a time.
+    """A connection for one statement at a time. Its methods raise psycopg's errors, or StorageError.
 
     Attributes:
-        connection: psycopg's.
-        backend: the process id of its session on the server.
+        wire: what carries the statements.
+        is_pooled: whether a pooler is in between. That names a process id of its own, in place of the server's.
     """
 
-    def __init__(self, address: Address, connection: psycopg.AsyncConnection[Row]) -> None:
-        self.connection = connection
-        self.backend = connection.info.backend_pid
+    def __init__(self, address: Address, wire: Wire) -> None:
+        self.wire = wire
+        self.is_pooled = False
         self._address = address
-        self._cursor = connection.cursor()
+        # By this comment another connection finds our statement, whichever session a pooler has given it to.
+        self._tag = f"/* durable_queue {secrets.token_hex(6)} */ ".encode()
+        self._commit = Statement(self._tag + b"COMMIT")
+        settings = {"search_path": "", **_SETTINGS}
+        if wire.pgconn.server_version >= _HAS_TRANSACTION_TIMEOUT:
+            settings["transaction_timeout"] = "0"
+        calls = [f"set_config('{name}', '{value}', true)" for name, value in settings.items() if value]
+        calls.append("set_config('search_path', quote_ident(%(schema)s) || ', pg_temp', true)")
+        self._set_up = encode(f"SELECT {', '.join(calls)}", {"schema": address.schema})
         self._timer: asyncio.TimerHandle | None = None
         self._inquiry: asyncio.Task[None] | None = None
+        self._reason: StorageError | None = None
         _open.add(self)
 
     @classmethod
     async def open(cls, address: Address) -> Self:
-        """Connect; StorageError if that fails, psycopg's errors afterwards."""
-        link = cls(address, await _connect(address))
+        """Connect, and wait for a session on the server."""
+        link = cls(address, Wire(await connect(address)))
         try:
-            await link._refuse_transaction_pooler()
-            await link.fetch(_SET_UP, {"schema": address.schema})
+            link.is_pooled = await link.ask_backend() != link.wire.pgconn.backend_pid
         except BaseException:
-            await link.close()
+            link.close()
             raise
         return link
 
-    async def fetch(
-        self, statement: str, parameters: Mapping[str, Any] | None = None, *, seconds: float | None = None
-    ) -> list[Row]:
-        """Return the rows of a statement.
+    async def ask_backend(self) -> int:
+        """Return the process id of the session that the connection has at this moment."""
+        # A pooler accepts a client at once, and lets its statement wait until a session is free.
+        unserved = StorageError(
+            f"{self._address}: the login was accepted, but no session was free within {PATIENCE:g} seconds; "
+            "the pool is full, or cannot reach its server",
+            kind="too_many_connections",
+        )
+        asking = self.wire.exchange([Statement(b"SELECT pg_backend_pid()")])
+        [(backend,)] = await self._within(PATIENCE, asking, unserved)
+        return int(backend)
+
+    async def fetch(self, statement: str, parameters: Mapping[str, Any] | None = None) -> list[Row]:
+        """Return the rows of a statement, which is a transaction of its own unless `begin` has opened one.
+
+        The connection is given up once the server is silent to a new one too, or says that it does not work on the
+        statement. Keepalives are not enough: a proxy keeps a dead connection open, and answers them.
 
         Args:
             statement: with ``%(name)s`` for its parameters.
             parameters: their values.
-            seconds: after which the connection is given up. By default that happens once the server is silent to a new
-                one too, or says that it does not work on the statement: a proxy keeps a dead connection open, and
-                answers its keepalives.
         """
-        loop = asyncio.get_running_loop()
-        if seconds is None:
-            size = sum(len(value) for value in (parameters or {}).values() if isinstance(value, str))
-            self._timer = loop.call_later(PATIENCE + size / SLOWEST_UPLOAD, self._start_inquiry)
-        else:
-            self._timer = loop.call_later(seconds, self.abort)
+        text, values = encode(statement, parameters or {})
+        tagged, size = Statement(self._tag + text, values), sum(len(value) for value in values if value)
+        if self.wire.is_in_transaction:
+            return await self._patiently(self.wire.exchange([tagged]), size)
         try:
-            await self._cursor.execute(statement, parameters)
-            return [] if self._cursor.rownumber is None else await self._cursor.fetchall()
+            return await self._patiently(
+                self.wire.exchange([_BEGIN, self._set_up, tagged, self._commit], 2), size
+            )
+        except psycopg.Error:
+            if self.wire.is_in_transaction:
+                # If this fails the connection is closed, which ends the transaction as well.
+                with suppress(psycopg.Error):
+                    await self.run_script("ROLLBACK", seconds=PATIENCE)
+            raise
+
+    async def begin(self) -> None:
+        """Open a transaction for several statements. The caller commits it, or closes the connection."""
+        await self._patiently(self.wire.exchange([_BEGIN, self._set_up]))
+
+    async def run_script(self, script: str, *, seconds: float | None = None) -> None:
+        """Run statements as they are, without parameters or settings; give the connection up after some seconds."""
+        running = self.wire.run_script(self._tag.decode() + script)
+        await (self._patiently(running) if seconds is None else self._within(seconds, running))
+
+    def close(self) -> None:
+        """Close the connection without waiting for the server."""
+        _open.discard(self)
+        self.wire.close()
+
+    async def _within(
+        self, seconds: float, exchange: Awaitable[_T], reason: StorageError | None = None
+    ) -> _T:
+        self._timer = asyncio.get_running_loop().call_later(seconds, self._give_up, reason)
+        return await self._finish(exchange, self._timer)
+
+    async def _patiently(self, exchange: Awaitable[_T], size: int = 0) -> _T:
+        self._timer = asyncio.get_running_loop().call_later(
+            PATIENCE + size / SLOWEST_UPLOAD, self._start_inquiry
+        )
+        return await self._finish(exchange, self._timer)
+
+    async def _finish(self, exchange: Awaitable[_T], timer: asyncio.TimerHandle) -> _T:
+        try:
+            return await exchange
+        except psycopg.OperationalError:
+            if self._reason is None:
+                raise
+            raise self._reason from None
         finally:
-            self._timer.cancel()
+            timer.cancel()
             if self._inquiry is not None:
                 self._inquiry.cancel()
                 self._inquiry = None
 
-    def has_ended(self) -> bool:
-        """Whether the connection is known to be lost, so that nothing need be sent to find out."""
-        with suppress(psycopg.Error):
-            # The server says why, and then closes it.
-            self.connection.pgconn.consume_input()
-            self.connection.pgconn.consume_input()
-        return self.connection.closed
-
-    def abort(self) -> None:
-        """Make the statement under way fail, and every later one."""
-        with suppress(OSError, psycopg.Error):
-            shared = socket.socket(fileno=self.connection.fileno())
-            try:
-                shared.shutdown(socket.SHUT_RDWR)
-            finally:
-                shared.detach()
-
-    async def close(self) -> None:
-        """Close the connection without waiting for the server."""
-        _open.discard(self)
-        await self.connection.close()
+    def _give_up(self, reason: StorageError | None) -> None:
+        self._reason = reason
+        self.wire.abort()
 
     def _start_inquiry(self) -> None:
-        self._inquiry = asyncio.ensure_future(self._abort_unless_working())
+        self._inquiry = asyncio.ensure_future(self._give_up_unless_working())
 
-    async def _abort_unless_working(self) -> None:
-        with suppress(psycopg.Error):
+    async def _give_up_unless_working(self) -> None:
+        reason = StorageError(f"{self._address}: the server does not answer", kind="unreachable")
+        try:
             while await self._may_be_working():  # noqa: ASYNC110 - there is no event
                 await asyncio.sleep(PATIENCE)
-        self.abort()
+        except StorageError as error:
+            reason = error
+        except psycopg.Error:
+            pass
+        self._give_up(reason)
 
     async def _may_be_working(self) -> bool:
         try:
-            connection = await psycopg.AsyncConnection.connect(autocommit=True, **self._address.options)
-        except psycopg.Error as error:
+            other = Link(self._address, Wire(await connect(self._address)))
+        except StorageError as error:
             # A refusal says nothing about this session: a busy server has no connection to spare.
-            return not isinstance(error, psycopg.errors.ConnectionTimeout)
-        other = Link(self._address, connection)
+            return not isinstance(error, ConnectTimeoutError)
         try:
-            return bool(await other.fetch(_MAY_BE_WORKING, {"backend": self.backend}, seconds=PATIENCE))
+            await other.ask_backend()
+            question = encode(_MAY_BE_WORKING, {"tag": self._tag.decode()})
+            asking = other.wire.exchange([_BEGIN, _AS_LOGIN, question, other._commit], 2)
+            return bool(await other._within(PATIENCE, asking))
         finally:
-            await other.close()
-
-    async def _refuse_transaction_pooler(self) -> None:
-        """Raise StorageError if this session is shared, before anything is set that would stay on it."""
-        made_up, self.backend = self.backend, await self._ask_backend()
-        if made_up == self.backend:
-            return
-        # A pooler. One in transaction mode lends the idle session to another client, or has a different one next time.
-        other = Link(self._address, await _connect(self._address))
-        try:
-            if await other._ask_backend() == self.backend or await self._ask_backend() != self.backend:
-                raise StorageError(
-                    f"{self._address}: this is a pooler in transaction mode, which cannot keep a lock or listen; give "
-                    "the storage the address of the server, or of a pool in session mode"
-                )
-        finally:
-            await other.close()
-
-    async def _ask_backend(self) -> int:
-        return int((await self.fetch("SELECT pg_backend_pid()", seconds=PATIENCE))[0][0])
-
-
-async def _connect(address: Address) -> psycopg.AsyncConnection[Row]:
-    try:
-        return await psycopg.AsyncConnection.connect(autocommit=True, **address.options)
-    except (psycopg.Error, UnicodeError) as error:
-        said = first_line(error).removeprefix("connection failed: ")
-    # Outside the handler: psycopg's error and its frames hold the password.
-    raise StorageError(
-        f"{address}: cannot connect: {said}; check the address, the password, and that the server runs",
-        kind="unreachable",
-    )
+            other.close()
 
 
 def _detach_in_child() -> None:
@@ -181,7 +211,7 @@ def _detach_in_child() -> None:
     with open(os.devnull, "rb") as nothing:  # noqa: PTH123 - a device
         for link in _open:
             with suppress(psycopg.Error):
-                os.dup2(nothing.fileno(), link.connection.fileno(), inheritable=False)
+                os.dup2(nothing.fileno(), link.wire.pgconn.socket, inheritable=False)
     _open.clear()
 
 

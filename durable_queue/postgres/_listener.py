@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Final
 
-from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
-from durable_queue.postgres._link import Link
+from durable_queue.postgres._link import KEEPALIVES, Link
 
 HEARTBEAT = 3.0
 """Seconds between two signs of life."""
@@ -24,17 +23,17 @@ SERVER_TIMEOUT = 20.0
 STOP_SECONDS: Final = 2.0
 """How long a caller waits for the release of the lock."""
 
-_EXPECT_HEARTBEATS: Final = "SELECT set_config('idle_session_timeout', %(milliseconds)s, false)"
-_UNLOCK: Final = "SELECT pg_advisory_unlock_all()"
+_LEAVE_NOTHING: Final = "DISCARD ALL"
+"""The server would release the lock by itself, but only a moment after the close. And a pooler keeps the session."""
 
 
 class Listener:
-    """Connects in the background, and stays connected until it is stopped or the connection is lost.
+    """Runs in the background, and stays connected until it is stopped or the connection is lost.
 
     Args:
         background: where it runs.
-        address: where it connects.
-        first: a statement that listens, and returns whether it has got its lock; otherwise the session ends.
+        connect: returns a connection that is known to keep its session.
+        first: the call of a function that listens, and returns whether it has got its lock; otherwise the session ends.
         on_notice: called in the background for each notification.
         on_lost: called there if the session is lost after it had the lock.
 
@@ -47,7 +46,7 @@ class Listener:
     def __init__(
         self,
         background: Background,
-        address: Address,
+        connect: Callable[[], Awaitable[Link]],
         first: str,
         *,
         on_notice: Callable[[], None],
@@ -63,7 +62,7 @@ class Listener:
         self._is_needed: Callable[[], bool] = lambda: True
         self._pause: float | None = None
         self._attention = asyncio.Event()
-        self.ended = background.start(self._run(address, first))
+        self.ended = background.start(self._run(connect, first))
 
     @property
     def silence(self) -> float:
@@ -81,18 +80,18 @@ class Listener:
         with suppress(TimeoutError):
             await asyncio.wait_for(asyncio.wrap_future(self.ended), STOP_SECONDS)
 
-    async def _run(self, address: Address, first: str) -> None:
+    async def _run(self, connect: Callable[[], Awaitable[Link]], first: str) -> None:
         link = None
         try:
-            link = await Link.open(address)
-            await link.fetch(_EXPECT_HEARTBEATS, {"milliseconds": str(int(SERVER_TIMEOUT * 1000))})
+            link = await connect()
+            settings = {**KEEPALIVES, "idle_session_timeout": int(SERVER_TIMEOUT * 1000)}
+            await link.run_script("; ".join(f"SET {name} = {value}" for name, value in settings.items()))
             self._confirmed_at = self._loop.time()
-            [(has_lock,)] = await link.fetch(first)
-            self.started.set_result(link.backend if has_lock else None)
+            [(has_lock, backend)] = await link.fetch(f"SELECT {first}, pg_backend_pid()")
             if has_lock:
+                self.started.set_result(backend)
                 await self._listen(link)
-                # The server releases it by itself, but only a moment after the close.
-                await link.fetch(_UNLOCK, seconds=ANSWER_TIMEOUT)
+            await link.run_script(_LEAVE_NOTHING, seconds=ANSWER_TIMEOUT)
         except Exception as error:  # noqa: BLE001 - passed on
             if not self.started.done():
                 self.started.set_exception(error)
@@ -103,26 +102,24 @@ class Listener:
             if not self.started.done():
                 self.started.set_result(None)
             if link is not None:
-                await link.close()
+                link.close()
 
     async def _listen(self, link: Link) -> None:
-        link.connection.add_notify_handler(lambda _: self._on_notice())
         while self._is_needed():
+            if link.wire.take_notifications():
+                self._on_notice()
             if (left := HEARTBEAT - self.silence) > 0:
                 await self._wait(link, self._pause or left)
             else:
                 sent_at = self._loop.time()
-                await link.fetch("SELECT", seconds=ANSWER_TIMEOUT)
+                await link.run_script("SELECT", seconds=ANSWER_TIMEOUT)
                 self._confirmed_at = sent_at
 
     async def _wait(self, link: Link, seconds: float) -> None:
-        """Wait for input or a stop. Not with psycopg's `notifies`, which a stop could not interrupt."""
-        socket, timer = link.connection.fileno(), self._loop.call_later(seconds, self._attention.set)
+        """Wait for input or a stop."""
+        socket, timer = link.wire.pgconn.socket, self._loop.call_later(seconds, self._attention.set)
         self._loop.add_reader(socket, self._attention.set)
         await self._attention.wait()
         self._attention.clear()
         self._loop.remove_reader(socket)
         timer.cancel()
-        link.connection.pgconn.consume_input()
-        if list(iter(link.connection.pgconn.notifies, None)):
-            self._on_notice()

@@ -15,7 +15,7 @@ KEPT_ANSWERS: Final = 7 * 24 * 3600
 """After how many seconds an answer that was not collected is taken for that of a killed caller."""
 
 _POST: Final = """
-WITH posted AS (INSERT INTO requests (id, verb, body) VALUES (%(id)s, %(verb)s, %(body)s) ON CONFLICT DO NOTHING)
+WITH posted AS (INSERT INTO requests (id, verb, body) VALUES (%(id)s, %(verb)s, %(body)s) ON CONFLICT (id) DO NOTHING)
 SELECT pg_notify(channel_of('arrivals'), '')
 """
 _GET: Final = "SELECT id, verb, body, is_taken, is_answered FROM requests WHERE id = %(id)s"
@@ -84,5 +84,8 @@ class PostgresMailbox(Mailbox):
 
     def watch(self, wake: Callable[[], None]) -> AbstractContextManager[None]:
         with suppress(StorageError):
-            return self._client().watchers.watch(wake)
+            client = self._client()
+            # Listening needs a session, which a pooler may not keep. The callers poll instead.
+            if not client.connection.is_pooled:
+                return client.watchers.watch(wake)
         return nullcontext()

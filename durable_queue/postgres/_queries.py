@@ -1,4 +1,6 @@
-"""The queries of a storage. Each is written for one index; see `_link._SET_UP`.
+"""The queries of a storage. Each is written for one index; see `_link._SETTINGS`.
+
+Those for each claim are functions of the schema, in ``migrations/3``.
 
 A subquery that ends in ``OFFSET 0`` or ``LIMIT`` is planned by itself, so a condition outside cannot lead to another
 index. The indexes end before the id, which may be too long for them; an incremental sort breaks the rare tie.
@@ -14,23 +16,11 @@ from durable_queue.storage import TaskFilter
 
 _TEXTS: Final = "task.id, task.fields, task.payload, task.result, task.metadata"
 _ORDER: Final = "created_at, sequence, id"
-_READY_ORDER: Final = f"priority DESC, {_ORDER}"
-_PLACE: Final = "limit_key, priority, created_at, sequence, id"
 
 _IS_DUE: Final = "coalesce(next_attempt_at <= %(now)s, true)"
 """For the stage 'ready', since the clock may have gone back."""
 
-_OVERDUE: Final = """(
-    SELECT * FROM tasks WHERE stage = 'scheduled' AND next_attempt_at <= %(now)s ORDER BY next_attempt_at OFFSET 0
-) AS overdue"""
-"""The eligible tasks that are not promoted yet."""
-
-_NEXT_DUE: Final = """least(
-    (SELECT next_attempt_at FROM tasks WHERE stage = 'scheduled' AND next_attempt_at > %(now)s ORDER BY 1 LIMIT 1),
-    (SELECT next_attempt_at FROM tasks WHERE stage = 'ready' AND next_attempt_at > %(now)s ORDER BY 1 LIMIT 1)
-)"""
-
-NEXT_WAKE: Final = "SELECT " + _NEXT_DUE.replace("%(now)s", "'-infinity'")
+NEXT_WAKE: Final = "SELECT next_due('-infinity')"
 
 PROMOTE: Final = """
 WITH promoted AS (
@@ -45,105 +35,18 @@ WITH promoted AS (
 SELECT count(*) FROM promoted
 """
 
-_HEAD: Final = f"key, fields, payload, result, metadata, priority, {_ORDER}"
-_READY: Final = f"""
-(SELECT {_HEAD} FROM tasks WHERE stage = 'ready' AND {_IS_DUE} ORDER BY {_READY_ORDER} LIMIT %(limit)s)
-UNION ALL SELECT {_HEAD} FROM {_OVERDUE}
-ORDER BY {_READY_ORDER} LIMIT %(limit)s
+GET_READY: Final = "SELECT * FROM get_ready(%(now)s, %(limit)s)"
+READ_AHEAD: Final = "SELECT * FROM read_ahead(%(now)s, %(limit)s, %(bytes)s)"
+GET_READY_OF_TYPES: Final = "SELECT * FROM get_ready_of_types(%(now)s, %(types)s, %(limit)s)"
+READY_TYPES: Final = "SELECT * FROM get_ready_types(%(now)s)"
+GET_READY_OF_KEYS: Final = "SELECT * FROM get_ready_of_keys(%(now)s, %(type)s, %(keys)s, %(limit)s)"
+GET_JUDGEABLE: Final = "SELECT * FROM get_judgeable(%(ids)s)"
+
+KEY_HEADS: Final = """
+SELECT head.*, pg_snapshot_xmin(pg_current_snapshot())::text, due
+FROM next_due(%(now)s) AS due LEFT JOIN get_key_heads(%(now)s, %(type)s, %(mark)s, %(since)s) AS head ON true
 """
-
-GET_READY: Final = f"SELECT {_TEXTS} FROM ({_READY}) AS task ORDER BY {_READY_ORDER}"
-
-READ_AHEAD: Final = f"""
-SELECT {_TEXTS}, EXISTS (SELECT FROM edges WHERE dependency = task.key OFFSET 0), task.found, next.due
-FROM (SELECT {_NEXT_DUE} OFFSET 0) AS next (due)
-LEFT JOIN (
-    SELECT *, count(*) OVER () AS found,
-        sum(octet_length(payload)) OVER (ORDER BY {_READY_ORDER}) - octet_length(payload) AS before
-    FROM ({_READY}) AS head
-) AS task ON coalesce(task.before, 0) < %(bytes)s
-ORDER BY {_READY_ORDER}
-"""
-"""One row without a task if none is ready."""
-
-GET_READY_OF_TYPES: Final = f"""
-SELECT {_TEXTS} FROM (
-    SELECT head.*
-    FROM unnest(keys_of(%(types)s)) AS wanted (key), (VALUES (false), (true)) AS part (is_keyless), LATERAL (
-        SELECT * FROM tasks WHERE ready_type = wanted.key AND (lane IS NULL) = part.is_keyless AND {_IS_DUE}
-        ORDER BY {_READY_ORDER} LIMIT %(limit)s
-    ) AS head
-    UNION ALL SELECT * FROM {_OVERDUE} WHERE type_key = ANY ((SELECT keys_of(%(types)s))::text[])
-) AS task
-ORDER BY {_READY_ORDER} LIMIT %(limit)s
-"""
-
-READY_TYPES: Final = f"""
-WITH RECURSIVE found (key, type) AS (
-    VALUES ('' COLLATE "C", NULL::text COLLATE "C")
-    UNION ALL
-    SELECT next.* FROM found, LATERAL (
-        SELECT ready_type, type FROM tasks WHERE ready_type > found.key ORDER BY ready_type LIMIT 1
-    ) AS next
-)
-SELECT type FROM found WHERE type IS NOT NULL UNION SELECT type FROM {_OVERDUE}
-"""
-"""One jump in the index for each type, however many tasks it has."""
-
-GET_READY_OF_KEYS: Final = f"""
-SELECT {_TEXTS} FROM (
-    SELECT *, row_number() OVER (PARTITION BY limit_key ORDER BY {_READY_ORDER}) AS place FROM (
-        SELECT head.* FROM unnest(keys_of(%(keys)s)) AS wanted (key), LATERAL (
-            SELECT * FROM tasks WHERE lane_type = shortened(%(type)s) AND lane = wanted.key AND {_IS_DUE}
-            ORDER BY {_READY_ORDER} LIMIT %(limit)s
-        ) AS head
-        UNION ALL
-        SELECT * FROM {_OVERDUE} WHERE type = %(type)s AND shortened(limit_key) IN (SELECT unnest(keys_of(%(keys)s)))
-    ) AS candidate
-) AS task
-WHERE place <= %(limit)s
-ORDER BY {_READY_ORDER}
-"""
-
-
-def _key_heads(of_lanes: str) -> str:
-    return f"""
-    SELECT head.*, mark, due
-    FROM (SELECT pg_snapshot_xmin(pg_current_snapshot())::text, {_NEXT_DUE} OFFSET 0) AS next (mark, due)
-    LEFT JOIN (
-        ({of_lanes})
-        UNION ALL
-        SELECT {_PLACE} FROM tasks WHERE ready_type = shortened(%(type)s) AND (lane IS NULL) > false AND {_IS_DUE}
-        UNION ALL
-        SELECT {_PLACE} FROM {_OVERDUE} WHERE type = %(type)s
-    ) AS head ON true
-    """
-
-
-KEY_HEADS: Final = _key_heads(f"""
-    WITH RECURSIVE found AS (
-        (
-            SELECT lane, {_PLACE} FROM tasks WHERE lane_type = shortened(%(type)s) AND {_IS_DUE}
-            ORDER BY lane, {_READY_ORDER} LIMIT 1
-        )
-        UNION ALL
-        SELECT next.* FROM found, LATERAL (
-            SELECT lane, {_PLACE} FROM tasks WHERE lane_type = shortened(%(type)s) AND lane > found.lane AND {_IS_DUE}
-            ORDER BY lane, {_READY_ORDER} LIMIT 1
-        ) AS next
-    )
-    SELECT {_PLACE} FROM found
-""")
-"""One jump for each key. The mark is the oldest transaction that is open, so that a late commit is not missed."""
-
-KEY_HEADS_SINCE: Final = _key_heads(f"""
-    SELECT {_PLACE} FROM (
-        (SELECT * FROM tasks WHERE lane IS NOT NULL AND written_by >= %(mark)s::xid8 ORDER BY written_by OFFSET 0)
-        UNION ALL
-        (SELECT * FROM tasks WHERE stage = 'ready' AND next_attempt_at > %(since)s ORDER BY next_attempt_at OFFSET 0)
-    ) AS new
-    WHERE type = %(type)s AND {_IS_DUE}
-""")
+"""The next mark is the oldest transaction that is open, so that a late commit is not missed."""
 
 GET_EXPIRED: Final = f"""
 SELECT {_TEXTS} FROM tasks AS task WHERE expires_at <= %(now)s ORDER BY expires_at, id LIMIT %(limit)s
@@ -178,22 +81,6 @@ _IS_ACTIVE: Final = "(SELECT is_active FROM tasks WHERE key = edges.dependency)"
 _BLOCKS: Final = (
     "coalesce((SELECT status IN ('failed', 'cancelled') FROM tasks WHERE key = dependency), true)"
 )
-
-GET_JUDGEABLE: Final = f"""
-WITH ended AS MATERIALIZED (
-    SELECT dependency AS key, {_BLOCKS} AS blocks FROM unnest(keys_of(%(ids)s)) AS dependency
-), dependent AS MATERIALIZED (
-    SELECT edge.task AS key, bool_or(ended.blocks) AS is_blocked
-    FROM ended, LATERAL (SELECT task FROM edges WHERE dependency = ended.key OFFSET 0) AS edge
-    GROUP BY edge.task
-)
-SELECT {_TEXTS} FROM dependent, LATERAL (SELECT * FROM tasks WHERE key = dependent.key OFFSET 0) AS task
-WHERE task.status = 'waiting' AND (dependent.is_blocked AND task.may_be_blocked OR NOT EXISTS (
-    SELECT FROM edges WHERE blocked_task = task.key AND dependency NOT IN (SELECT key FROM ended) AND {_IS_ACTIVE}
-    OFFSET 0
-))
-ORDER BY {_ORDER}
-"""
 
 STRANDED: Final = f"""
 SELECT id FROM tasks AS waiting

@@ -8,7 +8,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from durable_queue.errors import CorruptRecordError
-from durable_queue.postgres._link import Row
+from durable_queue.postgres._wire import Row
 from durable_queue.storage import KeysInUse, can_be_claimed, can_expire, ready_since
 from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, format_instant
 

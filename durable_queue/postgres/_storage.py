@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from itertools import count
 from types import TracebackType
 from typing import Any, Final, Self
 
 from durable_queue.clock import check_instant
-from durable_queue.errors import CorruptRecordError, StorageClosedError
+from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
 from durable_queue.postgres import _compacting, _rewriting, _schema
 from durable_queue.postgres import _queries as queries
 from durable_queue.postgres._address import DEFAULT_SCHEMA, Address
 from durable_queue.postgres._calls import call_of
 from durable_queue.postgres._client import Client
 from durable_queue.postgres._connection import Connection
-from durable_queue.postgres._link import Row
 from durable_queue.postgres._mailbox import PostgresMailbox
 from durable_queue.postgres._rows import (
     keys_from_text,
@@ -28,6 +27,7 @@ from durable_queue.postgres._rows import (
     searchable,
     to_json,
 )
+from durable_queue.postgres._wire import Row
 from durable_queue.postgres._writing import Write
 from durable_queue.serialization import JsonText
 from durable_queue.storage import (
@@ -67,7 +67,9 @@ class PostgresQueueStorage(QueueStorage):
 
     Args:
         dsn: ``postgresql://user:password@host:port/database``, or whatever else libpq takes; what it leaves out comes
-            from ``PGPASSWORD``, ``~/.pgpass`` and the like. It must not lead to a pooler in transaction mode.
+            from ``PGPASSWORD``, ``~/.pgpass`` and the like. Or a function that returns the address, for a password
+            that rotates; it is called in a thread for each new connection. Through a pooler in transaction mode a queue
+            can enqueue, read and wait, but not run tasks.
         schema: where the tables are. Each schema is one queue, with one consumer.
         migrate: whether opening makes the schema and brings it up to date, if that is needed; otherwise it raises.
 
@@ -88,7 +90,9 @@ class PostgresQueueStorage(QueueStorage):
         | Capability.CACHE
     )
 
-    def __init__(self, dsn: str, *, schema: str = DEFAULT_SCHEMA, migrate: bool = True) -> None:
+    def __init__(
+        self, dsn: str | Callable[[], str], *, schema: str = DEFAULT_SCHEMA, migrate: bool = True
+    ) -> None:
         self._address = Address(dsn, schema)
         self._may_migrate = migrate
         self._opened: Client | None = None
@@ -118,7 +122,7 @@ class PostgresQueueStorage(QueueStorage):
         client = Client(self._address, self)
 
         async def prepare() -> Row:
-            await _schema.prepare(client.connection.fetch, self._address, may_migrate=self._may_migrate)
+            await _schema.prepare(client.connection, self._address, may_migrate=self._may_migrate)
             [(_, store_id, keys, _)] = await client.call("get_store", self.schema)
             client.keys = keys_from_text(keys)
             client.news.take_in((await client.call("news", None))[0][0])
@@ -154,7 +158,7 @@ class PostgresQueueStorage(QueueStorage):
             await client.close(self.notify_lock_lost())
 
     async def compact(self) -> int:
-        """Rewrite the tables with ``VACUUM FULL``, and return the number of bytes saved.
+        """Rewrite the tables as ``VACUUM FULL`` does, and return the number of bytes saved.
 
         Every other use of the queue waits meanwhile, and fails if that takes seconds. Autovacuum lets new tasks reuse
         free space anyway, so call this only after a large purge, or after `reencrypt` to remove the earlier texts.
@@ -398,8 +402,8 @@ class PostgresQueueStorage(QueueStorage):
             mark, instant = since or (0, now)
             # A mark holds for one session: a promoted replica gives out the numbers of lost transactions again.
             session, oldest = divmod(mark, _TRANSACTION_IDS)
-            statement = queries.KEY_HEADS_SINCE if session == connection.sessions else queries.KEY_HEADS
-            rows = await connection.fetch(statement, parameters | {"mark": str(oldest), "since": instant})
+            since_mark = {"mark": oldest if session == connection.sessions else None, "since": instant}
+            rows = await connection.fetch(queries.KEY_HEADS, parameters | since_mark)
             *_, oldest, until = rows[0]
             heads = [
                 (key, (-priority, at, sequence, id_)) for key, priority, at, sequence, id_, *_ in rows if id_
@@ -441,8 +445,13 @@ class PostgresQueueStorage(QueueStorage):
 
         if client.lock.tenure is not None and time >= client.promoted_at + PROMOTE_EVERY:
             client.promoted_at = time
-            while await client.lock.run("get_ready", promote):
-                pass
+            try:
+                while await client.lock.run("get_ready", promote):
+                    pass
+            except StorageError as error:
+                # This only saves time, so reads go on without it on a server that has turned read-only.
+                if error.kind != "denied":
+                    raise
         return now
 
     async def get_next_wake_at(self) -> datetime | None:

@@ -2,24 +2,30 @@
 
 The transaction is begun only as any statement would begin it, and never ended here. No setting of the connection is
 changed and nothing is prepared, so it may come from any pool.
+
+Arguments and results travel as bytes of UTF-8, and the statement is ASCII. So it does not matter which encoding the
+connection has, or which adapters for text and JSON.
 """
+
+# ruff: noqa: S608 - the statement is made of constants and an escaped name
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+import json
+import re
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 import psycopg
-from psycopg import sql
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import check_schema
-from durable_queue.postgres._calls import Call, call_of
+from durable_queue.postgres._calls import Call
 from durable_queue.postgres._errors import error_for
-from durable_queue.postgres._link import Row
+from durable_queue.postgres._wire import Row
 from durable_queue.transactional import (
     AsyncAlchemy,
     SyncAlchemy,
@@ -37,6 +43,22 @@ _Execute: TypeAlias = Callable[[str, Mapping[str, Any]], Awaitable[list[Row]]]
 _FOR_THE_APPLICATION = (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected)
 """Not wrapped, because the application's own retry of the transaction looks for them."""
 
+_PARAMETER_TYPES: Final = {
+    "add_marker": ("text", "text", "text", "timestamptz"),
+    "add_step": ("text", "timestamptz", "text", "text"),
+    "get_consumer": (),
+    "get_dependents": ("json", "boolean", "boolean"),
+    "get_holders": ("text",),
+    "get_step_names": ("text", "timestamptz"),
+    "get_store": ("text",),
+    "get_tasks": ("json",),
+    "hold_keys": (),
+    "purge_markers": ("timestamptz",),
+    "set_keys": ("text", "text"),
+    "write_changes": ("json", "text", "text"),
+}
+"""Of the functions that are called on a connection of the application."""
+
 
 class CallerTransaction:
     """Runs work on a connection that the application owns.
@@ -51,6 +73,11 @@ class CallerTransaction:
     """
 
     def __init__(self, connection: AnyConnection, schema: str) -> None:
+        if connection is None:
+            raise TypeError(
+                "connection is None; Django connects only at the first query or transaction, so pass "
+                "connection.connection inside `with transaction.atomic()`"
+            )
         if not (
             isinstance(connection, psycopg.Connection | psycopg.AsyncConnection) or is_sqlalchemy(connection)
         ):
@@ -62,7 +89,6 @@ class CallerTransaction:
             )
         self.schema, self.place = check_schema(schema), f"schema {schema!r}"
         self._connection = connection
-        self._prefix = sql.Identifier(schema).as_string().replace("%", "%%") + "."
 
     def run(self, name: str, work: _Work[_T]) -> _T | Awaitable[_T]:
         """Return the result of work; for an asynchronous connection, an awaitable of it."""
@@ -106,7 +132,7 @@ class CallerTransaction:
 
         async def call(function: str, *arguments: Any) -> list[Row]:
             with _translating(place, name):
-                rows = await execute(*call_of(self._prefix + function, arguments))
+                rows = await execute(*_call_as_bytes(self.schema, function, arguments))
             # Known only after a statement; the first is always a read.
             if driver.pgconn.transaction_status == TransactionStatus.IDLE:
                 raise StorageError(
@@ -114,9 +140,29 @@ class CallerTransaction:
                     "call this inside `with connection.transaction()`, or Django's `atomic()`; "
                     "in SQLAlchemy, do not use AUTOCOMMIT"
                 )
-            return rows
+            return [tuple(json.loads(bytes(text)).values()) for (text,) in rows]
 
         return await work(call)
+
+
+def _call_as_bytes(schema: str, function: str, arguments: Sequence[object]) -> tuple[str, dict[str, Any]]:
+    """Return a statement that yields each row of a function as the bytes of a JSON object, and its parameters."""
+    parameters = {
+        str(number): None if value is None else str(value).encode() for number, value in enumerate(arguments)
+    }
+    typed = ", ".join(
+        f"convert_from(%({name})s, 'UTF8')::{kind}"
+        for name, kind in zip(parameters, _PARAMETER_TYPES[function], strict=False)
+    )
+    call = f"{_in_ascii(schema)}.{function}({typed})"
+    statement = f"SELECT convert_to(row_to_json(found)::text, 'UTF8') FROM (SELECT * FROM {call}) AS found"
+    return statement, parameters
+
+
+def _in_ascii(name: str) -> str:
+    """Return a name as an identifier that has only letters, digits and escapes."""
+    escaped = re.sub(r"[^A-Za-z0-9_]", lambda match: f"\\+{ord(match[0]):06X}", name)
+    return f'"{name}"' if escaped == name else f'U&"{escaped}"'
 
 
 @contextmanager

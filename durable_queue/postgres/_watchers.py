@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
+from durable_queue.postgres._link import Link
 from durable_queue.postgres._listener import Listener
 
 CHECK_EVERY = 5.0
 """Seconds after which a session that nobody needs is closed, and one that is lost is made again."""
 
-_WATCH: Final = "SELECT watch_commits()"
+_WATCH: Final = "watch_commits()"
 
 
 class Watchers:
@@ -58,8 +60,9 @@ class Watchers:
                 for wake in wakes.copy():
                     wake()
 
+            connect = partial(Link.open, self._address)
             self._listener = Listener(
-                self._background(), self._address, _WATCH, on_notice=wake_all, on_lost=wake_all
+                self._background(), connect, _WATCH, on_notice=wake_all, on_lost=wake_all
             )
             # For what was committed while it connected.
             self._listener.started.add_done_callback(wake_all)

@@ -51,9 +51,11 @@ async def test_an_older_transaction_keeps_the_plain_texts_until_it_ends(
     assert file_has_secret()
 
     monkeypatch.setattr(_compacting, "PATIENCE", 90)
+    reports, asked = plain._storage._opened.reports, []
+    fetch = reports.fetch
+    monkeypatch.setattr(reports, "fetch", lambda text, values: asked.append(text) or fetch(text, values))
     compact = asyncio.ensure_future(plain._storage.compact())
-    waiting = "SELECT FROM pg_stat_activity WHERE state = 'idle' AND query LIKE '%pg_replication_slots%'"
-    await eventually(lambda: postgres.execute(waiting))
+    await eventually(lambda: asked.count(_compacting._OLDER_READERS) > 1)
     await db.rollback()
     await compact
     assert not file_has_secret()

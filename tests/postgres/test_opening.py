@@ -13,10 +13,11 @@ from contract_tests import make_task
 from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, Update
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _connection, _schema
 from durable_queue.storage import CacheEntry, SaveEntry
+from tests.postgres.old_schemas import make_old_schema
 from tests.support import Work
 from tests.waiting import eventually
 
-RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08"}
+RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08", 3: "11fc60043525b94c"}
 ALL_VERSIONS = [(version,) for version in RELEASED]
 
 
@@ -95,14 +96,14 @@ async def test_a_schema_that_has_such_a_table_is_left_alone(open_postgres, postg
 
 
 @pytest.mark.parametrize(
-    ("wrong", "said"),
+    ("wrong", "said", "kind"),
     [
-        ("port", "refused"),
-        ("database", '"other" does not exist'),
-        ("password", "password authentication failed"),
+        ("port", "refused", "unreachable"),
+        ("database", '"other" does not exist', "missing"),
+        ("password", "password authentication failed", "login_refused"),
     ],
 )
-async def test_a_wrong_address_is_named_without_its_password(postgres, wrong, said):
+async def test_a_wrong_address_is_named_without_its_password(postgres, wrong, said, kind):
     """S28.2."""
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -111,7 +112,7 @@ async def test_a_wrong_address_is_named_without_its_password(postgres, wrong, sa
         error = await refusal(storage)
 
     assert str(error).startswith("postgresql://tester@127.0.0.1:")
-    assert said in str(error)
+    assert (error.kind, said in str(error)) == (kind, True)
     assert postgres.password not in all_that_is_printed(error) + repr(storage)
 
 
@@ -182,14 +183,9 @@ async def test_each_missing_right_is_named(role, open_postgres, postgres, schema
 
 
 @pytest.fixture
-def make_schema_1(monkeypatch):
-    async def make(storage):
-        with monkeypatch.context() as patch:
-            patch.setattr(_schema, "VERSION", 1)
-            async with storage:
-                await storage.save(make_task())
-
-    return make
+def make_schema_1(postgres, schema):
+    """A function that makes it with one task, as the superuser or at another address."""
+    return lambda dsn=postgres.dsn: make_old_schema(dsn, schema, 1, make_task())
 
 
 async def use_the_cache(storage):
@@ -204,7 +200,7 @@ async def test_a_role_that_was_granted_the_tables_of_schema_1_goes_on(
     role, make_schema_1, open_postgres, postgres, schema
 ):
     """S28.1, C20.2: it cannot migrate and is told who can; afterwards it needs no further grant."""
-    await make_schema_1(open_postgres())
+    make_schema_1()
     postgres.execute(f"GRANT USAGE ON SCHEMA {schema} TO {schema}")
     postgres.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {schema}")
     restricted = PostgresQueueStorage(role, schema=schema)
@@ -220,7 +216,8 @@ async def test_the_owner_keeps_all_rights_when_an_administrator_migrates(
 ):
     """S28.1, C20.2."""
     postgres.execute(f"CREATE SCHEMA {schema} AUTHORIZATION {schema}")
-    await make_schema_1(owner := PostgresQueueStorage(role, schema=schema))
+    make_schema_1(role)
+    owner = PostgresQueueStorage(role, schema=schema)
 
     async with open_postgres(), owner:
         await use_the_cache(owner)

@@ -4,13 +4,15 @@ import attrs
 import pytest
 
 from durable_queue import Delete, Save, TaskStatus, Update
+from durable_queue.postgres._link import Link
 from durable_queue.storage import KnownDependents, Preconditions, StoredStep, TaskFilter
 from tests.benchmarks.filling import LATER, NOW, id_of, put, ready, record
 
 MANY = 300
 
 ROWS_READ = """
-SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relnamespace = current_schema()::regnamespace
+SELECT sum(pg_stat_get_xact_tuples_returned(oid))::bigint
+FROM pg_class WHERE relnamespace = current_schema()::regnamespace
 """
 
 
@@ -43,7 +45,7 @@ def calls(storage):
         "of a key": lambda: storage.get_ready_of_keys(NOW, 5, "job", ["rare"]),
         "types": lambda: storage.get_ready_types(NOW),
         "heads": lambda: storage.get_key_heads(NOW, "job"),
-        "heads since": lambda: storage.get_key_heads(NOW, "job", (2**62, NOW)),
+        "heads since": lambda: storage.get_key_heads(NOW, "job", (2**64 + 2**62, NOW)),
         "wake": storage.get_next_wake_at,
         "expiry": storage.get_next_expiry_at,
         "expired": lambda: storage.get_expired(NOW, 5),
@@ -78,10 +80,10 @@ async def test_no_call_walks_a_backlog(open_postgres, postgres, schema, analyzed
         if analyzed == "when idle":
             await put(storage, ready(MANY, first=5000, status=TaskStatus.COMPLETED))
         if analyzed.startswith("when"):
-            await connection.query("test", "VACUUM ANALYZE tasks, edges")
+            postgres.execute(f"VACUUM ANALYZE {schema}.tasks, {schema}.edges")
         await storage.acquire_consumer()
         await storage.changes_elsewhere()
-        # Often enough to be prepared, with plans that are then kept.
+        # Often enough for plans that are then kept.
         await storage.save(record(3))
         for call in [call for name, call in calls(storage).items() if name not in ("enqueue", "delete")] * 7:
             await call()
@@ -91,7 +93,7 @@ async def test_no_call_walks_a_backlog(open_postgres, postgres, schema, analyzed
             await connection.query("test", "ANALYZE tasks, edges")
 
         read = {}
-        await connection.query("test", "BEGIN")
+        await connection.run("test", lambda: connection.use(Link.begin))
         for name, call in calls(storage).items():
             [(before,)] = await connection.query("test", ROWS_READ)
             await call()

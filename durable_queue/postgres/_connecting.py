@@ -1,0 +1,130 @@
+"""Making a connection, in a thread of its own.
+
+Asking for the address and looking up a host both block. The event loop's default executor is no place for them, because
+the application's handlers may fill it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+from psycopg.pq import PGconn
+
+from durable_queue.errors import StorageError, StorageErrorKind
+from durable_queue.postgres._address import Address
+from durable_queue.postgres._errors import first_line
+
+_T = TypeVar("_T")
+
+ADDRESS_TIMEOUT = 20.0
+"""Seconds that the function for an address has to return."""
+
+_DEFAULTS: Final = {
+    "connect_timeout": "5",
+    "fallback_application_name": "durable_queue",
+    "keepalives_idle": "5",
+    "keepalives_interval": "5",
+    "keepalives_count": "3",
+}
+
+_REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
+    (
+        r'authentication failed|no password supplied|no such user|role ".*" (does not exist|is not permitted)',
+        "login_refused",
+        "check the user and the password",
+    ),
+    (r"pg_hba\.conf", "login_refused", "check the user, sslmode, and which machines the server admits"),
+    (r'database ".*" does not exist|no such database', "missing", "check the name of the database"),
+    (r"permission denied for database", "denied", "the role needs CONNECT on the database"),
+    (
+        r"too many (connections|clients)|remaining connection slots|no more connections allowed",
+        "too_many_connections",
+        "close other connections, or raise the limit",
+    ),
+)
+"""libpq keeps no error code of a refused connection, so only the words of the server or the pooler tell the cause. A
+refusal in other words, or in another language, counts as unreachable."""
+
+
+class ConnectTimeoutError(StorageError):
+    """Nothing has answered, not even with a refusal."""
+
+    kind: StorageErrorKind = "unreachable"
+
+
+async def connect(address: Address) -> psycopg.Connection[Any]:
+    """Return a new connection, or raise StorageError."""
+    try:
+        async with asyncio.timeout(ADDRESS_TIMEOUT):
+            options = await _in_thread(address.ask)
+    except TimeoutError:
+        raise StorageError(
+            f"{address}: the function for the address has not returned in {ADDRESS_TIMEOUT:g} seconds",
+            kind="unreachable",
+        ) from None
+    return await _in_thread(lambda: _connect(address, options), discard=lambda late: late.close())
+
+
+def _connect(address: Address, options: dict[str, Any]) -> psycopg.Connection[Any]:
+    try:
+        return psycopg.Connection.connect(autocommit=True, **_with_defaults(options))
+    except (psycopg.Error, UnicodeError) as error:
+        refusal = _refusal(address, error)
+    # Outside the handler: psycopg's error and its frames hold the password.
+    raise refusal
+
+
+def _with_defaults(options: dict[str, Any]) -> dict[str, Any]:
+    """Add our defaults where neither the address, nor a service file, nor the environment says anything."""
+    # libpq tells what it has found in those only of a connection. The invalid mode ends that one before it is tried.
+    unmade = PGconn.connect_start(
+        make_conninfo(**options | {"sslmode": "invalid", "password": "unused"}).encode()
+    )
+    found = {option.keyword.decode(): option.val.decode() for option in unmade.info if option.val}
+    unmade.finish()
+    # psycopg reads the host and the timeout by itself, and knows no service files.
+    known = {name: found[name] for name in (*_DEFAULTS, "host", "hostaddr", "port") if name in found}
+    return _DEFAULTS | known | options | {"client_encoding": "UTF8"}
+
+
+def _refusal(address: Address, error: Exception) -> StorageError:
+    def message(said: str, advice: str) -> str:
+        said = " ".join(said.split()).rpartition("connection failed: ")[2]
+        return f"{address}: cannot connect: {said}; {advice}"
+
+    # There is a line for each host that was tried.
+    for words, kind, advice in _REFUSALS:
+        for line in str(error).splitlines():
+            if re.search(words, line):
+                return StorageError(message(line, advice), kind=kind)
+    text = message(first_line(error), "check the address, and that the server runs")
+    if isinstance(error, psycopg.errors.ConnectionTimeout):
+        return ConnectTimeoutError(text)
+    return StorageError(text, kind="unreachable")
+
+
+async def _in_thread(function: Callable[[], _T], discard: Callable[[_T], object] = lambda _: None) -> _T:
+    """Return the result of a blocking function; `discard` gets it if the caller has been cancelled meanwhile."""
+    future: Future[_T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - passed on
+            future.set_exception(error)
+
+    # A daemon, so that a look-up which hangs does not keep the program from exiting.
+    threading.Thread(target=run, name="durable_queue postgres connect", daemon=True).start()
+    try:
+        return await asyncio.wrap_future(future)
+    except asyncio.CancelledError:
+        future.add_done_callback(lambda done: done.exception() or discard(done.result()))
+        raise
