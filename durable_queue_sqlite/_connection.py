@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import queue
+import sys
+import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from threading import Thread
 from typing import Any, Final, Generic, TypeVar, cast
 from weakref import WeakSet, finalize
 
@@ -297,11 +299,14 @@ def _connection_in_daemon_thread(session: Session) -> aiosqlite.Connection:
     # aiosqlite's thread would keep a program alive that never closes the storage. A thread inherits the daemon flag
     # from its creator, so a daemon thread creates this one.
     made: list[aiosqlite.Connection] = []
+    if "gevent.monkey" in sys.modules:
+        # It may have replaced these classes since aiosqlite's import, and a wait in the originals would never end.
+        vars(aiosqlite.core).update(SimpleQueue=queue.SimpleQueue, Thread=threading.Thread)
 
     def make() -> None:
         made.append(aiosqlite.Connection(cast(Any, session.enter), iter_chunk_size=64))
 
-    maker = Thread(target=make, daemon=True)
+    maker = threading.Thread(target=make, daemon=True)
     maker.start()
     maker.join()
     return made[0]

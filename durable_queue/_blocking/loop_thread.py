@@ -17,6 +17,7 @@ from typing import Any
 
 from durable_queue._blocking.inline import STALL, Fallback, InlineCalls
 from durable_queue._util.fork import Process
+from durable_queue._util.greenlets import separate_greenlets
 from durable_queue.clock import SystemQueueClock, within
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.storage import QueueStorage
@@ -60,6 +61,7 @@ class LoopThread:
     """
 
     def __init__(self, storage: QueueStorage, inline: InlineCalls | None = None) -> None:
+        separate_greenlets(starts_loop_thread=True)
         self.process = Process.current
         self.is_open = False
         self._storage = storage

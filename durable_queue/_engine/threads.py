@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import queue
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from itertools import groupby
-from queue import SimpleQueue
 from typing import Any
 
 from durable_queue._util.fork import Process
@@ -133,7 +133,8 @@ class WaitingThread(Threads):
 
     def __init__(self) -> None:
         super().__init__()
-        self._jobs: SimpleQueue[Job | None] = SimpleQueue()
+        # The class is looked up now, because gevent may have replaced it since the import.
+        self._jobs: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
 
     def serve_until(self, answer: Future[Returned]) -> Returned:
         """Run in the calling thread what is submitted before a future is done, and return its result."""

@@ -30,6 +30,7 @@ from durable_queue._ordering import dependencies_first
 from durable_queue._util import json_text
 from durable_queue._util.error_json import error_from_json, error_to_json, text_of
 from durable_queue._util.fork import Process
+from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.placeholders import placeholders_in
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import SystemQueueClock
@@ -200,6 +201,7 @@ _starting_loop = threading.Lock()
 @cache
 def _loop_of(_process: Process) -> asyncio.AbstractEventLoop:
     """Return the loop for `context.call`. Like the queue's it lasts, so that calls can share a connection."""
+    separate_greenlets(starts_loop_thread=True)
     loop = RemoteProcess.loop = asyncio.new_event_loop()
 
     def run() -> None:

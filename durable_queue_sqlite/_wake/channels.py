@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable
-from threading import Event, Thread, current_thread
+from threading import Event
 from typing import Final
 
 from durable_queue_sqlite._wake.hints import Hint
@@ -55,7 +56,8 @@ class Listener:
         self._name = name
         self._receiver = Receiver(name)
         self._is_closed = Event()
-        self._thread = Thread(target=self._listen, name="durable_queue wake-ups", daemon=True)
+        # The class is looked up now, because gevent may have replaced it since the import.
+        self._thread = threading.Thread(target=self._listen, name="durable_queue wake-ups", daemon=True)
         try:
             self._thread.start()
         except RuntimeError:
@@ -70,7 +72,7 @@ class Listener:
             self._is_closed.set()
             self._receiver.interrupt()
             # The garbage collector may call this in any thread.
-            if self._thread is not current_thread():
+            if self._thread is not threading.current_thread():
                 self._thread.join()
             self._receiver.close()
 

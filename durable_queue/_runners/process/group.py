@@ -104,11 +104,13 @@ os.killpg(0, signal.SIGKILL)
 
     def _start_masked(command: list[str], **options: Any) -> subprocess.Popen[bytes]:
         """Start a process with signals blocked, since it takes a while to set its handlers."""
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_REQUESTS + _TERMINAL_STOPS)
+        masked = {*_STOP_REQUESTS, *_TERMINAL_STOPS}
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, masked)
         try:
             return subprocess.Popen(command, **options)  # noqa: S603 - this interpreter
         finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+            # Not back to `before`: under gevent all threads share one mask, and that may have been another start's.
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, masked - before)
 
     def set_member_signals() -> None:
         """Keep this process from being ended by a service manager or suspended by the terminal."""

@@ -11,6 +11,7 @@ import errno
 import logging
 import os
 import pickle
+import queue
 import signal
 import subprocess
 import sys
@@ -20,7 +21,6 @@ from contextlib import ExitStack, suppress
 from datetime import timedelta
 from multiprocessing import Pipe, spawn
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from typing import Any
 
 import attrs
@@ -209,7 +209,8 @@ class _Child:
         self.gone = asyncio.Event()
         self._pool = pool
         self._owner = Process.current
-        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
+        # The class is looked up now, because gevent may have replaced it since the import.
+        self._calls: queue.SimpleQueue[_Call | None] = queue.SimpleQueue()
         self._call: _Call | None = None
         self._lock = threading.Lock()
         self._running: tuple[ProcessGroup, subprocess.Popen[bytes]] | None = None
@@ -299,6 +300,10 @@ class _Child:
         ours, theirs = Pipe()
         stack.enter_context(ours)
         with theirs:
+            if sys.platform != "win32":
+                # gevent makes them non-blocking, and a late message would then look like the end of a process.
+                os.set_blocking(ours.fileno(), True)
+                os.set_blocking(theirs.fileno(), True)
             group = ProcessGroup(python)
             stack.callback(group.close)
             command = [python, *_interpreter_flags(), "-c", _PROGRAM, str(theirs.fileno()), *path]
@@ -313,7 +318,7 @@ class _Child:
     def _wait_for_call(self) -> None:
         self._call = None
         while True:
-            with suppress(Empty):
+            with suppress(queue.Empty):
                 self._call = self._calls.get(timeout=IDLE_SECONDS)
                 return
             if self.leave_idle():

@@ -1,0 +1,85 @@
+"""Makes asyncio work in the threads of a program that gevent has patched.
+
+Those threads are greenlets in one thread of the system, and asyncio keeps its running loop and task for each thread of
+the system. So every greenlet would seem to run inside the queue's event loop: a plain function could not call into that
+loop, no second loop could start, and Django would refuse every query of every view. Here that state leaves and returns
+with the greenlet that owns it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from durable_queue.errors import QueueStateError
+
+
+class _State(NamedTuple):
+    loop: asyncio.AbstractEventLoop
+    task: asyncio.Task[Any] | None
+    generator_hooks: tuple[Any, ...]
+
+
+def separate_greenlets(*, starts_loop_thread: bool = False) -> None:
+    """Give each greenlet of this thread its own running event loop from now on; a no-op without gevent's patches.
+
+    Args:
+        starts_loop_thread: whether the caller is about to make an event loop, and run it in a new thread.
+
+    Raises:
+        QueueStateError: only some modules are patched, so that the event loop would hang.
+    """
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is None:
+        return
+    has_greenlets = monkey.is_module_patched("threading")
+    if has_greenlets != monkey.is_module_patched("selectors") and (has_greenlets or starts_loop_thread):
+        raise QueueStateError(
+            "gevent has patched only one of threading and selectors, so the queue's event loop would hang; "
+            "call gevent.monkey.patch_all() without thread=False or select=False"
+        )
+    if not has_greenlets:
+        return
+    greenlet, hub = sys.modules["greenlet"], sys.modules["gevent"].get_hub()
+    if not hasattr(hub, "durable_queue_tracer"):
+        hub.durable_queue_tracer = tracer = _Tracer(hub, greenlet.gettrace())
+        greenlet.settrace(tracer)
+        # The application's own loop may be waiting in another greenlet. Under gevent, a thread's id is its greenlet's.
+        owner = getattr(asyncio._get_running_loop(), "_thread_id", None)  # noqa: SLF001 - see `_Tracer`
+        if owner not in (None, id(greenlet.getcurrent())):
+            tracer.put_aside(owner)
+
+
+class _Tracer:
+    """Sees each switch between greenlets, and uses the functions that asyncio offers to other implementations of loops.
+
+    Only switches through gevent's hub count. SQLAlchemy switches greenlets by itself, and those belong to their loop.
+    """
+
+    def __init__(self, hub: object, earlier: Callable[[str, Any], object] | None) -> None:
+        self._hub = hub
+        self._earlier = earlier
+        self._waiting: dict[int, _State] = {}
+
+    def __call__(self, event: str, greenlets: tuple[object, object]) -> None:
+        origin, target = greenlets
+        if target is self._hub:
+            self.put_aside(id(origin))
+        elif state := self._waiting.pop(id(target), None):
+            asyncio._set_running_loop(state.loop)  # noqa: SLF001
+            sys.set_asyncgen_hooks(*state.generator_hooks)
+            if state.task is not None:
+                asyncio._enter_task(state.loop, state.task)  # noqa: SLF001
+        if self._earlier is not None:
+            self._earlier(event, greenlets)
+
+    def put_aside(self, owner: int) -> None:
+        """Keep the running loop, if there is one, until the greenlet with this id goes on."""
+        if (loop := asyncio._get_running_loop()) is not None:  # noqa: SLF001
+            state = self._waiting[owner] = _State(loop, asyncio.current_task(), sys.get_asyncgen_hooks())
+            if state.task is not None:
+                asyncio._leave_task(loop, state.task)  # noqa: SLF001
+            sys.set_asyncgen_hooks(None, None)
+            asyncio._set_running_loop(None)  # noqa: SLF001

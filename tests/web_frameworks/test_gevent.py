@@ -1,0 +1,52 @@
+"""Queues in a program that gevent has patched, each in a process of its own."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import ROOT
+from tests.platforms import needs_posix
+from tests.web_frameworks.server import PATIENCE
+
+pytestmark = needs_posix
+
+PROGRAM = Path(__file__).with_name("under_gevent.py")
+
+
+def run(*arguments):
+    return subprocess.run(
+        [sys.executable, *arguments],
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=PATIENCE,
+    )
+
+
+@pytest.mark.parametrize("patched", ["early", "late"])
+def test_every_kind_of_handler_runs_on_sqlite(patched, tmp_path):
+    """S13.15: `gunicorn --preload` patches after the imports."""
+    done = run(PROGRAM, patched, tmp_path / "q.db")
+    assert done.returncode == 0, done.stderr
+
+
+def test_handlers_run_on_postgres_and_cannot_stop_the_heartbeats(postgres, schema):
+    """S13.15."""
+    done = run(PROGRAM, "early", postgres.dsn, schema)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("left_out", ["thread", "select"])
+def test_patches_that_would_hang_the_loop_are_refused(left_out):
+    """S13.15."""
+    program = f"""
+from gevent import monkey
+monkey.patch_all({left_out}=False)
+from durable_queue import BlockingQueue, MemoryQueueStorage
+BlockingQueue(MemoryQueueStorage()).start()
+"""
+    assert "QueueStateError: gevent has patched only one of" in run("-c", program).stderr
