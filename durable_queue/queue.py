@@ -688,6 +688,9 @@ class DurableQueue:
     async def start(self, *, paused: bool = False) -> None:
         """Recover interrupted tasks, then start running tasks.
 
+        With ``standby=True`` it tries for ten seconds while the storage's server is unreachable or has no connection
+        to spare.
+
         Args:
             paused: recover and wait for `resume`.
 

@@ -3,7 +3,7 @@
 
 from contextlib import ExitStack
 
-from durable_queue import stop_on_signals
+from durable_queue import RunState, stop_on_signals
 
 threads = 8  # each open event stream occupies one
 _cleanup = ExitStack()
@@ -15,7 +15,8 @@ def post_worker_init(_worker: object) -> None:
 
     start_once()
     _cleanup.callback(queue.close, grace=GRACE)
-    _cleanup.enter_context(stop_on_signals(queue, grace=GRACE))
+    if queue.run_state is not RunState.IDLE:  # it needs the storage, whose server may be down
+        _cleanup.enter_context(stop_on_signals(queue, grace=GRACE))
 
 
 def worker_exit(_server: object, _worker: object) -> None:

@@ -6,7 +6,15 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 
-from durable_queue import BlockingQueue, QueueStateError, TaskContext, TaskNotFoundError, task
+from durable_queue import (
+    BlockingQueue,
+    QueueClosedError,
+    QueueStateError,
+    StorageError,
+    TaskContext,
+    TaskNotFoundError,
+    task,
+)
 from durable_queue_sqlite import SqliteQueueStorage
 
 GRACE = 8  # seconds
@@ -31,8 +39,22 @@ def start_once(**_: object) -> None:
     """Start the queue at the first call, so that a request during shutdown does not start it again."""
     with _lock:
         if not _started.is_set():
-            queue.start()
+            try:
+                queue.start()
+            except StorageError as error:
+                if error.kind not in ("unreachable", "too_many_connections"):
+                    raise
+                threading.Thread(target=start_when_possible, daemon=True).start()
             _started.set()
+
+
+def start_when_possible() -> None:
+    """Go on trying in the background while the database server is down."""
+    while not queue.is_closed:
+        with suppress(StorageError, QueueClosedError):
+            queue.start()
+            return
+        time.sleep(1)
 
 
 def follow(task_id: str) -> Iterator[str]:

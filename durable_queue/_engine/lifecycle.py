@@ -23,12 +23,13 @@ from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.recovering import recover_all
 from durable_queue._engine.retention import Retention
-from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
+from durable_queue._engine.standby import ServerWait, Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._engine.status import Status
 from durable_queue._util.fork import Process
+from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.storage_faults import name_with_cause
 from durable_queue.clock import QueueClock, TimerHandle, within
-from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
+from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError, StorageError
 from durable_queue.health import RecoveryReport, RunState
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
@@ -41,6 +42,7 @@ class Lifecycle:
 
     Attributes:
         standby: waits for the lock.
+        starts_as_standby: whether the queue has ``standby=True``.
         loop: the event loop that the queue belongs to; None before its first use and after a stop.
         process: the process of that loop.
     """
@@ -64,7 +66,7 @@ class Lifecycle:
         self._waits = waits
         self._dispatcher = dispatcher
         self.standby = Standby(clock, faults)
-        self._starts_as_standby = standby
+        self.starts_as_standby = standby
         self.loop: asyncio.AbstractEventLoop | None = None
         self.process = Process.current
         self._storage = storage
@@ -107,6 +109,7 @@ class Lifecycle:
         loop = asyncio.get_running_loop()
         if self.loop is None:
             RemoteProcess.check_first_use(loop)
+            separate_greenlets()
             self.loop, self.process = loop, Process.current
             self._writer.leave_loop()
         elif self.loop is not loop:
@@ -129,7 +132,7 @@ class Lifecycle:
         self._writer.context = contextvars.copy_context()
         self._worker.interruptions.is_signalled = False
         try:
-            await self._consume_or_stand_by(paused=paused)
+            await self._start_when_reachable(paused=paused)
         except Exception as error:
             # With the attributes of the lines about tasks, so that one filter serves for both.
             logger.warning(
@@ -137,11 +140,32 @@ class Lifecycle:
             )
             raise
 
+    async def _start_when_reachable(self, *, paused: bool) -> None:
+        wait = ServerWait(is_standby=self.starts_as_standby)
+        while True:
+            try:
+                return await self._consume_or_stand_by(paused=paused)
+            except StorageError as error:
+                if self._is_stop_asked:
+                    raise
+                await self._pause_start(wait.pause_after(error))
+                if self._is_stop_asked:
+                    raise
+
+    async def _pause_start(self, seconds: float) -> None:
+        # A stop has to wait for this start, and a second start must be refused.
+        self._is_starting = True
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self._is_starting = False
+            self._notifier.check_conditions()
+
     async def _consume_or_stand_by(self, *, paused: bool) -> None:
         try:
             await self._consume(paused=paused)
         except QueueInUseError:
-            if not self._starts_as_standby:
+            if not self.starts_as_standby:
                 raise
             self._stand_by(paused=paused)
 
@@ -165,14 +189,14 @@ class Lifecycle:
         standby.start(take_over)
 
     def _gives_up_waiting(self, seconds: float) -> bool:
-        return self._is_stop_asked or (self._starts_as_standby and seconds >= 1)
+        return self._is_stop_asked or (self.starts_as_standby and seconds >= 1)
 
     async def _consume(self, *, paused: bool) -> None:
         """Take the consumer lock, recover, then start the worker (S7.1)."""
         self._is_starting, self._is_stop_asked = True, False
         mailbox = self._storage.consumer_mailbox
         try:
-            if self._starts_as_standby and self._status.state is RunState.IDLE:
+            if self.starts_as_standby and self._status.state is RunState.IDLE:
                 # Or the keys would turn out to be wrong only when this queue is needed.
                 await self._worker.encrypting.check_can_consume()
             acquire = partial(self._writer.exclusive, self._acquire_lock)
@@ -409,7 +433,7 @@ class Lifecycle:
 
     def _lose_lock(self, stays_open: bool) -> Callable[[], bool]:
         """Stop consuming at once; see `QueueStorage.notify_lock_lost` (S7.9)."""
-        self._stop_consuming(stands_by=stays_open or self._starts_as_standby)
+        self._stop_consuming(stands_by=stays_open or self.starts_as_standby)
         threads, loop, abandoned = self._worker.threads, self._worker.loop, self._abandoned
 
         def is_working() -> bool:

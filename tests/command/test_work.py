@@ -79,6 +79,16 @@ def configured():
     logging.basicConfig(stream=sys.stdout, format="own %(message)s")
     return queue
 
+class Away(SqliteQueueStorage):
+    async def __aenter__(self):
+        notes.append("opening")
+        if len(notes) == 1:
+            raise StorageError("away", kind="unreachable")
+        return await super().__aenter__()
+
+def early(): return DurableQueue(Away("q.db"), tasks=[step], standby=True)
+def early_blocking(): return BlockingQueue(Away("q.db"), tasks=[step], standby=True)
+
 def nothing(): pass
 def needy(path): pass
 def bare(): yield queue
@@ -115,6 +125,16 @@ def stored(task_id):
         return queue.get_task(task_id)
     finally:
         queue.close()
+
+
+@pytest.mark.parametrize("name", ["early", "early_blocking"])
+def test_a_standby_waits_for_its_server(name):
+    """S19.1."""
+    enqueue(("step", TERMINATE))
+
+    assert main(["work", f"shop:{name}"]) == 0
+
+    assert sys.modules["shop"].notes == ["opening", "opening"]
 
 
 @pytest.mark.parametrize(

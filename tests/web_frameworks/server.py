@@ -30,6 +30,7 @@ COMMANDS = {
     "fastapi": _UVICORN + " --workers {workers}",
     "flask": _GUNICORN + " web_flask:app",
     "django": _GUNICORN + " --preload web_django:app",
+    "django-gevent": _GUNICORN + " -k gevent --preload web_django:app",
     "fastapi-dev": _UVICORN + " --reload",
     "flask-dev": "-m flask --app web_flask run --debug --port {port}",
     "django-dev": "web_django.py runserver 127.0.0.1:{port}",
@@ -52,14 +53,23 @@ def has_exited(process):
 
 
 @contextmanager
-def serve(name, folder, *, workers=2, grace=600):
-    """Yield a `Server` that accepts connections; its log must have no traceback at the end."""
+def serve(name, folder, *, workers=2, grace=600, is_down=False):
+    """Yield a `Server` that accepts connections; its log must have no traceback at the end.
+
+    With `is_down`, the storage cannot be opened until the file `down` is deleted.
+    """
     for example in (ROOT / "docs" / "examples").glob("web_*.py"):
         (folder / example.name).write_text(example.read_text())
     for file in folder / "web_fastapi.py", folder / "web_tasks.py":
-        edit(file, "import time\n", "from tests.web_frameworks import probe\n")
+        edit(file, "import time\n", "import time\nfrom tests.web_frameworks import probe\n")
         edit(file, "time.sleep(0.1)", "probe.work(context)")
         edit(file, "GRACE = 8", f"GRACE = {grace}")
+        if is_down:
+            edit(file, "SqliteQueueStorage(", "probe.Remote(")
+    if is_down:
+        (folder / "down").touch()
+        edit(folder / "web_fastapi.py", "import json\n", "import json\nfrom web_outage import running\n")
+        edit(folder / "web_fastapi.py", "with storage, queue,", "with running(storage, queue),")
     # By default all gunicorn servers of a user share one control socket.
     edit(folder / "web_gunicorn.py", "threads =", "control_socket_disable = True\nthreads =")
     (folder / "calls").touch()
@@ -82,7 +92,7 @@ def serve(name, folder, *, workers=2, grace=600):
         )
         try:
             server = Server(process, port, folder, stack)
-            until(server.answers)
+            until(server.serves if is_down else server.answers)
             yield server
         finally:
             with suppress(ProcessLookupError):
@@ -115,6 +125,12 @@ class Server:
         assert self.process.poll() is None
         with suppress(ConnectionError):
             return self.request("GET", "/reports/unknown/events", via)[0] == 404
+
+    def serves(self):
+        """Whether it answers a request that needs no queue."""
+        assert self.process.poll() is None
+        with suppress(ConnectionError):
+            return self.request("GET", "/unknown")[0] == 404
 
     def post(self, path, via=None):
         status, body = self.request("POST", path, via)

@@ -17,7 +17,7 @@ from tests.web_frameworks.server import PATIENCE, edit, has_exited, serve
 pytestmark = needs_posix
 
 
-@pytest.mark.parametrize("name", ["fastapi", "flask", "django"])
+@pytest.mark.parametrize("name", ["fastapi", "flask", "django", "django-gevent"])
 def test_every_worker_streams_and_cancels_and_a_killed_consumer_is_replaced(name, tmp_path):
     with serve(name, tmp_path) as server:
         assert server.request("POST", "/reports?pages=many")[0] == 422
@@ -39,6 +39,17 @@ def test_every_worker_streams_and_cancels_and_a_killed_consumer_is_replaced(name
 
 
 @pytest.mark.parametrize("name", ["fastapi", "flask"])
+def test_a_worker_that_starts_during_an_outage_serves_and_later_runs_tasks(name, tmp_path):
+    with serve(name, tmp_path, workers=1, is_down=True) as server:
+        (tmp_path / "down").unlink()
+        until(server.queue.consumer)
+        assert server.outcome(server.post("/reports?pages=1")).result == "1 pages"
+        server.process.terminate()
+        server.process.wait(PATIENCE)
+        assert server.queue.consumer() is None
+
+
+@pytest.mark.parametrize("name", ["fastapi", "flask"])
 def test_sigterm_lets_a_task_finish_within_the_grace(name, tmp_path):
     with serve(name, tmp_path) as server:
         task_id, consumer = server.begin_task()
@@ -53,7 +64,7 @@ def test_sigterm_lets_a_task_finish_within_the_grace(name, tmp_path):
         assert server.calls() == [(task_id, consumer.pid)]
 
 
-@pytest.mark.parametrize("name", ["fastapi", "django"])
+@pytest.mark.parametrize("name", ["fastapi", "django", "django-gevent"])
 def test_sigterm_ends_open_streams_and_puts_a_long_task_back(name, tmp_path):
     with serve(name, tmp_path, grace=0.2) as server:
         task_id, _ = server.begin_task()

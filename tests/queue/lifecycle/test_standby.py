@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure, RunState
+from durable_queue import QueueInUseError, QueueStateError, QueueStorageFailure, RunState, StorageError
 from durable_queue.testing import crash
 from tests.platforms import removes_open_files
 from tests.queue.common import HOUR, assert_task, in_process, settle, started, with_mailbox
@@ -50,6 +50,35 @@ async def test_one_of_several_wins_and_the_others_wait_on(make_queue, clock):
         await winner.close()
         queues.remove(winner)
         clock.advance(POLL)
+
+
+async def test_the_start_of_a_standby_waits_for_the_server(make_queue, flaky, monkeypatch):
+    """S19.1: in real time, and not for a server that refuses the login."""
+    monkeypatch.setattr("durable_queue._engine.standby.SERVER_PAUSE", 0.001)
+    queue = make_queue(storage=flaky, standby=True)
+    flaky.fail("acquire_consumer", error=StorageError("wrong password", kind="login_refused"))
+    with pytest.raises(StorageError, match="wrong password"):
+        await queue.start()
+    flaky.fail("acquire_consumer", times=3, error=StorageError("away", kind="unreachable"))
+    await queue.start()
+    assert queue.run_state is RunState.RUNNING
+
+
+@pytest.mark.parametrize("end", ["stop", "close"])
+async def test_a_start_that_waits_for_the_server_can_be_ended(make_queue, flaky, monkeypatch, caplog, end):
+    """S19.1: and no second start gets past it."""
+    monkeypatch.setattr("durable_queue._engine.standby.SERVER_PAUSE", 0.02)
+    monkeypatch.setattr("durable_queue._engine.standby.SERVER_PATIENCE", 3600)
+    queue = make_queue(storage=flaky, standby=True)
+    flaky.fail_until_cleared("acquire_consumer", error=StorageError("away", kind="unreachable"))
+    starting = asyncio.create_task(queue.start())
+    await eventually(lambda: caplog.messages)
+    with pytest.raises(QueueStateError, match="being started"):
+        await queue.start()
+    await getattr(queue, end)()
+    with pytest.raises(StorageError, match="away"):
+        await starting
+    assert queue.run_state is RunState.IDLE
 
 
 @pytest.mark.parametrize("end", ["stop", "close"])
