@@ -6,7 +6,8 @@ import psycopg
 import pytest
 
 from durable_queue import DurableQueue
-from durable_queue.postgres import PostgresQueueStorage
+from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _link, _listener
+from tests.postgres.pooler import Pooler
 from tests.postgres.relay import Relay
 from tests.support import Work
 
@@ -21,8 +22,8 @@ async def stack():
 def program(postgres, schema, stack):
     """A function that returns a queue with a storage of its own; `work` handles `Work`, `via` is a relay."""
 
-    async def make(work=None, *, via=None, **options):
-        dsn = postgres.dsn_of(port=via and via.port)
+    async def make(work=None, *, via=None, dsn=None, **options):
+        dsn = dsn or postgres.dsn_of(port=via and via.port)
         storage = await stack.enter_async_context(PostgresQueueStorage(dsn, schema=schema))
         queue = DurableQueue(storage, **{"storage_retry_delay": 0.02, **options})
         stack.push_async_callback(queue.close, grace=0)
@@ -54,6 +55,42 @@ def sessions(postgres):
         SELECT FROM pg_stat_activity WHERE application_name = 'durable_queue' AND extract(epoch FROM backend_start) > %s
     """
     return lambda: len(postgres.execute(query, [began]))
+
+
+@pytest.fixture(scope="module")
+def pooler(postgres):
+    with Pooler(postgres) as pooler:
+        yield pooler
+
+
+@pytest.fixture(scope="module")
+def group_login(postgres):
+    """The address of a login that has no rights of its own, and acts as a group role."""
+    postgres.execute("CREATE ROLE queue_group; GRANT CREATE ON DATABASE postgres TO queue_group")
+    dsn = postgres.add_role("queue_login", "NOINHERIT IN ROLE queue_group")
+    postgres.execute("ALTER ROLE queue_login SET role = queue_group")
+    yield dsn
+    postgres.execute("DROP OWNED BY queue_group CASCADE; DROP ROLE queue_login, queue_group")
+
+
+@pytest.fixture
+def quick(monkeypatch):
+    """Shorter times, in the same order."""
+    monkeypatch.setattr(_listener, "HEARTBEAT", 0.2)
+    monkeypatch.setattr(_listener, "ANSWER_TIMEOUT", 1.2)
+    monkeypatch.setattr(_link, "PATIENCE", 0.8)
+    monkeypatch.setattr(_consumer_lock, "GIVE_UP_AFTER", 1.6)
+    monkeypatch.setattr(_listener, "SERVER_TIMEOUT", 3.0)
+
+
+@pytest.fixture
+def slow_down(postgres, schema):
+    """A function that makes each insert of a task take some seconds."""
+    return lambda seconds: postgres.execute(f"""
+        CREATE FUNCTION {schema}.slow() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep({seconds}); RETURN new; END';
+        CREATE TRIGGER slow BEFORE INSERT ON {schema}.tasks FOR EACH ROW EXECUTE FUNCTION {schema}.slow()
+    """)
 
 
 @pytest.fixture

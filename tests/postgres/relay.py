@@ -40,6 +40,13 @@ class Relay:
         for link in list(self._links):
             link.cut()
 
+    def cut_clients(self):
+        """End the present connections for their clients only, as a proxy may. The server does not notice."""
+        for link in list(self._links):
+            link.flows.clear()
+            with suppress(OSError):
+                link.client.shutdown(socket.SHUT_RDWR)
+
     def silence(self, *, new_ones=True):
         """Hold back all that the present connections send, even their end; by default of new ones too."""
         self._is_silent = new_ones

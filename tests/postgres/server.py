@@ -38,6 +38,11 @@ def find_programs():
     raise FileNotFoundError("these tests need PostgreSQL: run make system-packages, or set POSTGRES_BIN")
 
 
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
 def _quick_verifier(password):
     """Return how SCRAM stores a password, with one round of hashing: 4,096 are most of the time of a connection."""
     salt = secrets.token_bytes(16)
@@ -63,8 +68,7 @@ class Server:
         self.primary = primary
         self.password = primary.password if primary else secrets.token_hex(8)
         self.folder = Path(tempfile.mkdtemp(prefix="durable-queue-postgres-", dir=folder))
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.port = free.getsockname()[1]
+        self.port = free_port()
         self.settings = {**SETTINGS, "listen_addresses": "127.0.0.1", "port": self.port, **settings}
         self._process = None
         # PostgreSQL refuses to run as root.
@@ -102,6 +106,11 @@ class Server:
         with psycopg.connect(self.dsn, autocommit=True) as connection:
             cursor = connection.execute(statement, parameters)
             return [] if cursor.rownumber is None else cursor.fetchall()
+
+    def add_role(self, name, options=""):
+        """Make a role that can log in with the server's password, and return its address."""
+        self.execute(f"CREATE ROLE {name} LOGIN PASSWORD '{_quick_verifier(self.password)}' {options}")
+        return self.dsn_of(name)
 
     def create(self):
         """Make the files."""
@@ -153,6 +162,25 @@ class Server:
             self._process.send_signal(signal.SIGINT)
             self._process.wait()
             self._process = None
+
+    def move(self, *afterwards):
+        """Replace it with a new server at the same port, by a dump and a restore; run some statements there first."""
+        public = self.port
+        self.stop()
+        # At another port, so that no client writes after the dump, or sees a part of the restore.
+        self.port = self.settings["port"] = free_port()
+        self.start()
+        self.run("pg_dump", "--file=moved.sql", self.dsn)
+        self.stop()
+        shutil.rmtree(self.folder / "data")
+        self.create()
+        self.start()
+        self.run("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--file=moved.sql", self.dsn)
+        for statement in afterwards:
+            self.execute(statement)
+        self.stop()
+        self.port = self.settings["port"] = public
+        self.start()
 
     def kill(self):
         """Kill all its processes at once, so that the next start has to recover."""

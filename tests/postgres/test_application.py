@@ -3,11 +3,13 @@
 import asyncio
 import sqlite3
 import traceback
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import psycopg
 import pytest
 from psycopg.rows import dict_row
+from psycopg.types.json import set_json_loads
+from psycopg.types.string import StrDumper
 from sqlalchemy import NullPool, create_engine, exc, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -179,6 +181,52 @@ async def test_the_settings_of_the_connection_are_left_alone(program, connect):
 
     assert await settings() == before
     assert await (await db.execute("TABLE pg_prepared_statements")).fetchall() == []
+
+
+def _with_text_dumper(db):
+    db.adapters.register_dumper(str, StrDumper)
+
+
+def _with_json_loader(db):
+    set_json_loads(lambda text: "not what was sent", db)
+
+
+@pytest.mark.parametrize("through_sqlalchemy", [False, True])
+@pytest.mark.parametrize(
+    ("encoding", "set_up"),
+    [("LATIN1", id), ("UTF8", _with_text_dumper), ("UTF8", _with_json_loader)],
+    ids=["encoding", "dumper", "loader"],
+)
+async def test_the_encoding_and_the_adapters_of_the_connection_change_nothing(
+    open_postgres, postgres, stack, encoding, set_up, through_sqlalchemy
+):
+    """S28.5."""
+    schema, name = "очередь", "東京 🗼"
+    stack.callback(postgres.execute, f'DROP SCHEMA "{schema}" CASCADE')
+    queue = DurableQueue(await stack.enter_async_context(open_postgres(schema=schema)))
+    queue.register(Work)
+    first = await queue.enqueue(Work(), name=name, deduplication_key=name)
+
+    with psycopg.connect(postgres.dsn, client_encoding=encoding) as db, ExitStack() as sessions:
+        owner = db
+        if through_sqlalchemy:
+            owner = sessions.enter_context(
+                Session(create_engine("postgresql+psycopg://", creator=lambda: db))
+            )
+            owner.connection()
+        set_up(db)
+        enqueuer = PostgresEnqueuer(owner, queue)
+        same = enqueuer.enqueue(Work(), deduplication_key=name)
+        second = enqueuer.enqueue(Work(), depends_on=[first], group=name)
+        owner.commit()
+
+    assert (same, (await queue.get_task(second)).group) == (first, name)
+
+
+def test_django_outside_atomic_is_told_so():
+    """Before its first query, Django's `connection.connection` is None."""
+    with pytest.raises(TypeError, match=r"inside `with transaction\.atomic\(\)`"):
+        PostgresEnqueuer(None)
 
 
 async def test_what_is_not_the_queues_database_is_refused(program, open_postgres, postgres, schema):

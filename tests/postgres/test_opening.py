@@ -149,11 +149,26 @@ def test_a_malformed_schema_is_refused(schema):
         PostgresQueueStorage("postgresql://127.0.0.1/shop", schema=schema)
 
 
-async def test_the_address_of_sqlalchemy_is_taken(postgres, schema):
-    dsn = postgres.dsn.replace("postgresql:", "postgresql+psycopg:")
+async def test_where_functions_are_not_public_that_right_is_named_and_kept_by_a_migration(
+    role, make_schema_1, open_postgres, postgres, schema
+):
+    """S28.2."""
+    make_schema_1()
+    postgres.execute(f"""
+        REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} FROM PUBLIC;
+        GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {schema};
+        GRANT USAGE ON SCHEMA {schema} TO {schema};
+        GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {schema}
+    """)
+    async with open_postgres(), PostgresQueueStorage(role, schema=schema) as restricted:
+        await use_the_cache(restricted)
+        assert len(await restricted.get_ready(make_task().created_at, 1)) == 1
+    rights = "SELECT DISTINCT proacl::text FROM pg_proc WHERE pronamespace = %s::regnamespace"
+    assert len(postgres.execute(rights, [schema])) == 1
 
-    async with PostgresQueueStorage(dsn, schema=schema) as storage:
-        assert await storage.get_all() == []
+    postgres.execute(f"REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} FROM {schema}")
+    error = await refusal(PostgresQueueStorage(role, schema=schema, migrate=False))
+    assert (error.kind, "EXECUTE on its functions" in str(error)) == ("denied", True)
 
 
 async def test_each_missing_right_is_named(role, open_postgres, postgres, schema):
@@ -222,6 +237,11 @@ async def test_the_owner_keeps_all_rights_when_an_administrator_migrates(
     async with open_postgres(), owner:
         await use_the_cache(owner)
         await owner.compact()
+    owners = """
+        SELECT proowner::regrole::text FROM pg_proc WHERE pronamespace = %(schema)s::regnamespace
+        UNION SELECT typowner::regrole::text FROM pg_type WHERE typnamespace = %(schema)s::regnamespace
+    """
+    assert postgres.execute(owners, {"schema": schema}) == [(schema,)]
 
 
 async def test_a_database_in_another_encoding_is_refused(postgres):

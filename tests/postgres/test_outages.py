@@ -11,7 +11,7 @@ import pytest
 
 from contract_tests import make_task
 from durable_queue import DurableQueue, FakeQueueClock, QueueInUseError, RunState, StorageError
-from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _link, _listener
+from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _listener
 from tests.postgres.held import Held, running
 from tests.postgres.server import Server
 from tests.queue.common import assert_task
@@ -21,16 +21,6 @@ from tests.waiting import eventually
 
 async def succeed(work, context):
     return "quick"
-
-
-@pytest.fixture
-def quick(monkeypatch):
-    """Shorter times, in the same order."""
-    monkeypatch.setattr(_listener, "HEARTBEAT", 0.2)
-    monkeypatch.setattr(_listener, "ANSWER_TIMEOUT", 1.2)
-    monkeypatch.setattr(_link, "PATIENCE", 0.8)
-    monkeypatch.setattr(_consumer_lock, "GIVE_UP_AFTER", 1.6)
-    monkeypatch.setattr(_listener, "SERVER_TIMEOUT", 3.0)
 
 
 @pytest.fixture(scope="module")
@@ -55,6 +45,70 @@ async def test_a_cut_does_not_disturb_a_handler(relay, program):
     held.go_on.set()
 
     assert_task(await queue.wait(task_id, timeout=60), "completed", result="held", interruptions=0)
+
+
+async def test_a_standby_that_was_cut_too_waits_for_the_consumer(relay, postgres, schema, stack, monkeypatch):
+    """S28.3."""
+    monkeypatch.setattr(_consumer_lock, "COME_BACK_WITHIN", 60)
+    consumer, standby = [
+        await stack.enter_async_context(PostgresQueueStorage(postgres.dsn_of(port=relay.port), schema=schema))
+        for _ in range(2)
+    ]
+    await consumer.acquire_consumer()
+    with pytest.raises(QueueInUseError):
+        await standby.acquire_consumer()
+    relay.cut()
+    await eventually(lambda: not postgres.execute(f"SELECT {schema}.get_consumer()"))
+    looks, holder = [], standby._opened.lock.holder
+    monkeypatch.setattr(standby._opened.lock, "holder", lambda: looks.append(1) or holder())
+
+    taking = asyncio.ensure_future(standby.acquire_consumer())
+    await eventually(lambda: len(looks) > 2 or taking.done())
+    await consumer.changes_elsewhere()
+
+    with pytest.raises(QueueInUseError, match="consumes it"):
+        await taking
+    # Its own connection has lasted this time, so it does not wait.
+    await consumer.close()
+    await asyncio.wait_for(standby.acquire_consumer(), 30)
+
+
+async def test_a_standby_takes_over_from_a_consumer_that_does_not_come_back(relay, program, monkeypatch):
+    monkeypatch.setattr(_consumer_lock, "COME_BACK_WITHIN", 0.3)
+    consumer, standby = await program(succeed), await program(succeed, via=relay, standby=True)
+    await consumer.start()
+    await standby.start()
+
+    relay.cut()
+    await consumer.close()
+
+    assert await standby.result(await standby.enqueue(Work()), timeout=60) == "quick"
+
+
+async def test_a_consumer_reads_on_a_server_that_has_turned_read_only(postgres, schema, stack):
+    dsn = postgres.add_role(schema, "SUPERUSER")
+    stack.callback(postgres.execute, f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
+    storage = await stack.enter_async_context(PostgresQueueStorage(dsn, schema=schema))
+    await storage.acquire_consumer()
+    await storage.save(task := make_task())
+    postgres.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
+    postgres.execute(f"SELECT pg_terminate_backend(writer, 5000) FROM {schema}.consumer")
+
+    for _ in range(2):
+        assert await storage.get_ready(task.created_at, 1) == [task]
+        with pytest.raises(StorageError, match="read-only") as caught:
+            await storage.update(make_task(priority=1))
+        assert caught.value.kind == "denied"
+
+    # A server that lacks its last write is not believed.
+    [(number,)] = postgres.execute(f"DELETE FROM {schema}.writes RETURNING number")
+    with pytest.raises(StorageError, match="read-only"):
+        await storage.get(task.id)
+
+    postgres.execute(f"INSERT INTO {schema}.writes OVERRIDING SYSTEM VALUE VALUES (%s)", [number])
+    postgres.execute(f"ALTER ROLE {schema} RESET default_transaction_read_only")
+    await storage.update(make_task(priority=2))
+    assert await storage.get(task.id) == make_task(priority=2)
 
 
 async def test_after_a_cut_the_consumer_is_woken_again(relay, program):
@@ -107,7 +161,7 @@ async def test_a_write_that_arrives_late_changes_nothing(quick, relay, postgres,
 @pytest.mark.parametrize(
     "limit", ["SET statement_timeout = 1400", "CONNECTION LIMIT 1", "SET track_activities = off"]
 )
-async def test_a_slow_statement_is_not_given_up(quick, postgres, schema, stack, limit):
+async def test_a_slow_statement_is_not_given_up(quick, postgres, schema, stack, slow_down, limit):
     postgres.execute(f"""
         CREATE ROLE {schema} LOGIN PASSWORD '{postgres.password}';
         ALTER ROLE {schema} {limit};
@@ -115,11 +169,7 @@ async def test_a_slow_statement_is_not_given_up(quick, postgres, schema, stack, 
     """)
     stack.callback(postgres.execute, f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
     storage = await stack.enter_async_context(PostgresQueueStorage(postgres.dsn_of(schema), schema=schema))
-    postgres.execute(f"""
-        CREATE FUNCTION {schema}.slow() RETURNS trigger LANGUAGE plpgsql
-            AS 'BEGIN PERFORM pg_sleep(1.5); RETURN new; END';
-        CREATE TRIGGER slow BEFORE INSERT ON {schema}.tasks FOR EACH ROW EXECUTE FUNCTION {schema}.slow()
-    """)
+    slow_down(1.5)
 
     await storage.save(task := make_task())
 

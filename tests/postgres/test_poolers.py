@@ -1,67 +1,41 @@
-"""Behind PgBouncer (S28.1, S28.5)."""
+"""Behind PgBouncer (S28.5, S28.10)."""
 
-import shutil
-import socket
-import subprocess
-from contextlib import suppress
+# ruff: noqa: F811 - imported fixtures
+
+import asyncio
+from contextlib import ExitStack
 
 import psycopg
 import pytest
 from sqlalchemy import NullPool, create_engine
 
-from durable_queue import DurableQueue, StorageError
+from contract_tests import make_task
+from durable_queue import BlockingQueue, StorageError
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage
-from tests.postgres.server import USER
+from tests.command.operate.conftest import cli, folder  # noqa: F401
+from tests.postgres.pooler import Pooler
+from tests.queue.common import assert_task
 from tests.support import Work
-from tests.waiting import until
 
 
-@pytest.fixture(scope="module")
-def pooled(postgres):
-    """A function that returns the address of the pool with a mode."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    server = f"host=127.0.0.1 port={postgres.port} dbname=postgres"
-    files = {
-        "users": f'"{USER}" "{postgres.password}"\n',
-        "pgbouncer.ini": (
-            f"[databases]\nsession = {server} pool_mode=session\ntransaction = {server} pool_mode=transaction\n"
-            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_file = users\n"
-        ),
-    }
-    for name, content in files.items():
-        (postgres.folder / name).write_text(content)
-        (postgres.folder / name).chmod(0o644)
-
-    def is_up():
-        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-            return True
-
-    program = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
-    with subprocess.Popen([program, "--quiet", "pgbouncer.ini"], **postgres.as_owner) as process:
-        try:
-            until(is_up)
-            yield lambda mode: postgres.dsn_of(port=port, database=mode)
-        finally:
-            process.kill()
+def number_of(work, context):
+    return work.n
 
 
-async def test_a_storage_takes_a_pool_of_sessions_and_an_enqueuer_any(pooled, schema):
+async def test_a_consumer_takes_a_pool_of_sessions_and_an_enqueuer_any(pooler, program):
     """S28.5."""
-    async with PostgresQueueStorage(pooled("session"), schema=schema) as storage:
-        queue = DurableQueue(storage)
-        queue.register(Work, lambda work, context: work.n)
-        async with queue:
-            for number in range(8):
-                with psycopg.connect(pooled("transaction")) as db:
-                    task_id = PostgresEnqueuer(db, queue).enqueue(Work(number), deduplication_key="k")
-                assert await queue.result(task_id, timeout=60) == number
+    queue = await program(number_of, dsn=pooler.dsn("session"))
+    await queue.start()
+    for number in range(8):
+        with psycopg.connect(pooler.dsn("transaction")) as db:
+            task_id = PostgresEnqueuer(db, queue).enqueue(Work(number), deduplication_key="k")
+        assert await queue.result(task_id, timeout=60) == number
 
 
-async def test_sqlalchemy_leaves_no_prepared_statement_in_a_pool(pooled, program):
+async def test_sqlalchemy_leaves_no_prepared_statement_in_a_pool(pooler, program):
     queue = await program()
     engine = create_engine(
-        pooled("transaction").replace("postgresql:", "postgresql+psycopg:"), poolclass=NullPool
+        pooler.dsn("transaction").replace("postgresql:", "postgresql+psycopg:"), poolclass=NullPool
     )
 
     for _ in range(2):
@@ -72,9 +46,104 @@ async def test_sqlalchemy_leaves_no_prepared_statement_in_a_pool(pooled, program
     assert len(await queue.get_tasks()) == 16
 
 
-async def test_a_storage_refuses_a_pool_of_transactions_and_leaves_no_setting(pooled, schema):
-    with pytest.raises(StorageError, match="pooler in transaction mode"):
-        await PostgresQueueStorage(pooled("transaction"), schema=schema).__aenter__()
+def test_starts_and_commands_leave_nothing_in_a_busy_pool_of_transactions(pooler, schema, cli):
+    """S28.10."""
+    with pooler.busy("transaction", per_second=1000) as dsn:
+        for number in range(200):
+            queue = BlockingQueue(PostgresQueueStorage(dsn, schema=schema), standby=True)
+            with pytest.raises(StorageError, match="pooler in transaction mode"):
+                queue.start()
+            queue.close()
+            if number % 10 == 0:
+                for command in "list", "why", "check":
+                    assert cli(f"{command} '{dsn}' --schema {schema}").status == 0
 
-    with psycopg.connect(pooled("transaction")) as db:
-        assert db.execute("SHOW enable_seqscan").fetchall() == [("on",)]
+
+@pytest.mark.parametrize("idle_sessions", [1, 2, 3])
+@pytest.mark.parametrize("takes_turns", [0, 1])
+async def test_a_quiet_pool_of_transactions_is_refused_however_it_lends(
+    postgres, program, takes_turns, idle_sessions
+):
+    with Pooler(postgres, f"server_round_robin = {takes_turns}") as pooler:
+        with ExitStack() as clients:
+            for _ in range(idle_sessions):
+                clients.enter_context(psycopg.connect(pooler.dsn("transaction"))).execute("SELECT")
+        queue = await program(dsn=pooler.dsn("transaction"))
+
+        with pytest.raises(StorageError, match="pooler in transaction mode"):
+            await queue.start()
+
+        assert pooler.left_behind("transaction") == set()
+
+
+async def test_a_standby_that_could_never_take_over_is_refused_at_its_start(pooler, program):
+    await (await program()).start()
+
+    with pytest.raises(StorageError, match="pooler in transaction mode"):
+        await (await program(dsn=pooler.dsn("transaction"), standby=True)).start()
+
+
+async def test_a_queue_enqueues_steers_and_waits_through_a_pool_of_transactions(pooler, program):
+    """S28.10: this one also makes the schema."""
+    with pooler.busy("transaction") as dsn:
+        web = await program(dsn=dsn)
+        early = await web.enqueue(Work(1), deduplication_key="first")
+        later = await web.enqueue(Work(2), delay=3600, depends_on=[early])
+        with pytest.raises(StorageError, match="while no other queue runs"):
+            await web.cancel(later)
+
+        await (await program(number_of)).start()
+        await web.cancel(later)
+
+        assert await web.result(await web.enqueue(Work(3)), timeout=60) == 3
+        assert await web.result(early, timeout=60) == 1
+        assert_task(await web.get_task(later), "cancelled")
+        await web._storage.compact()
+
+
+async def test_two_sessions_are_enough_for_a_consumer(pooler, program):
+    queue = await program(number_of, dsn=pooler.dsn("two_sessions"))
+    await queue.start()
+
+    assert await queue.result(await queue.enqueue(Work(5)), timeout=60) == 5
+
+
+async def test_a_full_pool_is_named(quick, pooler, schema):
+    with ExitStack() as clients:
+        for _ in range(2):
+            clients.enter_context(psycopg.connect(pooler.dsn("two_sessions"))).execute("SELECT")
+
+        with pytest.raises(StorageError, match="the pool is full") as caught:
+            await PostgresQueueStorage(pooler.dsn("two_sessions"), schema=schema).__aenter__()
+
+    assert caught.value.kind == "too_many_connections"
+
+
+async def test_a_call_ends_when_a_pool_of_transactions_runs_full(quick, pooler, schema):
+    async with PostgresQueueStorage(pooler.dsn("transaction"), schema=schema) as storage:
+        with ExitStack() as clients:
+            for _ in range(12):
+                clients.enter_context(psycopg.connect(pooler.dsn("transaction"))).execute("SELECT")
+            with pytest.raises(StorageError, match="the pool is full"):
+                await asyncio.wait_for(storage.get("task"), 60)
+
+        assert await storage.get("task") is None
+
+
+async def test_a_slow_statement_is_waited_for_in_any_session(quick, pooler, schema, slow_down):
+    with pooler.busy("transaction") as dsn:
+        async with PostgresQueueStorage(dsn, schema=schema) as storage:
+            slow_down(1.5)
+            await storage.save(make_task())
+
+            assert await storage.get("task") == make_task()
+
+
+async def test_the_lock_leaves_nothing_in_a_pool_that_does_not_reset_its_sessions(postgres, program):
+    with Pooler(postgres, "server_reset_query =") as pooler:
+        queue = await program(dsn=pooler.dsn("two_sessions"))
+        await queue.start()
+        await queue.close()
+
+        # The queue's other connection is still open, so this is the session that had the lock.
+        assert pooler.left_behind("two_sessions") == set()

@@ -1,4 +1,4 @@
-"""Five processes on one PostgreSQL schema, with kills, cut connections, partitions and restarts of the server.
+"""Five processes on one PostgreSQL schema, with kills, cut connections, partitions, restarts and restores.
 
 No acknowledged task is lost, a key is never active twice, a deposed consumer writes nothing, marked effects happen
 once, and somebody consumes within two seconds of a kill and within 30 of a silent partition.

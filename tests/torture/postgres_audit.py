@@ -12,7 +12,8 @@ CREATE TABLE audit.effects (task_id text, part text);
 CREATE TABLE audit.orders (call text);
 CREATE TABLE audit.changes (
     number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
-    transaction text DEFAULT pg_current_xact_id(),
+    -- A server that a dump was restored into gives out the same ids again.
+    transaction text DEFAULT concat(pg_current_xact_id(), ' of ', extract(epoch FROM pg_postmaster_start_time())),
     time float DEFAULT extract(epoch FROM clock_timestamp()),
     member text DEFAULT current_setting('application_name'),
     backend integer DEFAULT pg_backend_pid(),

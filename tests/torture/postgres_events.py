@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import psycopg
 
-BRIEF = ("kill_consumer", "cut", "lose_answers", "restart_server", "kill_server", "depose")
+BRIEF = ("kill_consumer", "cut", "lose_answers", "restart_server", "kill_server", "depose", "restore")
 ALL = (
     *BRIEF,
     *["kill_consumer", "cut", "lose_answers", "delay_writes"] * 2,
@@ -96,6 +96,12 @@ class Events:
 
     def kill_server(self):
         self._interrupt_server(self._server.kill)
+
+    def restore(self):
+        """Move to a younger server by a dump, with sequences at their start as logical replication leaves them."""
+        self.disconnect()
+        tables = "arrivals", "markers", "requests", "steps", "writes"
+        self._server.move(*(f"ALTER TABLE durable_queue.{table} ALTER number RESTART" for table in tables))
 
     def partition(self):
         consumer = self._consumer()

@@ -1,0 +1,152 @@
+"""How an address is read, and what connecting does not depend on (S28.2)."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+from psycopg.types import json as json_adapters
+from sqlalchemy import URL, create_engine
+
+from contract_tests import make_task
+from durable_queue import StorageError
+from durable_queue.postgres import PostgresQueueStorage, _connecting, _dsn
+from tests.support import Work
+
+BASE = URL.create("postgresql+psycopg", username="ann", host="127.0.0.1", port=5, database="shop")
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        BASE,
+        BASE.set(password="two words + 100% of @:/?#&="),
+        BASE.set(username="ann@example.org", password="ü"),
+        BASE.set(host="::1", database="my shop"),
+        BASE.set(query={"options": "-c timezone=utc -c jit=off", "sslmode": "require"}),
+        URL.create("postgresql+psycopg", database="shop", query={"host": ["a:5", "b:6"]}),
+        URL.create("postgresql+psycopg", database="shop", query={"host": ["a", "b:6"]}),
+        URL.create("postgresql+psycopg", database="shop", query={"host": "a,b", "port": "5,6"}),
+        URL.create("postgresql+psycopg", "ann", "x", query={"host": "/cloudsql/project:region:instance"}),
+    ],
+    ids=str,
+)
+def test_a_url_of_sqlalchemy_is_read_as_sqlalchemy_reads_it(url):
+    text = url.render_as_string(hide_password=False)
+    engine = create_engine(text)
+    _, expected = engine.dialect.create_connect_args(engine.url)
+    expected.pop("context")
+
+    assert _dsn.parse(text) == {name: str(value) for name, value in expected.items()}
+
+
+def test_a_parameter_for_another_library_is_named():
+    with pytest.raises(ValueError, match="the parameter 'pgbouncer', which libpq does not know"):
+        PostgresQueueStorage("postgresql://ann:secret@127.0.0.1/shop?sslmode=require&pgbouncer=true")
+
+
+async def options_in_use(dsn, schema):
+    async with PostgresQueueStorage(dsn, schema=schema) as storage:
+        options = storage._opened.connection._link.wire.pgconn.info
+        return {option.keyword.decode(): option.val and option.val.decode() for option in options}
+
+
+async def test_our_defaults_give_way_to_the_environment(postgres, schema, monkeypatch):
+    assert (await options_in_use(postgres.dsn, schema))["connect_timeout"] == "5"
+
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", "30")
+
+    assert (await options_in_use(postgres.dsn, schema))["connect_timeout"] == "30"
+    assert (await options_in_use(postgres.dsn + "?connect_timeout=7", schema))["connect_timeout"] == "7"
+
+
+@pytest.mark.parametrize(("dsn", "variable"), [("service=shop", "UNUSED"), ("", "PGSERVICE")])
+async def test_our_defaults_give_way_to_a_service_file(
+    postgres, schema, monkeypatch, tmp_path, dsn, variable
+):
+    settings = {
+        **psycopg.conninfo.conninfo_to_dict(postgres.dsn),
+        "connect_timeout": 40,
+        "keepalives_idle": 60,
+    }
+    (tmp_path / "services").write_text(
+        "[shop]\n" + "".join(f"{name}={one}\n" for name, one in settings.items())
+    )
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv(variable, "shop")
+
+    options = await options_in_use(dsn, schema)
+
+    assert [options[name] for name in ("connect_timeout", "keepalives_idle", "keepalives_count")] == [
+        "40",
+        "60",
+        "3",
+    ]
+
+
+async def test_connecting_needs_no_thread_of_the_default_executor(postgres, schema):
+    loop, may_end = asyncio.get_running_loop(), threading.Event()
+    loop.set_default_executor(ThreadPoolExecutor(1))
+    occupying = loop.run_in_executor(None, may_end.wait)
+    try:
+        storage = PostgresQueueStorage(postgres.dsn.replace("127.0.0.1", "localhost"), schema=schema)
+        async with asyncio.timeout(30), storage:
+            assert await storage.get_all() == []
+    finally:
+        may_end.set()
+        await occupying
+
+
+async def test_what_the_application_has_done_to_psycopg_does_not_reach_the_queue(program, monkeypatch):
+    """Instrumentation makes a span for each statement of a cursor, and adapters can be replaced for all connections."""
+    executed = []
+    for cursor in psycopg.Cursor, psycopg.AsyncCursor:
+        monkeypatch.setattr(cursor, "execute", lambda *arguments, **_: executed.append(arguments))
+    monkeypatch.setattr(json_adapters._JsonLoader, "_loads", lambda text: "not what was sent")
+
+    queue = await program(lambda work, context: work.n)
+    await queue.start()
+    result = await queue.result(await queue.enqueue(Work(7)), timeout=60)
+    monkeypatch.undo()
+
+    assert (result, executed) == (7, [])
+
+
+def no_token():
+    raise PermissionError("no token")
+
+
+@pytest.mark.parametrize(
+    ("function", "said", "kind"),
+    [
+        (no_token, "raised PermissionError", "unreachable"),
+        (lambda: None, "not NoneType", "other"),
+        (lambda: "hunter2", "the address cannot be read", "other"),
+    ],
+)
+async def test_a_function_that_gives_no_address_is_named(function, said, kind):
+    with pytest.raises(StorageError, match=said) as caught:
+        await PostgresQueueStorage(function).__aenter__()
+
+    assert (caught.value.kind, "hunter2" in str(caught.value)) == (kind, False)
+
+
+async def test_a_function_that_hangs_ends_the_call(postgres, schema, monkeypatch):
+    may_return = threading.Event()
+    storage = PostgresQueueStorage(lambda: may_return.wait() and postgres.dsn, schema=schema)
+    with monkeypatch.context() as patch:
+        patch.setattr(_connecting, "ADDRESS_TIMEOUT", 0.05)
+        with pytest.raises(StorageError, match="has not returned"):
+            await storage.__aenter__()
+
+    may_return.set()
+    async with storage:
+        await storage.save(make_task())
+
+
+def test_a_coroutine_function_is_refused():
+    async def address(): ...
+
+    with pytest.raises(TypeError, match="a plain one"):
+        PostgresQueueStorage(address)

@@ -1,0 +1,97 @@
+"""Logins that act as a group role, passwords that rotate, and the settings of a role (S28.2, S28.3)."""
+
+import asyncio
+
+import pytest
+
+from contract_tests import make_task
+from durable_queue import StorageError
+from durable_queue.postgres import PostgresQueueStorage
+from tests.postgres.held import Held, running
+from tests.queue.common import assert_task
+from tests.support import Work
+from tests.waiting import eventually
+
+
+@pytest.fixture
+def login(postgres, schema):
+    """The address of a role that is named like the schema, and owns it."""
+    dsn = postgres.add_role(schema)
+    postgres.execute(f"CREATE SCHEMA AUTHORIZATION {schema}")
+    yield dsn
+    postgres.execute(f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
+
+
+async def test_a_slow_statement_of_a_group_role_is_waited_for(quick, group_login, schema, slow_down):
+    async with PostgresQueueStorage(group_login, schema=schema) as storage:
+        slow_down(1.5)
+        await storage.save(make_task())
+
+        assert await storage.get("task") == make_task()
+
+
+async def test_a_consumer_in_a_group_role_ends_its_own_stale_session(relay, group_login, program, postgres):
+    queue = await program(held := Held(), dsn=postgres.dsn_of("queue_login", port=relay.port))
+    task_id = await running(queue, held)
+
+    relay.cut_clients()
+    held.go_on.set()
+
+    assert_task(await queue.wait(task_id, timeout=60), "completed", attempts=1, interruptions=0)
+
+
+async def test_the_defaults_of_a_role_change_nothing(login, program, postgres, schema):
+    for setting in (
+        "default_transaction_isolation = serializable",
+        "search_path = ''",
+        "bytea_output = escape",
+    ):
+        postgres.execute(f"ALTER ROLE {schema} SET {setting}")
+    queue = await program(lambda work, context: work.n, dsn=login)
+    others = [await program(dsn=login) for _ in range(4)]
+    await queue.start()
+
+    ids = await asyncio.gather(*(one.enqueue(Work(7), key="same") for one in others))
+
+    assert [await queue.result(task_id, timeout=60) for task_id in set(ids)] == [7]
+
+
+async def test_a_function_gives_the_password_for_each_connection(login, program, postgres, schema):
+    addresses = [login]
+    queue = await program(held := Held(), dsn=lambda: addresses[-1])
+    task_id = await running(queue, held)
+
+    postgres.execute(f"ALTER ROLE {schema} PASSWORD 'rotated'")
+    addresses.append(postgres.dsn_of(schema, "rotated"))
+    postgres.execute(
+        "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = %s", [schema]
+    )
+    held.go_on.set()
+
+    assert_task(await queue.wait(task_id, timeout=60), "completed", interruptions=0)
+    assert "rotated" not in repr(queue._storage)
+
+
+async def test_a_standby_says_that_its_password_is_refused(login, program, postgres, schema, caplog):
+    consumer, standby = await program(dsn=login), await program(dsn=login, standby=True)
+    await consumer.start()
+    await standby.start()
+
+    postgres.execute(f"ALTER ROLE {schema} PASSWORD 'rotated'")
+    await consumer.close()
+
+    health = await eventually(standby.health, lambda health: health.storage_fault)
+    assert (health.storage_fault, "password" in health.warning) == ("login_refused", True)
+    assert "password" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("change", "kind"), [("NOLOGIN", "login_refused"), ("CONNECTION LIMIT 0", "too_many_connections")]
+)
+async def test_a_refused_role_has_its_kind(login, postgres, schema, change, kind):
+    postgres.execute(f"ALTER ROLE {schema} {change}")
+
+    with pytest.raises(StorageError) as caught:
+        await PostgresQueueStorage(login, schema=schema).__aenter__()
+
+    assert caught.value.kind == kind
