@@ -82,7 +82,7 @@ async def test_a_standby_says_that_its_password_is_refused(login, program, postg
 
     health = await eventually(standby.health, lambda health: health.storage_fault)
     assert (health.storage_fault, "password" in health.warning) == ("login_refused", True)
-    assert "password" in caplog.text
+    await eventually(lambda: "refuses the user or the password" in caplog.text)
 
 
 @pytest.mark.parametrize(
