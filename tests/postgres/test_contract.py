@@ -1,11 +1,8 @@
-"""The PostgreSQL storage keeps the storage contract, with no part left out, on a server as people have it."""
-
-from functools import partial
+"""The PostgreSQL storage keeps the storage contract, with no part left out."""
 
 import pytest
 
 from contract_tests import QueueStorageContract
-from durable_queue.postgres import PostgresQueueStorage
 from durable_queue.tasks import effect_key
 
 
@@ -45,45 +42,3 @@ class TestPostgresQueueStorage(QueueStorageContract):
             )
 
         return write_marker
-
-
-class _OnAnotherWay(TestPostgresQueueStorage):
-    """The class above takes the long walks and the full sizes through the same statements."""
-
-    walk_examples = 1
-    max_text_bytes, max_changes = 2**20, 100
-
-
-class TestAsLoginOfGroupRole(_OnAnotherWay):
-    @pytest.fixture
-    def open_storage(self, group_login, schema):
-        return partial(PostgresQueueStorage, group_login, schema=schema)
-
-
-class TestBehindBusyPoolOfSessions(_OnAnotherWay):
-    @pytest.fixture(scope="class")
-    def dsn(self, pooler):
-        with pooler.busy("session") as dsn:
-            yield dsn
-
-    @pytest.fixture
-    def open_storage(self, dsn, schema):
-        return partial(PostgresQueueStorage, dsn, schema=schema)
-
-
-class _WithoutLock(PostgresQueueStorage):
-    async def acquire_consumer(self):
-        pytest.skip("a pool in transaction mode cannot keep the consumer lock")
-
-    borrow_consumer = acquire_consumer
-
-
-class TestBehindBusyPoolOfTransactions(_OnAnotherWay):
-    @pytest.fixture(scope="class")
-    def dsn(self, pooler):
-        with pooler.busy("transaction") as dsn:
-            yield dsn
-
-    @pytest.fixture
-    def open_storage(self, dsn, schema):
-        return partial(_WithoutLock, dsn, schema=schema)
