@@ -2,16 +2,43 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, TypeAlias
+from functools import cache
+from typing import Any, Final, TypeAlias
 
 from durable_queue.postgres._wire import Row
 
 Call: TypeAlias = Callable[..., Awaitable[list[Row]]]
 """Returns the rows of a function, given its name and its arguments."""
 
+SELF_CONTAINED: Final = {
+    "add_marker": ("text", "text", "text", "timestamptz"),
+    "add_step": ("text", "timestamptz", "text", "text"),
+    "get_consumer": (),
+    "get_dependents": ("json", "boolean", "boolean"),
+    "get_holders": ("text",),
+    "get_step_names": ("text", "timestamptz"),
+    "get_store": ("text",),
+    "get_tasks": ("json",),
+    "hold_keys": (),
+    "purge_markers": ("timestamptz",),
+    "set_keys": ("text", "text"),
+    "write_changes": ("json", "text", "text"),
+}
+"""The functions that bring their own search path and planner settings, with the types of their parameters. Only these
+are called on a connection of the application."""
 
-def call_of(function: str, arguments: Iterable[Any]) -> tuple[str, dict[str, Any]]:
+
+def call_of(schema: str, function: str, arguments: Iterable[Any]) -> tuple[str, dict[str, Any]]:
     """Return the statement that calls a function, and its parameters."""
     parameters = {str(number): value for number, value in enumerate(arguments)}
-    return f"SELECT * FROM {function}({', '.join(f'%({name})s' for name in parameters)})", parameters  # noqa: S608
+    places = ", ".join(f"%({name})s" for name in parameters)
+    return f"SELECT * FROM {identifier(schema)}.{function}({places})", parameters  # noqa: S608
+
+
+@cache
+def identifier(name: str) -> str:
+    """Return a name as an identifier that has only ASCII letters, digits and escapes."""
+    escaped = re.sub(r"[^A-Za-z0-9_]", lambda match: f"\\+{ord(match[0]):06X}", name)
+    return f'"{name}"' if escaped == name else f'U&"{escaped}"'

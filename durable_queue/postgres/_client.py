@@ -13,7 +13,6 @@ from typing import Any
 from durable_queue.errors import CorruptRecordError, RecordLockedError, StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
-from durable_queue.postgres._calls import call_of
 from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._consumer_lock import ConsumerLock
 from durable_queue.postgres._news import News
@@ -100,7 +99,7 @@ class Client:
 
     def call(self, function: str, *arguments: Any) -> Awaitable[list[Row]]:
         """Return the rows of a function of the schema; only within an operation of `connection`."""
-        return self.connection.fetch(*call_of(function, arguments))
+        return self.connection.use(lambda link: link.call(function, arguments))
 
     async def readable(self, rows: Iterable[Row]) -> list[StoredTask]:
         """Return the records that can be read, and remember the others."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, Self, TypeVar
 from weakref import WeakSet
@@ -18,6 +18,7 @@ import psycopg
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import Address
+from durable_queue.postgres._calls import SELF_CONTAINED, call_of
 from durable_queue.postgres._connecting import ConnectTimeoutError, connect
 from durable_queue.postgres._wire import Row, Statement, Wire, encode
 
@@ -32,21 +33,23 @@ SLOWEST_UPLOAD: Final = 100_000
 KEEPALIVES: Final = {"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
 """With these the server notices a machine that has vanished, and frees its locks."""
 
-_SETTINGS: Final = {
-    "lock_timeout": "5s",
-    # A large cascade is one statement, which a timeout of the role would refuse for ever.
-    "statement_timeout": "0",
-    # Each query is written for one index. By the statistics of an idle queue, the planner would scan and sort instead.
+_TIMEOUTS: Final = {"lock_timeout": "5s", "statement_timeout": "0", **KEEPALIVES}
+"""A large cascade is one statement, which a timeout of the role would refuse for ever."""
+
+_PLANNING: Final = {
     "enable_seqscan": "off",
     "enable_bitmapscan": "off",
     "enable_sort": "off",
     "jit": "off",
     "plan_cache_mode": "force_generic_plan",
-    **KEEPALIVES,
 }
+"""Each query is written for one index. By the statistics of an idle queue, the planner would scan and sort instead."""
+
 _HAS_TRANSACTION_TIMEOUT: Final = 170000
 
 _BEGIN: Final = Statement(b"BEGIN ISOLATION LEVEL READ COMMITTED")
+
+_SET_PATH: Final = "set_config('search_path', quote_ident(%(schema)s) || ', pg_temp', true)"
 
 _MAY_BE_WORKING: Final = """
 SELECT FROM pg_stat_activity
@@ -75,13 +78,13 @@ class Link:
         # By this comment another connection finds our statement, whichever session a pooler has given it to.
         self._tag = f"/* durable_queue {secrets.token_hex(6)} */ ".encode()
         self._commit = Statement(self._tag + b"COMMIT")
-        settings = {"search_path": "", **_SETTINGS}
+        timeouts = dict(_TIMEOUTS)
         if wire.pgconn.server_version >= _HAS_TRANSACTION_TIMEOUT:
-            settings["transaction_timeout"] = "0"
-        calls = [f"set_config('{name}', '{value}', true)" for name, value in settings.items() if value]
-        calls.append("set_config('search_path', quote_ident(%(schema)s) || ', pg_temp', true)")
-        self._set_up = encode(f"SELECT {', '.join(calls)}", {"schema": address.schema})
-        self._timer: asyncio.TimerHandle | None = None
+            timeouts["transaction_timeout"] = "0"
+        self._set_timeouts = encode(f"SELECT {_setting(timeouts)}", {})
+        self._set_all = encode(
+            f"SELECT {_setting(timeouts | _PLANNING)}, {_SET_PATH}", {"schema": address.schema}
+        )
         self._inquiry: asyncio.Task[None] | None = None
         self._reason: StorageError | None = None
         _open.add(self)
@@ -119,14 +122,21 @@ class Link:
             statement: with ``%(name)s`` for its parameters.
             parameters: their values.
         """
-        text, values = encode(statement, parameters or {})
+        return await self._fetch(encode(statement, parameters or {}), self._set_all)
+
+    async def call(self, function: str, arguments: Sequence[object]) -> list[Row]:
+        """Return the rows of a function of the schema, as `fetch` does."""
+        # Setting everything twice would make an enqueue a twentieth slower.
+        set_up = self._set_timeouts if function in SELF_CONTAINED else self._set_all
+        return await self._fetch(encode(*call_of(self._address.schema, function, arguments)), set_up)
+
+    async def _fetch(self, statement: Statement, set_up: Statement) -> list[Row]:
+        text, values = statement
         tagged, size = Statement(self._tag + text, values), sum(len(value) for value in values if value)
         if self.wire.is_in_transaction:
             return await self._patiently(self.wire.exchange([tagged]), size)
         try:
-            return await self._patiently(
-                self.wire.exchange([_BEGIN, self._set_up, tagged, self._commit], 2), size
-            )
+            return await self._patiently(self.wire.exchange([_BEGIN, set_up, tagged, self._commit], 2), size)
         except psycopg.Error:
             if self.wire.is_in_transaction:
                 # If this fails the connection is closed, which ends the transaction as well.
@@ -136,7 +146,7 @@ class Link:
 
     async def begin(self) -> None:
         """Open a transaction for several statements. The caller commits it, or closes the connection."""
-        await self._patiently(self.wire.exchange([_BEGIN, self._set_up]))
+        await self._patiently(self.wire.exchange([_BEGIN, self._set_all]))
 
     async def run_script(self, script: str, *, seconds: float | None = None) -> None:
         """Run statements as they are, without parameters or settings; give the connection up after some seconds."""
@@ -151,14 +161,12 @@ class Link:
     async def _within(
         self, seconds: float, exchange: Awaitable[_T], reason: StorageError | None = None
     ) -> _T:
-        self._timer = asyncio.get_running_loop().call_later(seconds, self._give_up, reason)
-        return await self._finish(exchange, self._timer)
+        timer = asyncio.get_running_loop().call_later(seconds, self._give_up, reason)
+        return await self._finish(exchange, timer)
 
     async def _patiently(self, exchange: Awaitable[_T], size: int = 0) -> _T:
-        self._timer = asyncio.get_running_loop().call_later(
-            PATIENCE + size / SLOWEST_UPLOAD, self._start_inquiry
-        )
-        return await self._finish(exchange, self._timer)
+        timer = asyncio.get_running_loop().call_later(PATIENCE + size / SLOWEST_UPLOAD, self._start_inquiry)
+        return await self._finish(exchange, timer)
 
     async def _finish(self, exchange: Awaitable[_T], timer: asyncio.TimerHandle) -> _T:
         try:
@@ -204,6 +212,10 @@ class Link:
             return bool(await other._within(PATIENCE, asking))
         finally:
             other.close()
+
+
+def _setting(values: Mapping[str, str]) -> str:
+    return ", ".join(f"set_config('{name}', '{value}', true)" for name, value in values.items())
 
 
 def _detach_in_child() -> None:

@@ -1,4 +1,4 @@
-"""The queries of a storage. Each is written for one index; see `_link._SETTINGS`.
+"""The queries of a storage. Each is written for one index; see `_link._PLANNING`.
 
 Those for each claim are functions of the schema, in ``migrations/3``.
 

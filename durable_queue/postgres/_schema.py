@@ -9,10 +9,9 @@ from __future__ import annotations
 from importlib import resources
 from typing import Final, NamedTuple
 
-from psycopg import sql
-
 from durable_queue.errors import SchemaTooNewError, StorageError
 from durable_queue.postgres._address import Address
+from durable_queue.postgres._calls import identifier
 from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._errors import RIGHTS
 from durable_queue.postgres._link import Link
@@ -111,7 +110,7 @@ async def _migrate(link: Link, address: Address, found: _Found) -> _Found:
     if found.version > VERSION:
         return found
     if not found.has_schema:
-        await link.run_script(f"CREATE SCHEMA {sql.Identifier(address.schema).as_string()}")
+        await link.run_script(f"CREATE SCHEMA {identifier(address.schema)}")
     if found.version == 0:
         await link.run_script(_MAKE_TABLE)
     if found.lacks_rows:

@@ -15,7 +15,6 @@ from durable_queue.errors import CorruptRecordError, StorageClosedError, Storage
 from durable_queue.postgres import _compacting, _rewriting, _schema
 from durable_queue.postgres import _queries as queries
 from durable_queue.postgres._address import DEFAULT_SCHEMA, Address
-from durable_queue.postgres._calls import call_of
 from durable_queue.postgres._client import Client
 from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._mailbox import PostgresMailbox
@@ -660,8 +659,8 @@ class PostgresQueueStorage(QueueStorage):
         return self._opened
 
     async def _call(self, name: str, function: str, *arguments: Any) -> list[Row]:
-        statement, parameters = call_of(function, arguments)
-        return await self._client().connection.query(name, statement, **parameters)
+        client = self._client()
+        return await client.connection.run(name, lambda: client.call(function, *arguments))
 
     async def _call_for_tasks(self, name: str, function: str, *arguments: Any) -> list[StoredTask]:
         return await self._client().readable(await self._call(name, function, *arguments))

@@ -12,10 +12,9 @@ connection has, or which adapters for text and JSON.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import psycopg
 from psycopg.pq import TransactionStatus
@@ -23,7 +22,7 @@ from psycopg.rows import tuple_row
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import check_schema
-from durable_queue.postgres._calls import Call
+from durable_queue.postgres._calls import SELF_CONTAINED, Call, identifier
 from durable_queue.postgres._errors import error_for
 from durable_queue.postgres._wire import Row
 from durable_queue.transactional import (
@@ -42,22 +41,6 @@ _Execute: TypeAlias = Callable[[str, Mapping[str, Any]], Awaitable[list[Row]]]
 
 _FOR_THE_APPLICATION = (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected)
 """Not wrapped, because the application's own retry of the transaction looks for them."""
-
-_PARAMETER_TYPES: Final = {
-    "add_marker": ("text", "text", "text", "timestamptz"),
-    "add_step": ("text", "timestamptz", "text", "text"),
-    "get_consumer": (),
-    "get_dependents": ("json", "boolean", "boolean"),
-    "get_holders": ("text",),
-    "get_step_names": ("text", "timestamptz"),
-    "get_store": ("text",),
-    "get_tasks": ("json",),
-    "hold_keys": (),
-    "purge_markers": ("timestamptz",),
-    "set_keys": ("text", "text"),
-    "write_changes": ("json", "text", "text"),
-}
-"""Of the functions that are called on a connection of the application."""
 
 
 class CallerTransaction:
@@ -152,17 +135,11 @@ def _call_as_bytes(schema: str, function: str, arguments: Sequence[object]) -> t
     }
     typed = ", ".join(
         f"convert_from(%({name})s, 'UTF8')::{kind}"
-        for name, kind in zip(parameters, _PARAMETER_TYPES[function], strict=False)
+        for name, kind in zip(parameters, SELF_CONTAINED[function], strict=False)
     )
-    call = f"{_in_ascii(schema)}.{function}({typed})"
+    call = f"{identifier(schema)}.{function}({typed})"
     statement = f"SELECT convert_to(row_to_json(found)::text, 'UTF8') FROM (SELECT * FROM {call}) AS found"
     return statement, parameters
-
-
-def _in_ascii(name: str) -> str:
-    """Return a name as an identifier that has only letters, digits and escapes."""
-    escaped = re.sub(r"[^A-Za-z0-9_]", lambda match: f"\\+{ord(match[0]):06X}", name)
-    return f'"{name}"' if escaped == name else f'U&"{escaped}"'
 
 
 @contextmanager

@@ -9,13 +9,15 @@ BEGIN
     }'::regproc[] LOOP
         EXECUTE format(
             'ALTER FUNCTION %s SET search_path FROM CURRENT SET enable_seqscan = off SET enable_bitmapscan = off '
-            'SET jit = off SET plan_cache_mode = force_generic_plan',
+            'SET enable_sort = off SET jit = off SET plan_cache_mode = force_generic_plan',
             name
         );
     END LOOP;
     ALTER FUNCTION purge_markers SET search_path FROM CURRENT;
     ALTER FUNCTION advance_sequences SET search_path FROM CURRENT;
 END $$;
+
+SELECT bind_functions();
 
 -- What has been added since schema 1 gets the rights and the owner of what was there. So every role goes on working,
 -- whichever has migrated, and also where functions cannot be executed by PUBLIC.
