@@ -124,7 +124,6 @@ class PostgresQueueStorage(QueueStorage):
             await _schema.prepare(client.connection, self._address, may_migrate=self._may_migrate)
             [(_, store_id, keys, _)] = await client.call("get_store", self.schema)
             client.keys = keys_from_text(keys)
-            client.news.take_in((await client.call("news", None))[0][0])
             return store_id, *(await client.connection.fetch(queries.WHICH_COPY))[0]
 
         try:
@@ -198,13 +197,14 @@ class PostgresQueueStorage(QueueStorage):
                     tenure=tenure,
                     last_write=client.lock.last_write,
                     lock_timeout=client.lock_timeout,
-                    wants_news=True,
+                    wants_news=tenure is not None,
                     **seen,
                 )
             finally:
                 client.keys = job.keys
             client.lock.last_write = answer["write"] or client.lock.last_write
-            self._take_in(client, answer["news"])
+            if answer["news"] is not None:
+                self._take_in(client, answer["news"])
 
         if changes:
             # Any connection may enqueue; only the consumer changes what is stored (S7.13).
@@ -544,8 +544,9 @@ class PostgresQueueStorage(QueueStorage):
 
     @property
     def has_markers(self) -> bool:
-        """Whether any effect was marked as done before the last write."""
-        return self._opened is not None and self._opened.news.has_markers
+        """Whether any effect may have been marked as done; only the consumer knows that none was."""
+        client = self._opened
+        return client is not None and (client.news.has_markers or client.lock.tenure is None)
 
     async def get_markers(self, tasks: Collection[StoredTask]) -> dict[str, JsonText | None]:
         """Return, by id, those of these tasks whose effect is marked as done, with the result."""
