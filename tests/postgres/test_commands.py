@@ -178,8 +178,8 @@ def test_each_wrong_address_has_its_error(cli, store, postgres, schema, role, cl
     assert "cannot connect" in error(postgres.dsn_of(port=closed_port))
     assert "password authentication failed" in error(postgres.dsn_of(password=f"{postgres.password}x"))
     assert 'database "shop" does not exist' in error(postgres.dsn_of(database="shop"))
-    assert "the address cannot be read" in error(f"{postgres.dsn}?colour=red")
-    assert "grant the role USAGE" in error(role(may_read=False))
+    assert "the parameter 'colour'" in error(f"{postgres.dsn}?colour=red")
+    assert "the role needs USAGE" in error(role(may_read=False))
     postgres.execute(f"INSERT INTO {schema}.durable_queue_migrations VALUES (99)")
     assert "schema version 99 is newer" in error()
 
@@ -263,4 +263,4 @@ def test_work_names_a_server_that_is_out_of_reach(cli, app, postgres, closed_por
 def test_work_hides_a_malformed_address_in_the_traceback(cli, app, postgres):
     app(f"{postgres.dsn}?colour=red")
     result = cli("work shop_app:plain", None)
-    assert (result.status, "ValueError: the address cannot be read" in result.err) == (2, True)
+    assert (result.status, "ValueError: the address has the parameter" in result.err) == (2, True)
