@@ -26,8 +26,8 @@ SELF_CONTAINED: Final = {
     "set_keys": ("text", "text"),
     "write_changes": ("json", "text", "text"),
 }
-"""The functions that bring their own search path and planner settings, with the types of their parameters. Only these
-are called on a connection of the application."""
+"""The functions that `bind_functions` has given the settings that they need, with the types of their parameters. Only
+these are called on a connection of the application."""
 
 
 def call_of(schema: str, function: str, arguments: Iterable[Any]) -> tuple[str, dict[str, Any]]:

@@ -59,16 +59,20 @@ class ConnectTimeoutError(StorageError):
     kind: StorageErrorKind = "unreachable"
 
 
-async def connect(address: Address) -> psycopg.Connection[Any]:
-    """Return a new connection, or raise StorageError."""
+async def ask_options(address: Address) -> dict[str, Any]:
+    """Return libpq's options for the next connection, or raise StorageError."""
     try:
         async with asyncio.timeout(ADDRESS_TIMEOUT):
-            options = await _in_thread(address.ask)
+            return await _in_thread(address.ask)
     except TimeoutError:
         raise StorageError(
             f"{address}: the function for the address has not returned in {ADDRESS_TIMEOUT:g} seconds",
             kind="unreachable",
         ) from None
+
+
+async def connect(address: Address, options: dict[str, Any]) -> psycopg.Connection[Any]:
+    """Return a new connection, or raise StorageError."""
     return await _in_thread(lambda: _connect(address, options), discard=lambda late: late.close())
 
 

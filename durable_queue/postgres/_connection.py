@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
@@ -36,13 +37,16 @@ class Connection:
 
     Attributes:
         sessions: how many it has made.
+        back_at: when it last connected after a session was lost or refused, by the clock of the event loop.
+        has_tried: whether it has tried to connect before, so that the next session is such a return.
         is_pooled: whether the last one went through a pooler.
         on_connect: awaited on each new session before any operation; if it raises, the session is closed.
     """
 
     def __init__(self, address: Address, background: Callable[[], Background]) -> None:
         self.sessions = 0
-        self.is_pooled = False
+        self.is_pooled = self.has_tried = False
+        self.back_at = -math.inf
         self.on_connect: Callable[[], Awaitable[None]] | None = None
         self._address = address
         self._background = None if runs_psycopg(asyncio.get_running_loop()) else background()
@@ -114,7 +118,10 @@ class Connection:
 
     async def _connect(self) -> None:
         self._disconnect()
+        is_return, self.has_tried = self.has_tried, True
         self._link = await self.where_possible(Link.open(self._address))
+        if is_return:
+            self.back_at = asyncio.get_running_loop().time()
         self.is_pooled = self._link.is_pooled
         self.sessions += 1
         try:

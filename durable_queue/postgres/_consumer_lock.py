@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import secrets
 import weakref
 from collections.abc import Awaitable, Callable
@@ -36,9 +37,13 @@ GIVE_UP_AFTER = 15.0
 """Seconds without an answer after which a consumer stops its handlers; before the server lets another take over."""
 
 COME_BACK_WITHIN = 3.0
-"""Seconds that a standby leaves the lock to a consumer whose connections were cut together with its own."""
+"""Seconds after an outage for which the lock is left to the consumer that had it before."""
 
 _HOLDER: Final = "SELECT get_consumer()"
+_LAST_HOLDER: Final = """
+SELECT holder, (extract(epoch FROM now() - pg_postmaster_start_time()) * 1000)::bigint
+FROM consumer WHERE holder IS NOT NULL
+"""
 _BEGIN_TENURE: Final = """
 UPDATE consumer SET tenure = %(tenure)s, locker = %(locker)s, writer = pg_backend_pid(), renewals = 0,
     holder = %(holder)s
@@ -60,9 +65,11 @@ SELECT count_write(%(last_write)s)
 FROM (SELECT FROM consumer WHERE tenure = %(tenure)s AND writer = pg_backend_pid() FOR SHARE) AS held
 """
 _END_OWN_SESSION: Final = """
-SELECT set_config('role', %(role)s, true), pg_terminate_backend(locker, 2000)
+SELECT set_config('role', 'none', true), pg_terminate_backend(locker, 2000)
 FROM consumer WHERE tenure = %(tenure)s AND locker = locker()
 """
+"""A login that acts as a group role may end its own sessions only as itself."""
+
 _PUBLISH: Final = "UPDATE consumer SET holder = %(holder)s WHERE tenure = %(tenure)s"
 
 
@@ -121,7 +128,7 @@ class ConsumerLock:
         self._is_acquiring = True
         try:
             # Asked first, because a standby tries twice a second, and each try would be a new session.
-            holder = await self._holder_after_cut()
+            holder = await self._holder_after_outage()
             self._holder = Consumer.of_this_process(is_borrowed=is_borrowed)
             ask_writer = partial(self._connection.run, "acquire_consumer", self._ask_writer)
             if (
@@ -149,18 +156,27 @@ class ConsumerLock:
             self._is_acquiring = False
         self.tenure, self._session, self._was_lost = tenure, self._connection.sessions, False
         self.last_write, self._is_write_in_doubt = 0, False
+        self._consumer_seen_on = self._session
 
-    async def _holder_after_cut(self) -> Consumer | None:
-        """Return who holds the lock. If the consumer went together with our own session, wait for it to come back."""
+    async def _holder_after_outage(self) -> Consumer | None:
+        """Return who holds the lock. Just after an outage, wait for the last consumer to come back."""
         holder = await self.holder()
-        if self._consumer_seen_on not in (None, self._connection.sessions):
-            until = self._loop.time() + COME_BACK_WITHIN
+        # A consumer that was seen on this session has gone by itself.
+        if holder is None and self._consumer_seen_on != self._connection.sessions:
+            until = await self._end_of_outage() + COME_BACK_WITHIN
             while holder is None and self._loop.time() < until:
                 await asyncio.sleep(0.1)
                 holder = await self.holder()
-        is_consumed = holder is not None and not holder.is_borrowed
-        self._consumer_seen_on = self._connection.sessions if is_consumed else None
+        if holder is not None and not holder.is_borrowed:
+            self._consumer_seen_on = self._connection.sessions
         return holder
+
+    async def _end_of_outage(self) -> float:
+        """Return since when the server has been within reach, if the lock was last held by a started queue."""
+        for text, uptime in await self._connection.query("acquire_consumer", _LAST_HOLDER):
+            if not Consumer.from_json(json.loads(text)).is_borrowed:
+                return max(self._connection.back_at, self._loop.time() - int(uptime) / 1000)
+        return -math.inf
 
     async def release(self) -> None:
         """Release the lock; a no-op without it."""
@@ -247,7 +263,9 @@ class ConsumerLock:
         if not needs_lock and self._session == self._connection.sessions:
             return True
         if needs_lock:
-            await self._end_own_session(tenure)
+            # The server may not have noticed yet that the session is lost. That of an earlier login cannot be ended.
+            with suppress(psycopg.errors.InsufficientPrivilege):
+                await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure})
         if not needs_lock or (tenure == self.tenure and await self._try_lock(self._ask_writer)):
             self._session, self._renewals = 0, self._renewals + 1
             # This waits for a write of the lost session that is under way, and fences off one that arrives later.
@@ -270,15 +288,6 @@ class ConsumerLock:
                 return True
         self._lose(tenure)
         return False
-
-    async def _end_own_session(self, tenure: str) -> None:
-        """End the session that held the lock, in case the server has not noticed that it is lost."""
-        # A login that acts as a group role may end its own sessions only as itself. With passwords that rotate, the
-        # session may be that of an earlier login, which only the group role may be allowed to end.
-        [(present_role,)] = await self._connection.fetch("SELECT current_setting('role')")
-        for role in dict.fromkeys(["none", present_role]):
-            with suppress(psycopg.errors.InsufficientPrivilege):
-                await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure, "role": role})
 
     def _ask_writer(self) -> Awaitable[int]:
         return self._connection.use(Link.ask_backend)

@@ -19,7 +19,7 @@ import psycopg
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._calls import SELF_CONTAINED, call_of
-from durable_queue.postgres._connecting import ConnectTimeoutError, connect
+from durable_queue.postgres._connecting import ConnectTimeoutError, ask_options, connect
 from durable_queue.postgres._wire import Row, Statement, Wire, encode
 
 _T = TypeVar("_T")
@@ -71,10 +71,10 @@ class Link:
         is_pooled: whether a pooler is in between. That names a process id of its own, in place of the server's.
     """
 
-    def __init__(self, address: Address, wire: Wire) -> None:
+    def __init__(self, address: Address, options: dict[str, Any], wire: Wire) -> None:
         self.wire = wire
         self.is_pooled = False
-        self._address = address
+        self._address, self._options = address, options
         # By this comment another connection finds our statement, whichever session a pooler has given it to.
         self._tag = f"/* durable_queue {secrets.token_hex(6)} */ ".encode()
         self._commit = Statement(self._tag + b"COMMIT")
@@ -92,13 +92,17 @@ class Link:
     @classmethod
     async def open(cls, address: Address) -> Self:
         """Connect, and wait for a session on the server."""
-        link = cls(address, Wire(await connect(address)))
+        link = await cls._connect(address, await ask_options(address))
         try:
             link.is_pooled = await link.ask_backend() != link.wire.pgconn.backend_pid
         except BaseException:
             link.close()
             raise
         return link
+
+    @classmethod
+    async def _connect(cls, address: Address, options: dict[str, Any]) -> Self:
+        return cls(address, options, Wire(await connect(address, options)))
 
     async def ask_backend(self) -> int:
         """Return the process id of the session that the connection has at this moment."""
@@ -111,6 +115,13 @@ class Link:
         asking = self.wire.exchange([Statement(b"SELECT pg_backend_pid()")])
         [(backend,)] = await self._within(PATIENCE, asking, unserved)
         return int(backend)
+
+    async def may_see_running(self, tag: bytes) -> bool:
+        """Return whether another session of this login may be working on a statement that begins with a tag."""
+        question = encode(_MAY_BE_WORKING, {"tag": tag.decode()})
+        return bool(
+            await self._within(PATIENCE, self.wire.exchange([_BEGIN, _AS_LOGIN, question, self._commit], 2))
+        )
 
     async def fetch(self, statement: str, parameters: Mapping[str, Any] | None = None) -> list[Row]:
         """Return the rows of a statement, which is a transaction of its own unless `begin` has opened one.
@@ -199,17 +210,25 @@ class Link:
             pass
         self._give_up(reason)
 
+    async def _connect_again(self) -> Link:
+        """Connect as the same login; with the address of today if its password is no longer valid."""
+        try:
+            return await self._connect(self._address, self._options)
+        except StorageError as error:
+            if error.kind != "login_refused":
+                raise
+        return await self._connect(self._address, await ask_options(self._address))
+
     async def _may_be_working(self) -> bool:
         try:
-            other = Link(self._address, Wire(await connect(self._address)))
+            other = await self._connect_again()
         except StorageError as error:
             # A refusal says nothing about this session: a busy server has no connection to spare.
             return not isinstance(error, ConnectTimeoutError)
         try:
             await other.ask_backend()
-            question = encode(_MAY_BE_WORKING, {"tag": self._tag.decode()})
-            asking = other.wire.exchange([_BEGIN, _AS_LOGIN, question, other._commit], 2)
-            return bool(await other._within(PATIENCE, asking))
+            # Another login cannot see what ours is doing.
+            return other.wire.pgconn.user != self.wire.pgconn.user or await other.may_see_running(self._tag)
         finally:
             other.close()
 

@@ -91,13 +91,9 @@ async def _prepare(link: Link, address: Address, *, may_migrate: bool) -> None:
         found = await _migrate(link, address, await _look(link, address))
         await link.run_script("COMMIT")
     check_version(address, 0 if found.lacks_rows and found.version <= VERSION else found.version)
-    if await link.fetch(_IS_BOUND) != [(True,)]:
-        if not may_migrate:
-            # `get_store` says that the schema has been renamed.
-            return
+    if may_migrate and await link.fetch(_IS_BOUND) != [(True,)]:
         await _take_turn(link, address)
         await link.run_script("SELECT bind_functions(); COMMIT")
-    await link.fetch("SELECT advance_sequences()")
 
 
 async def _take_turn(link: Link, address: Address) -> None:

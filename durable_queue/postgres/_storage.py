@@ -96,6 +96,7 @@ class PostgresQueueStorage(QueueStorage):
         self._may_migrate = migrate
         self._opened: Client | None = None
         self._store_id: str | None = None
+        self._has_failed_to_connect = False
         self.consumer_mailbox = PostgresMailbox(self._client)
 
     def __repr__(self) -> str:
@@ -119,6 +120,7 @@ class PostgresQueueStorage(QueueStorage):
             self._opened.check_usable()
             return self
         client = Client(self._address, self)
+        client.connection.has_tried = self._has_failed_to_connect
 
         async def prepare() -> Row:
             await _schema.prepare(client.connection, self._address, may_migrate=self._may_migrate)
@@ -133,6 +135,7 @@ class PostgresQueueStorage(QueueStorage):
                 self._finalizer = weakref.finalize(self, client.abandon)
                 self._finalizer.atexit = False
         finally:
+            self._has_failed_to_connect = client.connection.sessions == 0
             # It has failed, or a concurrent call was quicker.
             if self._opened is not client:
                 await client.close(None)

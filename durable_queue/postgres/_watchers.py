@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
+from durable_queue.errors import StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
 from durable_queue.postgres._link import Link
@@ -60,10 +61,19 @@ class Watchers:
                 for wake in wakes.copy():
                     wake()
 
-            connect = partial(Link.open, self._address)
+            connect = partial(_open_without_pooler, self._address)
             self._listener = Listener(
                 self._background(), connect, _WATCH, on_notice=wake_all, on_lost=wake_all
             )
             # For what was committed while it connected.
             self._listener.started.add_done_callback(wake_all)
         self._timer = asyncio.get_running_loop().call_later(CHECK_EVERY, self._check)
+
+
+async def _open_without_pooler(address: Address) -> Link:
+    link = await Link.open(address)
+    # The storage's other connection had none, but an address can lead elsewhere the next time.
+    if link.is_pooled:
+        link.close()
+        raise StorageError(f"{address}: nothing listens through a pooler")
+    return link

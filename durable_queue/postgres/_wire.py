@@ -25,10 +25,13 @@ from psycopg.pq.abc import PGresult
 Row: TypeAlias = tuple[Any, ...]
 
 _EPOCH: Final = datetime(2000, 1, 1, tzinfo=UTC)
+_VOID: Final = 2278
 _integer: Final = partial(int.from_bytes, signed=True)
 
 _READERS: Final[dict[int, Callable[[bytes], Any]]] = {
     types["text"].oid: bytes.decode,
+    types["name"].oid: bytes.decode,
+    _VOID: lambda _: None,
     types["json"].oid: json.loads,
     types["bool"].oid: lambda value: value == b"\1",
     types["int4"].oid: _integer,
@@ -183,7 +186,7 @@ def _raise_first_error(results: Sequence[PGresult]) -> None:
 
 
 def _rows_of(result: PGresult) -> list[Row]:
-    readers = list(enumerate(_READERS.get(result.ftype(column), bytes) for column in range(result.nfields)))
+    readers = list(enumerate(_READERS[result.ftype(column)] for column in range(result.nfields)))
     get = result.get_value
     return [
         tuple([None if (value := get(row, column)) is None else read(value) for column, read in readers])

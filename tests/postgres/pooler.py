@@ -49,6 +49,8 @@ class Pooler:
             *(f"{name} = {target} {options}" for name, options in POOLS.items()),
             "[pgbouncer]\nlisten_addr = 127.0.0.1\nunix_socket_dir =\nauth_file = users",
             f"listen_port = {self._port}",
+            # By default a pool of sessions would clear up after us.
+            "server_reset_query =",
             *self._settings,
         )
         program = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
@@ -69,6 +71,8 @@ class Pooler:
     @contextmanager
     def busy(self, pool, *, per_second=50):
         """Yield the address of a pool that six other clients use. Then check that they have noticed nothing."""
+        # A pool of sessions passes one on only when its client disconnects.
+        reconnecting = ["--connect"] if pool == "session" else []
         self._server.execute("CREATE TABLE IF NOT EXISTS pooled_orders ()")
         options = [
             "--no-vacuum",
@@ -77,7 +81,9 @@ class Pooler:
             "--time=3600",
             "--file=application.sql",
         ]
-        with self._start(self._server.programs / "pgbench", *options, self.dsn(pool)) as clients:
+        with self._start(
+            self._server.programs / "pgbench", *options, *reconnecting, self.dsn(pool)
+        ) as clients:
             try:
                 yield self.dsn(pool)
                 is_running = clients.poll() is None
@@ -92,7 +98,7 @@ class Pooler:
         usual, found = set(self._server.execute(_SETTINGS)), set()
         with ExitStack() as stack:
             # Each open transaction keeps a session, so that the next client gets another.
-            for _ in range(int(POOLS[pool].rpartition("=")[2]) if pool == "transaction" else 1):
+            for _ in range(1 if pool == "two_sessions" else 12):
                 db = stack.enter_context(psycopg.connect(self.dsn(pool)))
                 found.update(db.execute(_SETTINGS), db.execute(_OTHERS))
         return found - usual

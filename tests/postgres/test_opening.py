@@ -17,7 +17,7 @@ from tests.postgres.old_schemas import make_old_schema
 from tests.support import Work
 from tests.waiting import eventually
 
-RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08", 3: "e5a38b41ef9ef8fe"}
+RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08", 3: "9b9c8141129edb97"}
 ALL_VERSIONS = [(version,) for version in RELEASED]
 
 

@@ -47,6 +47,13 @@ async def test_a_cut_does_not_disturb_a_handler(relay, program):
     assert_task(await queue.wait(task_id, timeout=60), "completed", result="held", interruptions=0)
 
 
+def count_looks(storage, monkeypatch):
+    """Return a list that grows whenever the storage asks who has the lock."""
+    looks, holder = [], storage._opened.lock.holder
+    monkeypatch.setattr(storage._opened.lock, "holder", lambda: looks.append(1) or holder())
+    return looks
+
+
 async def test_a_standby_that_was_cut_too_waits_for_the_consumer(relay, postgres, schema, stack, monkeypatch):
     """S28.3."""
     monkeypatch.setattr(_consumer_lock, "COME_BACK_WITHIN", 60)
@@ -59,8 +66,7 @@ async def test_a_standby_that_was_cut_too_waits_for_the_consumer(relay, postgres
         await standby.acquire_consumer()
     relay.cut()
     await eventually(lambda: not postgres.execute(f"SELECT {schema}.get_consumer()"))
-    looks, holder = [], standby._opened.lock.holder
-    monkeypatch.setattr(standby._opened.lock, "holder", lambda: looks.append(1) or holder())
+    looks = count_looks(standby, monkeypatch)
 
     taking = asyncio.ensure_future(standby.acquire_consumer())
     await eventually(lambda: len(looks) > 2 or taking.done())
@@ -71,6 +77,38 @@ async def test_a_standby_that_was_cut_too_waits_for_the_consumer(relay, postgres
     # Its own connection has lasted this time, so it does not wait.
     await consumer.close()
     await asyncio.wait_for(standby.acquire_consumer(), 30)
+
+
+@pytest.mark.parametrize("outage", ["a restart", "a refusal"])
+async def test_a_newcomer_waits_for_the_consumer_after_an_outage(own_server, stack, monkeypatch, outage):
+    """S28.3."""
+    own_server.execute("DROP SCHEMA IF EXISTS newcomer CASCADE")
+    dsn = own_server.add_role(role := outage.replace(" ", "_"), "SUPERUSER")
+    consumer, newcomer = (PostgresQueueStorage(dsn, schema="newcomer") for _ in range(2))
+    await (await stack.enter_async_context(consumer)).acquire_consumer()
+    monkeypatch.setattr(_consumer_lock, "COME_BACK_WITHIN", 60)
+    if outage == "a restart":
+        own_server.stop()
+        own_server.start()
+    else:
+        an_hour_old = _consumer_lock._LAST_HOLDER.replace("now()", "now() + '1 hour'")
+        monkeypatch.setattr(_consumer_lock, "_LAST_HOLDER", an_hour_old)
+        own_server.execute(f"ALTER ROLE {role} NOLOGIN")
+        own_server.execute(
+            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = %s", [role]
+        )
+        with pytest.raises(StorageError):
+            await newcomer.__aenter__()
+        own_server.execute(f"ALTER ROLE {role} LOGIN")
+    await stack.enter_async_context(newcomer)
+    looks = count_looks(newcomer, monkeypatch)
+
+    taking = asyncio.ensure_future(newcomer.borrow_consumer())
+    await eventually(lambda: len(looks) > 2 or taking.done())
+    await consumer.changes_elsewhere()
+
+    with pytest.raises(QueueInUseError, match="consumes it"):
+        await taking
 
 
 async def test_a_standby_takes_over_from_a_consumer_that_does_not_come_back(relay, program, monkeypatch):

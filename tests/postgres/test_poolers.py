@@ -139,8 +139,8 @@ async def test_a_slow_statement_is_waited_for_in_any_session(quick, pooler, sche
             assert await storage.get("task") == make_task()
 
 
-async def test_the_lock_leaves_nothing_in_a_pool_that_does_not_reset_its_sessions(postgres, program):
-    with Pooler(postgres, "server_reset_query =") as pooler:
+async def test_the_lock_leaves_nothing_in_its_session(postgres, program):
+    with Pooler(postgres) as pooler:
         queue = await program(dsn=pooler.dsn("two_sessions"))
         await queue.start()
         await queue.close()

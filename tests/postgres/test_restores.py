@@ -53,6 +53,7 @@ async def test_tasks_without_the_row_of_their_keys_are_refused(postgres, schema,
 
 @pytest.mark.slow
 async def test_no_step_and_no_effect_is_lost_after_logical_replication():
+    """S28.11."""
     calls = []
 
     def book(dsn):

@@ -30,6 +30,23 @@ async def test_a_slow_statement_of_a_group_role_is_waited_for(quick, group_login
         assert await storage.get("task") == make_task()
 
 
+@pytest.mark.parametrize("first_is_revoked", [False, True])
+async def test_a_slow_statement_outlasts_a_rotation_of_the_login(
+    quick, group_login, login, postgres, schema, slow_down, first_is_revoked
+):
+    postgres.execute(f"GRANT queue_group TO {schema}; ALTER ROLE {schema} SET role = queue_group")
+    postgres.execute(f"ALTER SCHEMA {schema} OWNER TO queue_group")
+    addresses = [login]
+    async with PostgresQueueStorage(lambda: addresses[-1], schema=schema) as storage:
+        addresses.append(group_login)
+        if first_is_revoked:
+            postgres.execute(f"ALTER ROLE {schema} NOLOGIN")
+        slow_down(1.5)
+        await storage.save(make_task())
+
+        assert await storage.get("task") == make_task()
+
+
 async def test_a_consumer_in_a_group_role_ends_its_own_stale_session(relay, group_login, program, postgres):
     queue = await program(held := Held(), dsn=postgres.dsn_of("queue_login", port=relay.port))
     task_id = await running(queue, held)
