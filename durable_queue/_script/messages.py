@@ -96,7 +96,7 @@ class Messages:
         """Return the error for a storage with a task that is not of a run."""
         return QueueStateError(
             f"this storage is the queue of an application: it has the task {task.id!r} of {task.type!r}, which run "
-            "has not made. Give run a file of its own"
+            "has not made. Give run a file or a schema of its own"
         )
 
     def other_run(self, root: StoredTask, kept: str, *, is_elsewhere: bool) -> QueueStateError:

@@ -47,9 +47,11 @@ class Address:
         try:
             dsn = self._function()
         except Exception as error:
-            # The service that gives out the passwords may be down for a moment, like the server itself.
+            # A service that gives out passwords may be down for a moment. A missing file or variable stays missing.
+            is_lasting = isinstance(error, FileNotFoundError | PermissionError | LookupError)
             raise StorageError(
-                f"{self}: the function for the address raised {type(error).__name__}", kind="unreachable"
+                f"{self}: the function for the address raised {type(error).__name__}",
+                kind="other" if is_lasting else "unreachable",
             ) from error
         try:
             self._options = options = parse(dsn)

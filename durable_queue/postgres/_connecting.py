@@ -35,8 +35,9 @@ _DEFAULTS: Final = {
 }
 
 _REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
+    ("no password supplied", "login_refused", "put it into the address, or set PGPASSWORD"),
     (
-        r'authentication failed|no password supplied|no such user|role ".*" (does not exist|is not permitted)',
+        r'authentication failed|no such user|role ".*" (does not exist|is not permitted)',
         "login_refused",
         "check the user and the password",
     ),
@@ -47,6 +48,11 @@ _REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
         r"too many (connections|clients)|remaining connection slots|no more connections allowed",
         "too_many_connections",
         "close other connections, or raise the limit",
+    ),
+    (
+        r"invalid \S+ value|does not support SSL|certificate|startup parameter|service file|definition of service",
+        "other",
+        "check sslmode and the other parameters of the address",
     ),
 )
 """libpq keeps no error code of a refused connection, so only the words of the server or the pooler tell the cause. A

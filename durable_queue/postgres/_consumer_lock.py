@@ -299,7 +299,12 @@ class ConsumerLock:
             link = await run(Link.open(self._address))
             try:
                 if link.is_pooled:
-                    await check_keeps_sessions(self._address, ask_writer, lambda: run(link.ask_backend()))
+                    await check_keeps_sessions(
+                        self._address,
+                        ask_writer,
+                        lambda: run(link.ask_backend()),
+                        is_borrowed=self._holder.is_borrowed,
+                    )
             except BaseException:
                 link.close()
                 raise

@@ -15,6 +15,12 @@ _PARTS_OF_SQLALCHEMY: Final = re.compile(
     r"(?:(?P<user>[^:/]*)(?::(?P<password>[^@]*))?@)?(?P<place>[^?]*)\??(?P<query>.*)", re.DOTALL
 )
 
+_IN_PLACE_OF: Final = {
+    "ssl": "write sslmode=require",
+    "schema": "leave it out, and name the queue's schema with schema= or --schema",
+}
+"""What to do with the parameters of other libraries that mean something."""
+
 
 def parse(dsn: str) -> dict[str, Any]:
     """Return libpq's options. A URL that names a driver is read as SQLAlchemy reads it, and all else as libpq does.
@@ -70,13 +76,14 @@ def _check_url(rest: str) -> None:
     # libpq would take the end of such a password for a host or a database, and name it in its errors.
     if "@" in authority.partition("@")[2].partition("?")[0] or "@" in database:
         raise ValueError("the address has a misplaced @; in a password, write @ as %40 and / as %2F")
-    known = {"ssl", "requiressl", *(option.keyword.decode() for option in Conninfo.parse(b""))}
+    known = {"requiressl", *(option.keyword.decode() for option in Conninfo.parse(b""))}
+    if "ssl=true" in query:
+        known.add("ssl")
     # With an @ after it, a name may be a part of the password.
     for name in re.findall(r"(?:^|&)(\w+)=", "" if "@" in query or "password=" in query else query):
         if name not in known:
-            raise ValueError(
-                f"the address has the parameter {name!r}, which libpq does not know; leave it out"
-            )
+            advice = _IN_PLACE_OF.get(name, "leave it out")
+            raise ValueError(f"the address has the parameter {name!r}, which libpq does not know; {advice}")
 
 
 def _is_misread(options: dict[str, Any]) -> bool:

@@ -15,7 +15,8 @@ UNLOCKED: Final = "DQ002"
 READ_ONLY: Final = "25006"
 
 RIGHTS: Final = (
-    "USAGE on the schema, SELECT, INSERT, UPDATE and DELETE on its tables, and EXECUTE on its functions"
+    "USAGE on the schema, EXECUTE on its functions and SELECT on its tables, "
+    "and to write also INSERT, UPDATE and DELETE"
 )
 
 _LOCKED: Final = ("55P03", "40P01")

@@ -41,9 +41,27 @@ def test_a_url_of_sqlalchemy_is_read_as_sqlalchemy_reads_it(url):
     assert _dsn.parse(text) == {name: str(value) for name, value in expected.items()}
 
 
-def test_a_parameter_for_another_library_is_named():
-    with pytest.raises(ValueError, match="the parameter 'pgbouncer', which libpq does not know"):
-        PostgresQueueStorage("postgresql://ann:secret@127.0.0.1/shop?sslmode=require&pgbouncer=true")
+@pytest.mark.parametrize(
+    ("parameter", "said"),
+    [
+        ("pgbouncer=true", "'pgbouncer'.*leave it out"),
+        ("ssl=require", "sslmode=require"),
+        ("schema=a", "--schema"),
+    ],
+)
+def test_a_parameter_for_another_library_is_named(parameter, said):
+    with pytest.raises(ValueError, match=said):
+        PostgresQueueStorage(f"postgresql://ann:secret@127.0.0.1/shop?connect_timeout=9&{parameter}")
+
+
+@pytest.mark.parametrize(
+    "parameter", ["sslmode=no-verify", "sslmode=require", "service=nowhere", "keepalives=yes"]
+)
+async def test_a_setting_that_can_never_work_is_no_outage(postgres, parameter):
+    with pytest.raises(StorageError, match="parameters of the address") as caught:
+        await PostgresQueueStorage(f"{postgres.dsn}?{parameter}").__aenter__()
+
+    assert caught.value.kind == "other"
 
 
 async def options_in_use(dsn, schema):
@@ -114,13 +132,14 @@ async def test_what_the_application_has_done_to_psycopg_does_not_reach_the_queue
 
 
 def no_token():
-    raise PermissionError("no token")
+    raise ConnectionError("no token")
 
 
 @pytest.mark.parametrize(
     ("function", "said", "kind"),
     [
-        (no_token, "raised PermissionError", "unreachable"),
+        (no_token, "raised ConnectionError", "unreachable"),
+        (lambda: {}["DATABASE_URL"], "raised KeyError", "other"),
         (lambda: None, "not NoneType", "other"),
         (lambda: "hunter2", "the address cannot be read", "other"),
     ],

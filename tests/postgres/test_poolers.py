@@ -89,7 +89,7 @@ async def test_a_queue_enqueues_steers_and_waits_through_a_pool_of_transactions(
         web = await program(dsn=dsn)
         early = await web.enqueue(Work(1), deduplication_key="first")
         later = await web.enqueue(Work(2), delay=3600, depends_on=[early])
-        with pytest.raises(StorageError, match="while no other queue runs"):
+        with pytest.raises(StorageError, match="no process runs the queue"):
             await web.cancel(later)
 
         await (await program(number_of)).start()
