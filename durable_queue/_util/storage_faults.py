@@ -40,7 +40,8 @@ _WORDS = {
         "its server refuses the user or the password", "Connect with a user and a password that it accepts."
     ),
     "too_many_connections": _Words(
-        "its server or pool has no connection to spare", "Close other connections, or allow more."
+        "its server or pool has no connection to spare",
+        "Close other connections or allow more, and check that the pool reaches its server.",
     ),
 }
 

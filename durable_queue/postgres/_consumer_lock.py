@@ -28,7 +28,7 @@ from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._errors import DEPOSED, UNLOCKED, error_for, is_connection_lost
 from durable_queue.postgres._link import Link
 from durable_queue.postgres._listener import Listener
-from durable_queue.postgres._poolers import AskBackend, check_keeps_sessions
+from durable_queue.postgres._poolers import AskBackend, ask_as_visitor, keeps_sessions, refusal
 from durable_queue.postgres._rows import to_json
 
 _T = TypeVar("_T")
@@ -221,8 +221,8 @@ class ConsumerLock:
             while tenure is not None and await self._is_held(tenure, is_unlocked=is_unlocked):
                 try:
                     return await operation(tenure)
-                except StorageError:
-                    self._is_write_in_doubt = True
+                except StorageError as error:
+                    self._is_write_in_doubt |= error.kind in ("unreachable", "too_many_connections")
                     raise
                 except psycopg.Error as error:
                     self._is_write_in_doubt |= is_connection_lost(error)
@@ -254,6 +254,10 @@ class ConsumerLock:
             values = {"tenure": tenure, "last_write": self.last_write, "is_in_doubt": self._is_write_in_doubt}
             if not await self._connection.fetch(_IS_UP_TO_DATE, values):
                 raise
+            if self._listener is not None:
+                # It has the advisory lock, so no other queue can take over before it may write again.
+                self._cancel_deadline()
+                self._notice_loss()
 
     async def _is_held(self, tenure: str, *, is_unlocked: bool) -> bool:
         """Restore what a lost session has taken away, unless another queue has had the lock since."""
@@ -299,12 +303,11 @@ class ConsumerLock:
             link = await run(Link.open(self._address))
             try:
                 if link.is_pooled:
-                    await check_keeps_sessions(
-                        self._address,
-                        ask_writer,
-                        lambda: run(link.ask_backend()),
-                        is_borrowed=self._holder.is_borrowed,
-                    )
+                    asks = ask_writer, lambda: run(link.ask_backend())
+                    # Only the first time, so that a take-over is quick.
+                    visit = None if self._has_tested_pooler else lambda: run(ask_as_visitor(self._address))
+                    if not await keeps_sessions(*asks, visit):
+                        raise refusal(self._address, is_borrowed=self._holder.is_borrowed)
             except BaseException:
                 link.close()
                 raise

@@ -92,7 +92,7 @@ class Link:
     @classmethod
     async def open(cls, address: Address) -> Self:
         """Connect, and wait for a session on the server."""
-        link = await cls._connect(address, await ask_options(address))
+        link = await cls.connect(address, await ask_options(address))
         try:
             link.is_pooled = await link.ask_backend() != link.wire.pgconn.backend_pid
         except BaseException:
@@ -101,19 +101,21 @@ class Link:
         return link
 
     @classmethod
-    async def _connect(cls, address: Address, options: dict[str, Any]) -> Self:
+    async def connect(cls, address: Address, options: dict[str, Any]) -> Self:
+        """Only log in; behind a pooler there is no session yet."""
         return cls(address, options, Wire(await connect(address, options)))
 
-    async def ask_backend(self) -> int:
+    async def ask_backend(self, *, seconds: float | None = None) -> int:
         """Return the process id of the session that the connection has at this moment."""
+        seconds = seconds or PATIENCE
         # A pooler accepts a client at once, and lets its statement wait until a session is free.
         unserved = StorageError(
-            f"{self._address}: the login was accepted, but no session was free within {PATIENCE:g} seconds; "
-            "the pool is full, or cannot reach its server",
+            f"{self._address}: the login was accepted, but no session was free within {seconds:g} seconds; "
+            "the pool is full or paused, or cannot reach its server",
             kind="too_many_connections",
         )
         asking = self.wire.exchange([Statement(b"SELECT pg_backend_pid()")])
-        [(backend,)] = await self._within(PATIENCE, asking, unserved)
+        [(backend,)] = await self._within(seconds, asking, unserved)
         return int(backend)
 
     async def may_see_running(self, tag: bytes) -> bool:
@@ -213,11 +215,11 @@ class Link:
     async def _connect_again(self) -> Link:
         """Connect as the same login; with the address of today if its password is no longer valid."""
         try:
-            return await self._connect(self._address, self._options)
+            return await self.connect(self._address, self._options)
         except StorageError as error:
             if error.kind != "login_refused":
                 raise
-        return await self._connect(self._address, await ask_options(self._address))
+        return await self.connect(self._address, await ask_options(self._address))
 
     async def _may_be_working(self) -> bool:
         try:

@@ -24,7 +24,7 @@ from durable_queue.errors import StorageError
 from durable_queue.postgres._address import check_schema
 from durable_queue.postgres._calls import SELF_CONTAINED, Call, identifier
 from durable_queue.postgres._errors import error_for
-from durable_queue.postgres._wire import Row
+from durable_queue.postgres._wire import Row, encode_value
 from durable_queue.transactional import (
     AsyncAlchemy,
     SyncAlchemy,
@@ -130,9 +130,7 @@ class CallerTransaction:
 
 def _call_as_bytes(schema: str, function: str, arguments: Sequence[object]) -> tuple[str, dict[str, Any]]:
     """Return a statement that yields each row of a function as the bytes of a JSON object, and its parameters."""
-    parameters = {
-        str(number): None if value is None else str(value).encode() for number, value in enumerate(arguments)
-    }
+    parameters = {str(number): encode_value(value) for number, value in enumerate(arguments)}
     typed = ", ".join(
         f"convert_from(%({name})s, 'UTF8')::{kind}"
         for name, kind in zip(parameters, SELF_CONTAINED[function], strict=False)

@@ -51,7 +51,7 @@ class Statement(NamedTuple):
 def encode(text: str, parameters: Mapping[str, Any]) -> Statement:
     """Return a statement that has ``%(name)s`` for its parameters, and ``%%`` for a percent sign."""
     numbered, names = _number_parameters(text)
-    return Statement(numbered, [_encode_value(parameters[name]) for name in names])
+    return Statement(numbered, [encode_value(parameters[name]) for name in names])
 
 
 @lru_cache(maxsize=256)
@@ -60,11 +60,23 @@ def _number_parameters(text: str) -> tuple[bytes, list[str]]:
     return (text % {name: f"${number}" for number, name in enumerate(names, 1)}).encode(), names
 
 
-def _encode_value(value: object) -> bytes | None:
-    if value is None:
-        return None
-    # The only lists are of numbers and of uuids, which need no quotes.
-    text = f"{{{','.join(map(str, value))}}}" if isinstance(value, list) else str(value)
+def encode_value(value: object) -> bytes | None:
+    """Return a parameter as text in UTF-8. A subclass, such as an enum, counts by its value and not by its `str`."""
+    match value:
+        case None:
+            return None
+        case str():
+            text = value
+        case int():
+            # The server takes 1 and 0 for booleans too.
+            text = str(int(value))
+        case datetime():
+            text = value.isoformat()
+        case list():
+            # The only lists are of numbers and of uuids, which need no quotes.
+            text = f"{{{','.join(map(str, value))}}}"
+        case _:
+            raise TypeError(f"a parameter cannot be a {type(value).__name__}")
     if "\0" in text:
         # libpq would cut the text short.
         raise psycopg.DataError("PostgreSQL cannot store the character NUL")

@@ -1,10 +1,12 @@
 """The name of a schema is the only text that is a part of statements; tests/queue has the others (S1.10)."""
 
+from enum import Enum
+
 import psycopg
 import pytest
 
 from contract_tests import make_task
-from durable_queue import DurableQueue, Save
+from durable_queue import DurableQueue, RetryPolicy, Save
 from durable_queue.postgres import PostgresEffects, PostgresEnqueuer
 from tests.support import Work
 
@@ -25,6 +27,22 @@ async def test_any_name_is_a_schema(open_postgres, postgres, name):
     assert postgres.execute(
         "SELECT FROM pg_tables WHERE schemaname = %s AND tablename = 'tasks'", [name]
     ) == [()]
+
+
+async def test_an_enum_of_strings_counts_by_its_value(program):
+    """Its `str` is "Name.MAIL"."""
+    name, charges = Enum("Name", {"MAIL": "mail"}, type=str).MAIL, []
+
+    async def work(task, context):
+        await context.step(name, lambda: charges.append(1))
+        return 1 // (context.attempt - 1)
+
+    queue = await program(work)
+    await queue.start()
+    task_id = await queue.enqueue(Work(), group=name, retry_policy=RetryPolicy.fixed(max_attempts=2, delay=0))
+
+    assert (await queue.result(task_id, timeout=60), charges) == (1, [1])
+    assert [one.id for one in await queue.get_tasks(group=name)] == [task_id]
 
 
 async def test_long_names_that_begin_alike_keep_their_order(open_postgres):

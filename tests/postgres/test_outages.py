@@ -12,6 +12,7 @@ import pytest
 from contract_tests import make_task
 from durable_queue import DurableQueue, FakeQueueClock, QueueInUseError, RunState, StorageError
 from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _listener
+from durable_queue.storage import Delete, Preconditions, WriteConflictError
 from tests.postgres.held import Held, running
 from tests.postgres.server import Server
 from tests.queue.common import assert_task
@@ -123,12 +124,37 @@ async def test_a_standby_takes_over_from_a_consumer_that_does_not_come_back(rela
     assert await standby.result(await standby.enqueue(Work()), timeout=60) == "quick"
 
 
+async def test_a_consumer_keeps_its_lock_when_a_server_turns_read_only_and_ends_all_sessions(
+    program, postgres, schema, stack
+):
+    dsn = postgres.add_role(schema, "SUPERUSER")
+    stack.callback(postgres.execute, f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
+    queue = await program(held := Held(), dsn=dsn)
+    task_id, lock = await running(queue, held), queue._storage._opened.lock
+    first = lock._listener
+
+    postgres.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
+    postgres.execute(
+        "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = %s", [schema]
+    )
+
+    # The deadline is what would give the lock up.
+    await eventually(lambda: lock._listener not in (None, first) and lock._deadline is None)
+    held.go_on.set()
+    postgres.execute(f"ALTER ROLE {schema} RESET default_transaction_read_only")
+    assert_task(await queue.wait(task_id, timeout=60), "completed", attempts=1, interruptions=0)
+
+
 async def test_a_consumer_reads_on_a_server_that_has_turned_read_only(postgres, schema, stack):
     dsn = postgres.add_role(schema, "SUPERUSER")
     stack.callback(postgres.execute, f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
     storage = await stack.enter_async_context(PostgresQueueStorage(dsn, schema=schema))
     await storage.acquire_consumer()
     await storage.save(task := make_task())
+    with pytest.raises(WriteConflictError):
+        await storage.apply([Delete(task.id, preconditions=Preconditions(statuses={task.id: {None}}))])
+    # A refusal is an answer, so the write is not in doubt.
+    assert not storage._opened.lock._is_write_in_doubt
     postgres.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
     postgres.execute(f"SELECT pg_terminate_backend(writer, 5000) FROM {schema}.consumer")
 

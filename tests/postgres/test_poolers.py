@@ -4,6 +4,7 @@
 
 import asyncio
 from contextlib import ExitStack
+from itertools import cycle
 
 import psycopg
 import pytest
@@ -74,6 +75,15 @@ async def test_a_quiet_pool_of_transactions_is_refused_however_it_lends(
             await queue.start()
 
         assert pooler.left_behind("transaction") == set()
+
+
+async def test_quiet_pools_of_transactions_behind_a_load_balancer_are_refused(postgres, program):
+    with Pooler(postgres) as first, Pooler(postgres) as second:
+        in_turn = cycle([first.dsn("transaction"), second.dsn("transaction")])
+        queue = await program(dsn=lambda: next(in_turn))
+
+        with pytest.raises(StorageError, match="pooler in transaction mode"):
+            await queue.start()
 
 
 async def test_a_standby_that_could_never_take_over_is_refused_at_its_start(pooler, program):
