@@ -53,8 +53,8 @@ BUSY_SHARE: Final = 0.5
 def run_in_thread(connection: aiosqlite.Connection, function: Callable[[Any], _Result]) -> Awaitable[_Result]:
     """Call a function in aiosqlite's thread, with the connection object that the thread owns.
 
-    aiosqlite has no public call for this. This is the only use of its private names, and the reason for its upper
-    bound in ``pyproject.toml``.
+    aiosqlite has no public call for this. Only this and `_renew_thread` use its private names, which are the reason for
+    its upper bound in ``pyproject.toml``.
     """
     inside: Any = connection
     result: Awaitable[_Result] = inside._execute(function, inside._conn)  # noqa: SLF001
@@ -299,9 +299,6 @@ def _connection_in_daemon_thread(session: Session) -> aiosqlite.Connection:
     # aiosqlite's thread would keep a program alive that never closes the storage. A thread inherits the daemon flag
     # from its creator, so a daemon thread creates this one.
     made: list[aiosqlite.Connection] = []
-    if "gevent.monkey" in sys.modules:
-        # It may have replaced these classes since aiosqlite's import, and a wait in the originals would never end.
-        vars(aiosqlite.core).update(SimpleQueue=queue.SimpleQueue, Thread=threading.Thread)
 
     def make() -> None:
         made.append(aiosqlite.Connection(cast(Any, session.enter), iter_chunk_size=64))
@@ -309,7 +306,21 @@ def _connection_in_daemon_thread(session: Session) -> aiosqlite.Connection:
     maker = threading.Thread(target=make, daemon=True)
     maker.start()
     maker.join()
+    if "gevent.monkey" in sys.modules:
+        _renew_thread(made[0])
     return made[0]
+
+
+def _renew_thread(connection: Any) -> None:
+    """Give a connection that has not started a queue and a thread of the classes that are in force now.
+
+    gevent may have replaced them since aiosqlite's import, as under ``gunicorn --preload``. A wait in the original
+    queue would stop every greenlet for ever.
+    """
+    calls: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    connection._tx = calls  # noqa: SLF001
+    serve = aiosqlite.core._connection_worker_thread  # noqa: SLF001
+    connection._thread = threading.Thread(target=serve, args=[calls], daemon=True)  # noqa: SLF001
 
 
 def _after_fork_in_child() -> None:

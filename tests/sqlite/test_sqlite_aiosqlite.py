@@ -8,7 +8,7 @@ from threading import Event, current_thread
 import aiosqlite
 import pytest
 
-from durable_queue_sqlite._connection import run_in_thread
+from durable_queue_sqlite._connection import _renew_thread, run_in_thread
 
 CHANGED = f"aiosqlite {aiosqlite.__version__} has changed; adapt durable_queue_sqlite/_connection.py: "
 
@@ -42,6 +42,17 @@ async def test_calls_run_in_order_even_when_cancelled():
         await asyncio.wait(calls)
 
     assert ran == [1, 2], CHANGED + "_execute skips or reorders calls"
+
+
+async def test_a_connection_runs_in_a_renewed_thread():
+    connection = aiosqlite.connect(":memory:")
+    assert {"_tx", "_thread"} <= vars(connection).keys(), CHANGED + "Connection has other attributes"
+    _renew_thread(connection)
+
+    async with connection:
+        thread = await run_in_thread(connection, lambda _: current_thread())
+
+    assert thread.daemon, CHANGED + "Connection does not start its _thread"
 
 
 async def test_the_thread_of_a_storage_is_a_daemon(storage):

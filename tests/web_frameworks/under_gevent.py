@@ -11,11 +11,14 @@ import asyncio
 import os
 import signal
 
+import aiosqlite
 import gevent
 
 import durable_queue._runners.process.pool  # noqa: F401 - or it would be imported after the late patch
 from durable_queue import BlockingQueue, DurableQueue, RunState, TaskContext, task
 from durable_queue_sqlite import SqliteQueueStorage
+
+AIOSQLITE = dict(vars(aiosqlite.core))
 
 if sys.argv[1] == "late":
     monkey.patch_all()
@@ -118,3 +121,4 @@ if __name__ == "__main__":
     assert asyncio.run(use_async_queue()) == ["done"] * 4
     if sys.argv[1] == "late":
         check_blocking_queues()
+    assert vars(aiosqlite.core) == AIOSQLITE, "the application may use aiosqlite too"
