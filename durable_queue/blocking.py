@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial, wraps
-from threading import Event, RLock
+from threading import RLock
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from durable_queue._blocking.completions import each_of
@@ -21,7 +21,6 @@ from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.calls.register import RegisterOptions, handler_decorator
 from durable_queue._engine.calls.waits import MIN_READ_SECONDS
-from durable_queue._engine.standby import ServerWait
 from durable_queue._options import EnqueueOptions, SharedOptions
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.exports import set_module
@@ -30,7 +29,7 @@ from durable_queue._util.frames import without_our_frames
 from durable_queue.adaptive import ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock
-from durable_queue.errors import QueueClosedError, StorageError
+from durable_queue.errors import QueueClosedError
 from durable_queue.events import QueueEvent
 from durable_queue.health import ProgressReport
 from durable_queue.queue import DurableQueue, RunState
@@ -147,7 +146,6 @@ class BlockingQueue:
         self._is_closed = False
         self._thread: LoopThread | None = None
         self._finalizer: weakref.finalize[[LoopThread], BlockingQueue] | None = None
-        self._stops = 0
         self._is_shared = False  # whether more than one call has used the thread
         self._locks: dict[Process, RLock] = {}
 
@@ -183,7 +181,9 @@ class BlockingQueue:
         Args:
             paused: recover and wait for `resume`.
         """
-        queue, thread = self.asynchronous, self._open_when_reachable()
+        queue = self.asynchronous
+        # The pauses are outside the lock, so that other calls get their own errors at once.
+        thread = queue._server_wait().retry_blocking(self._open)  # noqa: SLF001 - the two are one queue
         try:
             # Not the caller's: a web application starts its queue inside the request of its first visitor.
             self._variables.copy().run(thread.call, lambda: queue.start(paused=paused))
@@ -203,8 +203,7 @@ class BlockingQueue:
             The ids of tasks that were interrupted.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
-        self.asynchronous._lifecycle.notice_ctrl_c()  # noqa: SLF001 - only this thread sees its KeyboardInterrupt
-        self._stops += 1
+        self.asynchronous._lifecycle.notice_stop()  # noqa: SLF001 - only this thread sees its KeyboardInterrupt
         queue, thread = self.asynchronous, self._thread
         if thread is None or not thread.is_open:
             return []
@@ -226,7 +225,7 @@ class BlockingQueue:
             Exception: the storage could not be closed.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
-        self.asynchronous._lifecycle.notice_ctrl_c()  # noqa: SLF001 - as in `stop`
+        self.asynchronous._lifecycle.notice_stop()  # noqa: SLF001 - as in `stop`
         with self._lock:
             if self._thread is not None:
                 # Completes an opening that was interrupted. If it fails, there is nothing to close.
@@ -445,19 +444,6 @@ class BlockingQueue:
                     self._forget_if_ended(thread)
                     raise
             return thread
-
-    def _open_when_reachable(self) -> LoopThread:
-        """Do what `_open` does; a standby waits for the storage's server, until a stop or close (S19.1)."""
-        wait = ServerWait(is_standby=self.asynchronous._lifecycle.starts_as_standby)  # noqa: SLF001 - one queue
-        stops = self._stops
-        while True:
-            try:
-                return self._open()
-            except StorageError as error:
-                # Outside the lock, so that other calls get their own errors at once.
-                Event().wait(wait.pause_after(error))
-                if self._stops != stops:
-                    raise
 
     def _inline_calls(self) -> InlineCalls | None:
         if not isinstance(self._clock, SystemQueueClock):

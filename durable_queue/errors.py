@@ -286,6 +286,14 @@ class StorageError(DurableQueueError):
         if kind is not None:
             self.kind = kind
 
+    @property
+    def is_outage(self) -> bool:
+        """Whether the server gives no connection now, but may give one later without a change to this program.
+
+        It is true for the kinds ``"unreachable"`` and ``"too_many_connections"``.
+        """
+        return self.kind in ("unreachable", "too_many_connections")
+
 
 class StorageClosedError(StorageError):
     """The storage was closed, or never opened, by the program itself; nothing is wrong with it."""

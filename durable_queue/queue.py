@@ -66,6 +66,7 @@ from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.runner_host import EngineHost
+from durable_queue._engine.server_wait import ServerWait
 from durable_queue._engine.status import Status
 from durable_queue._engine.storage_check import check_storage
 from durable_queue._engine.subscriptions import Subscription
@@ -702,6 +703,10 @@ class DurableQueue:
         """
         self._begin_call()
         await self._lifecycle.start(paused=paused)
+
+    def _server_wait(self) -> ServerWait:
+        """Return the wait of the next `start`, for a caller that has to open the storage first."""
+        return self._lifecycle.server_wait()
 
     async def pause(self) -> None:
         """Stop starting tasks, and return once no start can follow. Running handlers and expiry continue."""

@@ -1,10 +1,12 @@
 """For the lifespan of an ASGI application whose queue is on a database server."""
+# ruff: noqa: BLE001, TRY300, TRY400
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 
-from durable_queue import DurableQueue, QueueClosedError, StorageError
+from durable_queue import DurableQueue, StorageError
 
 
 @asynccontextmanager
@@ -17,17 +19,19 @@ async def running(storage: AbstractAsyncContextManager[object], queue: DurableQu
 
     async def start_when_possible() -> None:
         while not queue.is_closed:
-            await asyncio.sleep(1)
-            with suppress(StorageError, QueueClosedError):
+            try:
                 await start()
                 return
+            except Exception as error:
+                logging.getLogger(__name__).error("this worker runs no tasks yet: %r", error)
+            await asyncio.sleep(5)
 
     async with AsyncExitStack() as stack:
         trying = None
         try:
             await start()
         except StorageError as error:
-            if error.kind not in ("unreachable", "too_many_connections"):
+            if not error.is_outage:
                 raise
             trying = asyncio.create_task(start_when_possible())
         try:
@@ -35,5 +39,4 @@ async def running(storage: AbstractAsyncContextManager[object], queue: DurableQu
         finally:
             if trying is not None:
                 trying.cancel()
-                with suppress(asyncio.CancelledError):
-                    await trying
+                await asyncio.wait([trying])

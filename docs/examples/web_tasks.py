@@ -1,20 +1,14 @@
 """The queue and tasks of `web_flask.py` and `web_django.py`. Importing this module opens and starts nothing."""
+# ruff: noqa: BLE001, TRY300, TRY400
 
 import json
+import logging
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 
-from durable_queue import (
-    BlockingQueue,
-    QueueClosedError,
-    QueueStateError,
-    StorageError,
-    TaskContext,
-    TaskNotFoundError,
-    task,
-)
+from durable_queue import BlockingQueue, QueueStateError, StorageError, TaskContext, TaskNotFoundError, task
 from durable_queue_sqlite import SqliteQueueStorage
 
 GRACE = 8  # seconds
@@ -42,19 +36,21 @@ def start_once(**_: object) -> None:
             try:
                 queue.start()
             except StorageError as error:
-                if error.kind not in ("unreachable", "too_many_connections"):
+                if not error.is_outage:
                     raise
                 threading.Thread(target=start_when_possible, daemon=True).start()
             _started.set()
 
 
 def start_when_possible() -> None:
-    """Go on trying in the background while the database server is down."""
+    """Go on trying in the background, and log each failure."""
     while not queue.is_closed:
-        with suppress(StorageError, QueueClosedError):
+        try:
             queue.start()
             return
-        time.sleep(1)
+        except Exception as error:
+            logging.getLogger(__name__).error("this worker runs no tasks yet: %r", error)
+        time.sleep(5)
 
 
 def follow(task_id: str) -> Iterator[str]:

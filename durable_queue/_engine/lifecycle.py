@@ -23,13 +23,14 @@ from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.recovering import recover_all
 from durable_queue._engine.retention import Retention
-from durable_queue._engine.standby import ServerWait, Standby, acquire_after_calls, acquire_with_retry
+from durable_queue._engine.server_wait import ServerWait
+from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._engine.status import Status
 from durable_queue._util.fork import Process
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.storage_faults import name_with_cause
 from durable_queue.clock import QueueClock, TimerHandle, within
-from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError, StorageError
+from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RecoveryReport, RunState
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
@@ -42,7 +43,6 @@ class Lifecycle:
 
     Attributes:
         standby: waits for the lock.
-        starts_as_standby: whether the queue has ``standby=True``.
         loop: the event loop that the queue belongs to; None before its first use and after a stop.
         process: the process of that loop.
     """
@@ -66,7 +66,8 @@ class Lifecycle:
         self._waits = waits
         self._dispatcher = dispatcher
         self.standby = Standby(clock, faults)
-        self.starts_as_standby = standby
+        self._starts_as_standby = standby
+        self._server_wait = ServerWait(is_standby=standby)
         self.loop: asyncio.AbstractEventLoop | None = None
         self.process = Process.current
         self._storage = storage
@@ -131,26 +132,22 @@ class Lifecycle:
             raise QueueStateError(f"the queue is {state}; only an idle queue can be started")
         self._writer.context = contextvars.copy_context()
         self._worker.interruptions.is_signalled = False
+        wait = self.server_wait()
         try:
-            await self._start_when_reachable(paused=paused)
+            await wait.retry(partial(self._consume_or_stand_by, paused=paused), self._pause_start)
         except Exception as error:
             # With the attributes of the lines about tasks, so that one filter serves for both.
             logger.warning(
                 "the queue was not started: %s", _refusal(error), extra={"task_id": None, "task_type": None}
             )
             raise
+        wait.is_over = True
 
-    async def _start_when_reachable(self, *, paused: bool) -> None:
-        wait = ServerWait(is_standby=self.starts_as_standby)
-        while True:
-            try:
-                return await self._consume_or_stand_by(paused=paused)
-            except StorageError as error:
-                if self._is_stop_asked:
-                    raise
-                await self._pause_start(wait.pause_after(error))
-                if self._is_stop_asked:
-                    raise
+    def server_wait(self) -> ServerWait:
+        """Return the wait of the start that is under way, or of the next one; for any thread."""
+        if self._server_wait.is_over:
+            self._server_wait = ServerWait(is_standby=self._starts_as_standby)
+        return self._server_wait
 
     async def _pause_start(self, seconds: float) -> None:
         # A stop has to wait for this start, and a second start must be refused.
@@ -165,7 +162,7 @@ class Lifecycle:
         try:
             await self._consume(paused=paused)
         except QueueInUseError:
-            if not self.starts_as_standby:
+            if not self._starts_as_standby:
                 raise
             self._stand_by(paused=paused)
 
@@ -189,14 +186,14 @@ class Lifecycle:
         standby.start(take_over)
 
     def _gives_up_waiting(self, seconds: float) -> bool:
-        return self._is_stop_asked or (self.starts_as_standby and seconds >= 1)
+        return self._is_stop_asked or (self._starts_as_standby and seconds >= 1)
 
     async def _consume(self, *, paused: bool) -> None:
         """Take the consumer lock, recover, then start the worker (S7.1)."""
         self._is_starting, self._is_stop_asked = True, False
         mailbox = self._storage.consumer_mailbox
         try:
-            if self.starts_as_standby and self._status.state is RunState.IDLE:
+            if self._starts_as_standby and self._status.state is RunState.IDLE:
                 # Or the keys would turn out to be wrong only when this queue is needed.
                 await self._worker.encrypting.check_can_consume()
             acquire = partial(self._writer.exclusive, self._acquire_lock)
@@ -255,7 +252,7 @@ class Lifecycle:
     async def stop(self, grace: timedelta | None) -> list[str]:
         """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks (S7.5)."""
         interrupted, self._is_stop_asked = [], True
-        self.notice_ctrl_c()
+        self.notice_stop()
         if self._is_in_use:
             self.bind()
             self._end_standby()
@@ -281,8 +278,9 @@ class Lifecycle:
             self.loop = None
         return interrupted
 
-    def notice_ctrl_c(self) -> None:
-        """Note whether the caller, in any thread, is about to stop the queue because of Ctrl+C."""
+    def notice_stop(self) -> None:
+        """Note that the caller, in any thread, is about to stop the queue, and whether Ctrl+C is the reason."""
+        self._server_wait.is_over = True
         self._worker.interruptions.notice_ctrl_c()
 
     def _end_standby(self) -> None:
@@ -367,7 +365,7 @@ class Lifecycle:
 
     async def close(self, grace: timedelta | None) -> None:
         """Stop, then end the event streams and the waits (S7.6)."""
-        self.notice_ctrl_c()
+        self.notice_stop()
         if self._is_in_use:
             self.bind()
         if self._closing is None:
@@ -433,7 +431,7 @@ class Lifecycle:
 
     def _lose_lock(self, stays_open: bool) -> Callable[[], bool]:
         """Stop consuming at once; see `QueueStorage.notify_lock_lost` (S7.9)."""
-        self._stop_consuming(stands_by=stays_open or self.starts_as_standby)
+        self._stop_consuming(stands_by=stays_open or self._starts_as_standby)
         threads, loop, abandoned = self._worker.threads, self._worker.loop, self._abandoned
 
         def is_working() -> bool:

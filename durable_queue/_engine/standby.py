@@ -1,4 +1,4 @@
-"""The waits of a start: for a call to give the consumer lock back, and as a standby for the server or the lock."""
+"""Waiting for the consumer lock: until a call gives it back, or as a standby until its holder has gone."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
 from durable_queue._engine.faults import Faults
-from durable_queue._util.storage_faults import name_with_cause
-from durable_queue.clock import QueueClock, SystemQueueClock, TimerHandle
-from durable_queue.errors import EncryptionError, QueueInUseError, StorageClosedError, StorageError
+from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.errors import EncryptionError, QueueInUseError, StorageClosedError
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox
 
 logger = logging.getLogger("durable_queue")
@@ -21,37 +20,6 @@ TRY_EVERY = timedelta(milliseconds=500)
 CONFIRMATIONS, CONFIRM_AFTER = 5, 0.02
 """How often in a row, and how many seconds apart, a holder must look like a consumer: it names itself only after it
 has taken the lock."""
-
-SERVER_PATIENCE, SERVER_PAUSE = 10.0, 0.25
-"""For how many seconds the start of a standby tries to reach the storage's server, and how many seconds apart."""
-
-
-class ServerWait:
-    """Says whether the start of a queue is tried again after an error of the storage (S19.1).
-
-    It counts real time: a server does not return by a fake clock, which nobody may be there to advance.
-
-    Args:
-        is_standby: whether the queue has ``standby=True``; no other one waits.
-    """
-
-    def __init__(self, *, is_standby: bool) -> None:
-        self._is_standby = is_standby
-        self._clock = SystemQueueClock()
-        self._began = self._clock.monotonic()
-        self._pauses = 0
-
-    def pause_after(self, error: StorageError) -> float:
-        """Return the seconds until the next try, or raise the error if there is none."""
-        # The pauses count too, because freezegun can stop the time.
-        waited = max(self._clock.monotonic() - self._began, self._pauses * SERVER_PAUSE)
-        is_away = error.kind in ("unreachable", "too_many_connections")
-        if not (self._is_standby and is_away) or waited >= SERVER_PATIENCE:
-            raise error
-        if not self._pauses:
-            logger.warning("the start waits for the storage, which failed with %s", name_with_cause(error))
-        self._pauses += 1
-        return SERVER_PAUSE
 
 
 async def acquire_with_retry(

@@ -69,4 +69,4 @@ class Internals:
 
     def notice_ctrl_c(self) -> None:
         """Tell the queue of a KeyboardInterrupt, which only the caller's thread sees."""
-        self._inner._lifecycle.notice_ctrl_c()
+        self._inner._lifecycle.notice_stop()

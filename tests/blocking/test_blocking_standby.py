@@ -2,10 +2,11 @@
 
 import gc
 import signal
+from unittest.mock import AsyncMock
 
 import pytest
 
-from durable_queue import MemoryQueueStorage, QueueClosedError, RunState, StorageError
+from durable_queue import FakeQueueClock, MemoryQueueStorage, RunState, StorageError
 from durable_queue._blocking.loop_thread import LoopThread
 
 
@@ -28,7 +29,7 @@ class Away(MemoryQueueStorage):
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr("durable_queue._engine.standby.SERVER_PAUSE", 0.001)
+    monkeypatch.setattr("durable_queue._engine.server_wait.PAUSE", 0.001)
 
 
 @pytest.mark.parametrize("kind", ["unreachable", "too_many_connections"])
@@ -55,7 +56,7 @@ def test_other_errors_and_other_queues_raise_at_once(make_queue, kind, standby):
 
 
 def test_the_wait_ends_although_the_clock_of_the_queue_stands_still(make_queue, monkeypatch):
-    monkeypatch.setattr("durable_queue._engine.standby.SERVER_PATIENCE", 0.01)
+    monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 0.01)
     queue = make_queue(storage := Away(1000), standby=True)
     with pytest.raises(StorageError, match="away"):
         queue.start()
@@ -63,18 +64,33 @@ def test_the_wait_ends_although_the_clock_of_the_queue_stands_still(make_queue, 
     queue.start()
 
 
+def test_the_opening_and_the_lock_share_the_time_of_one_start(make_queue, monkeypatch):
+    """The time stands still, so it is the sum of the pauses: ten for each start."""
+    monkeypatch.setattr("durable_queue._engine.server_wait.SystemQueueClock", FakeQueueClock)
+    monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 0.0095)
+    queue = make_queue(storage := Away(6), standby=True)
+    storage.acquire_consumer = acquire = AsyncMock(side_effect=StorageError("away", kind="unreachable"))
+    for tries in 5, 11:
+        acquire.reset_mock()
+        with pytest.raises(StorageError, match="away"):
+            queue.start()
+        assert acquire.await_count == tries
+
+
 @pytest.mark.parametrize(
     ("end", "error"),
     [
         (lambda queue: queue.stop(), StorageError),
-        (lambda queue: queue.close(), QueueClosedError),
+        (lambda queue: queue.close(), StorageError),
         (lambda _: signal.raise_signal(signal.SIGINT), KeyboardInterrupt),
     ],
     ids=["stop", "close", "ctrl_c"],
 )
 def test_the_wait_can_be_ended(make_queue, monkeypatch, end, error):
     queue = make_queue(Away(1), standby=True)
-    monkeypatch.setattr("durable_queue._engine.standby.ServerWait.pause_after", lambda *_: end(queue) or 0)
+    monkeypatch.setattr(
+        "durable_queue._engine.server_wait.ServerWait._pause_after", lambda *_: end(queue) or 0
+    )
     with pytest.raises(error):
         queue.start()
     assert queue.run_state is RunState.IDLE

@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 
 from durable_queue import StorageError
-from durable_queue._engine import standby
+from durable_queue._engine import server_wait
 from durable_queue_sqlite import SqliteQueueStorage
 
 
@@ -20,10 +20,12 @@ def work(context):
 
 
 class Remote(SqliteQueueStorage):
-    """Stands for a storage whose server is down for as long as the file `down` exists."""
+    """Stands for a storage whose server is down while the file `down` exists, and refuses while `refusing` does."""
 
     async def __aenter__(self):
-        standby.SERVER_PATIENCE = 0
+        server_wait.PATIENCE = 0
         if os.access("down", os.F_OK):
             raise StorageError("no answer", kind="unreachable")
+        if os.access("refusing", os.F_OK):
+            raise StorageError("wrong password", kind="login_refused")
         return await super().__aenter__()

@@ -68,6 +68,8 @@ def serve(name, folder, *, workers=2, grace=600, is_down=False):
             edit(file, "SqliteQueueStorage(", "probe.Remote(")
     if is_down:
         (folder / "down").touch()
+        for file in folder / "web_outage.py", folder / "web_tasks.py":
+            edit(file, "sleep(5)", "sleep(0.05)")
         edit(folder / "web_fastapi.py", "import json\n", "import json\nfrom web_outage import running\n")
         edit(folder / "web_fastapi.py", "with storage, queue,", "with running(storage, queue),")
     # By default all gunicorn servers of a user share one control socket.

@@ -39,9 +39,11 @@ def test_every_worker_streams_and_cancels_and_a_killed_consumer_is_replaced(name
 
 
 @pytest.mark.parametrize("name", ["fastapi", "flask"])
-def test_a_worker_that_starts_during_an_outage_serves_and_later_runs_tasks(name, tmp_path):
+def test_a_worker_that_starts_during_an_outage_serves_logs_a_refusal_and_later_runs_tasks(name, tmp_path):
     with serve(name, tmp_path, workers=1, is_down=True) as server:
-        (tmp_path / "down").unlink()
+        (tmp_path / "down").rename(tmp_path / "refusing")
+        until(lambda: "wrong password" in (tmp_path / "log").read_text())
+        (tmp_path / "refusing").unlink()
         until(server.queue.consumer)
         assert server.outcome(server.post("/reports?pages=1")).result == "1 pages"
         server.process.terminate()

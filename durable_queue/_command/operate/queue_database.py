@@ -69,7 +69,7 @@ class QueueDatabase(Store):
 
     def is_outage(self, error: StorageError) -> bool:
         """Return whether an error is that of a server that gives no connection now, and may give one later."""
-        return error.kind in ("unreachable", "too_many_connections", "login_refused")
+        return error.is_outage or error.kind == "login_refused"
 
     @asynccontextmanager
     async def snapshot(self) -> AsyncIterator[None]:

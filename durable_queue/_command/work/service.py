@@ -6,7 +6,6 @@ import asyncio
 import os
 import sys
 import traceback
-from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, aclosing, closing
 from datetime import timedelta
 
@@ -18,7 +17,6 @@ from durable_queue import (
     QueueInUseError,
     QueueStorageFailure,
     RunState,
-    StorageError,
     stop_on_signals,
 )
 from durable_queue._command.address import hide_password
@@ -28,7 +26,6 @@ from durable_queue._command.work.loading import ApplicationError, TargetError, l
 from durable_queue._command.work.log import logger
 from durable_queue._display import describe_duration
 from durable_queue._engine.faults import is_locked
-from durable_queue._engine.standby import ServerWait
 from durable_queue.signals import BlockingStopping, Stopping
 
 _BUFFER = 100_000
@@ -96,7 +93,7 @@ class _Service:
         storage = queue._storage  # noqa: SLF001
         async with AsyncExitStack() as stack:
             if isinstance(storage, AbstractAsyncContextManager):
-                await _open_when_reachable(queue, lambda: stack.enter_async_context(storage))
+                await queue._server_wait().retry(lambda: stack.enter_async_context(storage))  # noqa: SLF001
             else:
                 stack.push_async_callback(storage.close)
             stack.push_async_callback(queue.close, grace=self._grace)
@@ -108,7 +105,7 @@ class _Service:
             queue._open()  # noqa: SLF001
 
         try:
-            await _open_when_reachable(queue.asynchronous, open_storage)
+            await queue.asynchronous._server_wait().retry(open_storage)  # noqa: SLF001
             with stop_on_signals(queue, grace=self._grace) as stopping:
                 consuming = asyncio.wrap_future(queue.begin(self._consume(queue.asynchronous, stopping)))
                 while not consuming.done():
@@ -151,18 +148,6 @@ class _Service:
             logger.warning(
                 "task %r is interrupted by the stop", task_id, extra={"task_id": task_id, "task_type": None}
             )
-
-
-async def _open_when_reachable(queue: DurableQueue, open_storage: Callable[[], Awaitable[object]]) -> None:
-    """Open the storage of a queue; a standby waits for its server, as in `start`."""
-    wait = ServerWait(is_standby=queue._lifecycle.starts_as_standby)  # noqa: SLF001
-    while True:
-        try:
-            await open_storage()
-        except StorageError as error:
-            await asyncio.sleep(wait.pause_after(error))
-        else:
-            return
 
 
 def _print_traceback(error: BaseException) -> None:
