@@ -103,7 +103,7 @@ class Wire:
         pgconn = self.pgconn
         pgconn.enter_pipeline_mode()
         for text, values in statements:
-            pgconn.send_query_params(text, values, result_format=Format.BINARY)
+            pgconn.send_query_params(text, list(values), result_format=Format.BINARY)
         pgconn.pipeline_sync()
         return _rows_of((await self._results(is_pipeline=True))[wanted])
 
