@@ -222,7 +222,7 @@ class ConsumerLock:
                 try:
                     return await operation(tenure)
                 except StorageError as error:
-                    self._is_write_in_doubt |= error.kind in ("unreachable", "too_many_connections")
+                    self._is_write_in_doubt |= error.is_outage
                     raise
                 except psycopg.Error as error:
                     self._is_write_in_doubt |= is_connection_lost(error)
