@@ -47,7 +47,7 @@ _FIXED_SQLITE: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))
 WAL_LIMIT: Final = 64 * 1024 * 1024
 """The longest write-ahead log that is left as it is."""
 
-_URI: Final = re.compile(r"file:|sqlite3?(?:\+\w+)?:/")
+_URI: Final = re.compile(r"file:|sqlite3?(?:\+\w+)?:[/\\]")
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _HOT_JOURNAL: Final = bytes.fromhex("d9d505f920a163d7")
