@@ -21,5 +21,5 @@ def effects_of(storage, clock=None):
 
         from durable_queue.postgres import PostgresEffects  # noqa: PLC0415 - as above
 
-        with psycopg.connect(**storage._address.options) as database:
+        with psycopg.connect(**storage._address.ask()) as database:
             yield PostgresEffects(database, schema=storage.schema, clock=clock)
