@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import base64
 import codecs
+import logging
 import re
 from collections.abc import Iterator
+
+logger = logging.getLogger("durable_queue")
 
 VARIABLE = "DURABLE_QUEUE_KEY"
 
 KEY_BYTES = 32
 
 _KEY = re.compile(r"[A-Za-z0-9_+/-]{43}=?")
+_SETTINGS = re.compile(rb"(?:[A-Z][A-Z0-9_]*=[ -~]*(?:\r?\n|\Z))+")
 _BETWEEN_KEYS = re.compile(
     rf"""\#.* | (?:export\s+)?{VARIABLE}\s*= | [\s,;\[\]]
     | ["'`\u2018-\u201e]                 # quotation marks, also those of a word processor
@@ -39,6 +43,11 @@ def read_keys(given: str | bytes, first_number: int = 1) -> list[bytes]:
         ValueError: it holds something that is no key.
     """
     if isinstance(given, bytes) and len(given) == KEY_BYTES:
+        # Not refused, because a queue may be encrypted with these bytes already.
+        if _SETTINGS.fullmatch(given):
+            logger.warning(
+                "32 bytes that look like a .env file are used as the key itself, which can be guessed"
+            )
         return [given]
     text = "\n".join((_decoded(given) if isinstance(given, bytes) else given).splitlines())
     keys: list[bytes] = []

@@ -28,7 +28,7 @@ from durable_queue.postgres._connection import Connection
 from durable_queue.postgres._errors import DEPOSED, UNLOCKED, error_for, is_connection_lost
 from durable_queue.postgres._link import Link
 from durable_queue.postgres._listener import Listener
-from durable_queue.postgres._poolers import AskBackend, ask_as_visitor, keeps_sessions, refusal
+from durable_queue.postgres._poolers import AskBackend, open_session
 from durable_queue.postgres._rows import to_json
 
 _T = TypeVar("_T")
@@ -37,7 +37,7 @@ GIVE_UP_AFTER = 15.0
 """Seconds without an answer after which a consumer stops its handlers; before the server lets another take over."""
 
 COME_BACK_WITHIN = 3.0
-"""Seconds after an outage for which the lock is left to the consumer that had it before."""
+"""For how many seconds after an outage other queues leave the lock to the last consumer."""
 
 _HOLDER: Final = "SELECT get_consumer()"
 _LAST_HOLDER: Final = """
@@ -161,7 +161,7 @@ class ConsumerLock:
     async def _holder_after_outage(self) -> Consumer | None:
         """Return who holds the lock. Just after an outage, wait for the last consumer to come back."""
         holder = await self.holder()
-        # A consumer that was seen on this session has gone by itself.
+        # If we saw the consumer on our present session, no outage has taken its lock away.
         if holder is None and self._consumer_seen_on != self._connection.sessions:
             until = await self._end_of_outage() + COME_BACK_WITHIN
             while holder is None and self._loop.time() < until:
@@ -255,7 +255,7 @@ class ConsumerLock:
             if not await self._connection.fetch(_IS_UP_TO_DATE, values):
                 raise
             if self._listener is not None:
-                # It has the advisory lock, so no other queue can take over before it may write again.
+                # We hold the advisory lock, so no other queue can take over while the server is read-only.
                 self._cancel_deadline()
                 self._notice_loss()
 
@@ -267,7 +267,7 @@ class ConsumerLock:
         if not needs_lock and self._session == self._connection.sessions:
             return True
         if needs_lock:
-            # The server may not have noticed yet that the session is lost. That of an earlier login cannot be ended.
+            # The server may not have noticed yet that the session is lost. A login cannot end the session of another.
             with suppress(psycopg.errors.InsufficientPrivilege):
                 await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure})
         if not needs_lock or (tenure == self.tenure and await self._try_lock(self._ask_writer)):
@@ -298,21 +298,14 @@ class ConsumerLock:
 
     async def _open_session(self, ask_writer: AskBackend) -> Link:
         """Return a new connection that is known to keep its session."""
-        run = self._connection.where_possible
-        try:
-            link = await run(Link.open(self._address))
-            try:
-                if link.is_pooled:
-                    asks = ask_writer, lambda: run(link.ask_backend())
-                    # Only the first time, so that a take-over is quick.
-                    visit = None if self._has_tested_pooler else lambda: run(ask_as_visitor(self._address))
-                    if not await keeps_sessions(*asks, visit):
-                        raise refusal(self._address, is_borrowed=self._holder.is_borrowed)
-            except BaseException:
-                link.close()
-                raise
-        except psycopg.Error as error:
-            raise error_for(self._address, "acquire_consumer", error) from error
+        # Visitors come only the first time, so that a take-over is quick.
+        link = await open_session(
+            self._address,
+            self._connection,
+            ask_writer,
+            with_visitors=not self._has_tested_pooler,
+            is_borrowed=self._holder.is_borrowed,
+        )
         self._has_tested_pooler = True
         return link
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import ExitStack, closing, suppress
 from typing import Final, TypeAlias
+
+import psycopg
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._connecting import ask_options
+from durable_queue.postgres._connection import Connection
+from durable_queue.postgres._errors import error_for
 from durable_queue.postgres._link import Link
 
 AskBackend: TypeAlias = Callable[[], Awaitable[int]]
@@ -32,40 +36,48 @@ _FOR_A_CALL: Final = (
 )
 
 
-async def keeps_sessions(
-    first: AskBackend, second: AskBackend, visit: Callable[[], Awaitable[int | None]] | None
-) -> bool:
-    """Return whether each of two connections keeps a session to itself. Nothing is set on either.
+async def open_session(
+    address: Address, writer: Connection, ask_writer: AskBackend, *, with_visitors: bool, is_borrowed: bool
+) -> Link:
+    """Return a new connection that keeps its session, or raise StorageError. Nothing is set on any connection.
 
     Args:
-        first: one connection.
-        second: the other.
-        visit: does what `ask_as_visitor` does; None to do without visitors.
+        address: where it connects.
+        writer: the storage's connection, which the new one is compared with.
+        ask_writer: asks `writer` for its session.
+        with_visitors: whether further connections check that they do not get one of the two sessions.
+        is_borrowed: whether the lock is wanted for one call; only the advice in the error depends on this.
     """
+    run = writer.where_possible
+    try:
+        with ExitStack() as on_failure:
+            link = await run(Link.open(address))
+            on_failure.callback(link.close)
+            if link.is_pooled:
+                backends = await _kept_sessions(ask_writer, lambda: run(link.ask_backend()))
+                if not backends or (with_visitors and await run(_is_lent_to_visitor(address, backends))):
+                    raise StorageError(f"{address}: {_FOR_A_CALL if is_borrowed else _FOR_A_START}")
+            on_failure.pop_all()
+    except psycopg.Error as error:
+        raise error_for(address, "acquire_consumer", error) from error
+    return link
+
+
+async def _kept_sessions(first: AskBackend, second: AskBackend) -> Collection[int]:
+    """Return the sessions of two connections if each keeps one to itself; otherwise none."""
     backends: dict[int, int] = {}
     for turn in _TURNS:
         backend = await (first, second)[turn]()
         if backends.setdefault(turn, backend) != backend or backends.get(1 - turn) == backend:
-            return False
-    for _ in range(_VISITORS):
-        if visit is None or (lent := await visit()) is None:
-            break
-        if lent in backends.values():
-            return False
-    return True
+            return ()
+    return backends.values()
 
 
-async def ask_as_visitor(address: Address) -> int | None:
-    """Return the session that a new connection gets; None if the pool has none to spare."""
+async def _is_lent_to_visitor(address: Address, backends: Collection[int]) -> bool:
+    # A pool that has no session to spare for a visitor has not lent ours either.
     with suppress(StorageError):
-        link = await Link.connect(address, await ask_options(address))
-        try:
-            return await link.ask_backend(seconds=_VISITOR_PATIENCE)
-        finally:
-            link.close()
-    return None
-
-
-def refusal(address: Address, *, is_borrowed: bool) -> StorageError:
-    """Return the error for a pooler that shares its sessions, when the lock is wanted for one call or for a start."""
-    return StorageError(f"{address}: {_FOR_A_CALL if is_borrowed else _FOR_A_START}")
+        for _ in range(_VISITORS):
+            with closing(await Link.connect(address, await ask_options(address))) as visitor:
+                if await visitor.ask_backend(seconds=_VISITOR_PATIENCE) in backends:
+                    return True
+    return False

@@ -17,9 +17,6 @@ from durable_queue.storage import TaskFilter
 _TEXTS: Final = "task.id, task.fields, task.payload, task.result, task.metadata"
 _ORDER: Final = "created_at, sequence, id"
 
-_IS_DUE: Final = "coalesce(next_attempt_at <= %(now)s, true)"
-"""For the stage 'ready', since the clock may have gone back."""
-
 NEXT_WAKE: Final = "SELECT next_due('-infinity')"
 
 PROMOTE: Final = """
@@ -118,15 +115,15 @@ SELECT name FROM found WHERE name > %(after)s ORDER BY name LIMIT %(limit)s
 """
 """One jump in the index for each group. It goes on among shortened names, whose keys are not in their order."""
 
-SURVEY: Final = f"""
+SURVEY: Final = """
 SELECT
-    count(*) FILTER (WHERE stage IS NOT NULL AND {_IS_DUE}),
-    count(*) FILTER (WHERE stage IS NOT NULL AND NOT {_IS_DUE}),
+    count(*) FILTER (WHERE stage IS NOT NULL AND is_due(next_attempt_at, %(now)s)),
+    count(*) FILTER (WHERE stage IS NOT NULL AND NOT is_due(next_attempt_at, %(now)s)),
     count(*) FILTER (WHERE status = 'waiting'),
     count(*) FILTER (WHERE status = 'running' AND NOT is_handed_off),
     count(*) FILTER (WHERE status = 'running' AND is_handed_off),
     count(held_after),
-    min(ready_since) FILTER (WHERE {_IS_DUE})
+    min(ready_since) FILTER (WHERE is_due(next_attempt_at, %(now)s))
 FROM tasks WHERE status_key IN ('pending', 'waiting', 'running', 'retryScheduled')
 """
 

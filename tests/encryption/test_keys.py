@@ -134,3 +134,13 @@ def test_a_program_without_keys_loads_none_of_it(tmp_path):
     command = [sys.executable, "-c", program, tmp_path / "queue.db"]
 
     assert subprocess.run(command, capture_output=True, text=True, check=True).stdout == "[]\n"
+
+
+def test_a_dotenv_of_the_length_of_a_key_gets_a_warning(caplog):
+    Keys([bytes(range(32))])
+    assert not caplog.text
+
+    Keys([b"DEBUG=true\nPORT=8000\nENV=prod12\n"])
+
+    assert "look like a .env file" in caplog.text
+    assert "prod12" not in caplog.text

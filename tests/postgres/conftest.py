@@ -74,6 +74,15 @@ def group_login(postgres):
 
 
 @pytest.fixture
+def login(postgres, schema):
+    """The address of a role that is named like the schema, and owns it. Ask for it before `program`."""
+    dsn = postgres.add_role(schema)
+    postgres.execute(f"CREATE SCHEMA AUTHORIZATION {schema}")
+    yield dsn
+    postgres.execute(f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
+
+
+@pytest.fixture
 def quick(monkeypatch):
     """Shorter times, in the same order."""
     monkeypatch.setattr(_listener, "HEARTBEAT", 0.2)

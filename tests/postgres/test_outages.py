@@ -125,11 +125,9 @@ async def test_a_standby_takes_over_from_a_consumer_that_does_not_come_back(rela
 
 
 async def test_a_consumer_keeps_its_lock_when_a_server_turns_read_only_and_ends_all_sessions(
-    program, postgres, schema, stack
+    login, program, postgres, schema
 ):
-    dsn = postgres.add_role(schema, "SUPERUSER")
-    stack.callback(postgres.execute, f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
-    queue = await program(held := Held(), dsn=dsn)
+    queue = await program(held := Held(), dsn=login)
     task_id, lock = await running(queue, held), queue._storage._opened.lock
     first = lock._listener
 
@@ -145,10 +143,8 @@ async def test_a_consumer_keeps_its_lock_when_a_server_turns_read_only_and_ends_
     assert_task(await queue.wait(task_id, timeout=60), "completed", attempts=1, interruptions=0)
 
 
-async def test_a_consumer_reads_on_a_server_that_has_turned_read_only(postgres, schema, stack):
-    dsn = postgres.add_role(schema, "SUPERUSER")
-    stack.callback(postgres.execute, f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
-    storage = await stack.enter_async_context(PostgresQueueStorage(dsn, schema=schema))
+async def test_a_consumer_reads_on_a_server_that_has_turned_read_only(login, postgres, schema, stack):
+    storage = await stack.enter_async_context(PostgresQueueStorage(login, schema=schema))
     await storage.acquire_consumer()
     await storage.save(task := make_task())
     with pytest.raises(WriteConflictError):

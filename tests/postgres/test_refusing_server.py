@@ -17,15 +17,6 @@ def greet() -> str:
 
 
 @pytest.fixture
-def login(postgres, schema):
-    """The address of a role that is named like the schema, and owns it."""
-    dsn = postgres.add_role(schema)
-    postgres.execute(f"CREATE SCHEMA AUTHORIZATION {schema}")
-    yield dsn
-    postgres.execute(f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
-
-
-@pytest.fixture
 def database(postgres, schema):
     """The name of an empty database."""
     postgres.execute(f"CREATE DATABASE {schema}")

@@ -13,15 +13,6 @@ from tests.support import Work
 from tests.waiting import eventually
 
 
-@pytest.fixture
-def login(postgres, schema):
-    """The address of a role that is named like the schema, and owns it."""
-    dsn = postgres.add_role(schema)
-    postgres.execute(f"CREATE SCHEMA AUTHORIZATION {schema}")
-    yield dsn
-    postgres.execute(f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
-
-
 async def test_a_slow_statement_of_a_group_role_is_waited_for(quick, group_login, schema, slow_down):
     async with PostgresQueueStorage(group_login, schema=schema) as storage:
         slow_down(1.5)

@@ -38,6 +38,7 @@ def with_step() -> str:
 
 @task
 def with_own_loop() -> str:
+    # It has to take time, so that other greenlets run while this loop does.
     return asyncio.run(asyncio.sleep(0.01, "done"))
 
 
