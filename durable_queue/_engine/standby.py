@@ -56,7 +56,10 @@ async def acquire_after_calls(acquire: Callable[[], Awaitable[None]], mailbox: M
             return await acquire()
         except QueueInUseError:
             holder = await mailbox.consumer()
-            if holder is None or not holder.is_borrowed:
+            if holder is None:
+                # The holder has released the lock since the refusal.
+                break
+            if not holder.is_borrowed:
                 raise
         await asyncio.sleep(CONFIRM_AFTER)
     return await acquire()

@@ -197,19 +197,26 @@ async def test_no_take_over_while_a_handler_from_before_the_lost_lock_runs(
 
 
 @with_mailbox
-async def test_a_standby_waits_for_a_call_that_has_the_lock(queue, standby, storage, clock):
+@pytest.mark.parametrize("looks", [0, 2], ids=["ends before the first look", "is seen twice"])
+async def test_a_standby_waits_for_a_call_that_has_the_lock(queue, standby, storage, clock, looks):
     """S19.1: the clock does not move again, so this is the same try."""
     await queue.start()
     await standby.start()
     await queue.close()
     await storage.borrow_consumer()
-    with patch.object(storage.consumer_mailbox, "consumer", wraps=storage.consumer_mailbox.consumer) as asked:
+    read_holder, holders = storage.consumer_mailbox.consumer, []
+
+    async def look():
+        if len(holders) == looks:
+            await storage.release_consumer()
+        holders.append(await read_holder())
+        return holders[-1]
+
+    with patch.object(storage.consumer_mailbox, "consumer", look):
         clock.advance(POLL)
-        await eventually(lambda: asked.await_count > 1)
+        await eventually(lambda: standby.run_state is RunState.RUNNING)
 
-    await storage.release_consumer()
-
-    await eventually(lambda: standby.run_state is RunState.RUNNING)
+    assert [holder and holder.is_borrowed for holder in holders] == [*[True] * looks, None]
 
 
 @pytest.mark.parametrize("moment", ["get_by_status", "changes_elsewhere"])
