@@ -50,7 +50,8 @@ class Address:
         url = _URL.fullmatch(self.dsn.strip())
         if url is None:
             raise ValueError(
-                "there is no such file, and an address has the form postgresql://user@host:port/database; "
+                "there is no such file, and an address has the form postgresql://user@host:port/database, "
+                "with no quote or other text before it; "
                 "FILE is not repeated here, because it may hold a password"
             )
         user, place = url["user"], url["place"]

@@ -17,7 +17,9 @@ def check_storage(storage: object) -> None:
     name = type(storage).__name__
     if not isinstance(storage, QueueStorage):
         raise TypeError(
-            f"storage must be a QueueStorage, not {name}; for a file use durable_queue_sqlite.SqliteQueueStorage(path)"
+            f"storage must be a QueueStorage, not {name}; "
+            "for a file use durable_queue_sqlite.SqliteQueueStorage(path), "
+            "and for a server durable_queue.postgres.PostgresQueueStorage(address)"
         )
     declared = capabilities_of(storage)
     if is_earlier(storage):

@@ -37,12 +37,12 @@ _DEFAULTS: Final = {
 _REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
     ("no password supplied", "login_refused", "put it into the address, or set PGPASSWORD"),
     (
-        r'authentication failed|no such user|role ".*" (does not exist|is not permitted)',
+        r'authentication failed|no such user|role "" (does not exist|is not permitted)',
         "login_refused",
         "check the user and the password",
     ),
     (r"pg_hba\.conf", "login_refused", "check the user, sslmode, and which machines the server admits"),
-    (r'database ".*" does not exist|no such database', "missing", "check the name of the database"),
+    (r'database "" does not exist|no such database', "missing", "check the name of the database"),
     (r"permission denied for database", "denied", "the role needs CONNECT on the database"),
     (
         r"too many (connections|clients)|remaining connection slots|no more connections allowed",
@@ -50,13 +50,20 @@ _REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
         "close other connections, or raise the limit",
     ),
     (
-        r"invalid \S+ value|does not support SSL|certificate|startup parameter|service file|definition of service",
+        (
+            r"(invalid|bad)( \S+)? value|invalid port|(startup|configuration) parameter|command-line argument"
+            r"|service file|definition of service"
+            r"|does not support SSL|certificate|channel binding|authentication method requirement"
+        ),
         "other",
         "check sslmode and the other parameters of the address",
     ),
 )
 """libpq keeps no error code of a refused connection, so only the words of the server or the pooler tell the cause. A
 refusal in other words, or in another language, counts as unreachable."""
+
+_QUOTED: Final = re.compile(r"""(["']).*?\1""")
+"""The names of hosts, users and databases, which may have any of those words."""
 
 
 class ConnectTimeoutError(StorageError):
@@ -112,7 +119,7 @@ def _refusal(address: Address, error: Exception) -> StorageError:
     # There is a line for each host that was tried.
     for words, kind, advice in _REFUSALS:
         for line in str(error).splitlines():
-            if re.search(words, line):
+            if re.search(words, _QUOTED.sub('""', line)):
                 return StorageError(message(line, advice), kind=kind)
     text = message(first_line(error), "check the address, and that the server runs")
     if isinstance(error, psycopg.errors.ConnectionTimeout):

@@ -11,13 +11,14 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import Conninfo
 
 _URL: Final = re.compile(r"postgres(?:ql)?(?P<driver>\+\w+)?://(?P<rest>.*)", re.DOTALL)
+_WRAPPED: Final = re.compile(r"""(?:["']|psql\s+|jdbc:|export\s+|[A-Z_]+=)+postgres""")
 _PARTS_OF_SQLALCHEMY: Final = re.compile(
     r"(?:(?P<user>[^:/]*)(?::(?P<password>[^@]*))?@)?(?P<place>[^?]*)\??(?P<query>.*)", re.DOTALL
 )
 
 _IN_PLACE_OF: Final = {
     "ssl": "write sslmode=require",
-    "schema": "leave it out, and name the queue's schema with schema= or --schema",
+    "schema": "leave it out; the queue makes a schema of its own, which schema= or --schema can name",
 }
 """What to do with the parameters of other libraries that mean something."""
 
@@ -29,12 +30,19 @@ def parse(dsn: str) -> dict[str, Any]:
         TypeError: it is no string.
         ValueError: it is malformed.
     """
+    if dsn is None:
+        raise TypeError("dsn must be a string, not NoneType; is the variable with the address set?")
     if not isinstance(dsn, str):
         raise TypeError(
             f"dsn must be a string such as 'postgresql://user@host/database', not {type(dsn).__name__}; of "
             "SQLAlchemy's URL, pass url.set(drivername='postgresql+psycopg').render_as_string(hide_password=False)"
         )
     dsn = dsn.strip()
+    if _WRAPPED.match(dsn):
+        raise ValueError(
+            "the address cannot be read, because something stands before postgresql://; give only the address, "
+            "without quotes, psql, jdbc: or the name of a variable"
+        )
     if url := _URL.match(dsn):
         rest = _from_sqlalchemy(url["rest"]) if url["driver"] else url["rest"]
         _check_url(rest)

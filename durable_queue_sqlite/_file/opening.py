@@ -48,6 +48,11 @@ WAL_LIMIT: Final = 64 * 1024 * 1024
 """The longest write-ahead log that is left as it is."""
 
 _URI: Final = re.compile(r"file:|sqlite3?(?:\+\w+)?:[/\\]")
+_ADDRESS: Final = re.compile(
+    r"""\s*["']?(?:postgres(?:ql)?(?:\+\w+)?:[/\\]|(?:host|hostaddr|port|dbname|user|password|service)=\S*\s+\w+=)"""
+)
+"""Both forms of an address of PostgreSQL. A single `host=name` may well be the name of a folder."""
+
 _MOUNTS: Final = Path("/proc/self/mountinfo")
 _OCTAL: Final = re.compile(rb"\\([0-7]{3})")
 _HOT_JOURNAL: Final = bytes.fromhex("d9d505f920a163d7")
@@ -76,7 +81,7 @@ def resolve(path: str | os.PathLike[str]) -> str:
 
     Raises:
         TypeError: it is not a path.
-        ValueError: it is empty, holds a NUL, or is a URI and the name of no file.
+        ValueError: it is empty, holds a NUL, or is a URI or an address and the name of no file.
     """
     name = os.fspath(path)
     if not isinstance(name, str):
@@ -86,6 +91,11 @@ def resolve(path: str | os.PathLike[str]) -> str:
     # An earlier release made a file of such a name, which may hold tasks.
     if _URI.match(name) and not os.path.lexists(name):
         raise ValueError(_describe_uri(name))
+    if _ADDRESS.match(name) and not os.path.lexists(name):
+        raise ValueError(
+            "this is an address of PostgreSQL, not the path of a file; "
+            "give it to durable_queue.postgres.PostgresQueueStorage"
+        )
     return MEMORY if name == MEMORY else os.path.realpath(name)
 
 

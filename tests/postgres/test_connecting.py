@@ -55,13 +55,41 @@ def test_a_parameter_for_another_library_is_named(parameter, said):
 
 
 @pytest.mark.parametrize(
-    "parameter", ["sslmode=no-verify", "sslmode=require", "service=nowhere", "keepalives=yes"]
+    "parameter",
+    [
+        "sslmode=no-verify",
+        "sslmode=require",
+        "service=nowhere",
+        "keepalives=yes",
+        "connect_timeout=abc",
+        "port=99999",
+        "options=-c%20colour%3Dblue",
+        "options=-c%20statement_timeout%3Dabc",
+        "options=colour",
+        "channel_binding=require",
+    ],
 )
 async def test_a_setting_that_can_never_work_is_no_outage(postgres, parameter):
     with pytest.raises(StorageError, match="parameters of the address") as caught:
         await PostgresQueueStorage(f"{postgres.dsn}?{parameter}").__aenter__()
 
     assert caught.value.kind == "other"
+
+
+@pytest.mark.parametrize("hosts", ["{0}", "{0},{0}"], ids=["one host", "two hosts"])
+async def test_the_words_in_a_name_do_not_decide_the_kind(hosts):
+    with pytest.raises(StorageError) as caught:
+        await PostgresQueueStorage(f"host={hosts.format('/nowhere/certificates')}").__aenter__()
+
+    assert caught.value.kind == "unreachable"
+
+
+@pytest.mark.parametrize("wrapping", ['"{}"', "'{}'", "psql '{}'", "jdbc:{}", 'export DATABASE_URL="{}"'])
+def test_what_was_pasted_before_an_address_is_named(wrapping):
+    with pytest.raises(ValueError, match="something stands before") as caught:
+        PostgresQueueStorage(wrapping.format("postgresql://ann:hunter2@127.0.0.1/shop"))
+
+    assert "hunter2" not in str(caught.value)
 
 
 async def options_in_use(dsn, schema):

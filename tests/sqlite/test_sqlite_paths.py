@@ -114,6 +114,23 @@ def test_a_uri_is_not_taken_for_a_name(uri, advice):
         SqliteQueueStorage(uri, shared=True)
 
 
+@pytest.mark.parametrize(
+    "address",
+    [
+        "postgresql://ann:hunter2@db/shop",
+        Path("postgres://ann:hunter2@db/shop"),
+        "host=db dbname=shop password=hunter2",
+    ],
+    ids=str,
+)
+def test_an_address_of_postgresql_is_not_taken_for_a_name(address):
+    """S10.9."""
+    with pytest.raises(ValueError, match="PostgresQueueStorage") as caught:
+        SqliteQueueStorage(address)
+
+    assert "hunter2" not in str(caught.value)
+
+
 @not_on_windows("Windows forbids this name")
 async def test_a_file_that_is_named_like_a_uri_keeps_its_tasks(tmp_path, monkeypatch):
     """S10.9."""
