@@ -27,6 +27,9 @@ _T = TypeVar("_T")
 PATIENCE = 10.0
 """Seconds without an answer after which the server is asked whether it works on the statement."""
 
+MAX_DOUBTS = 30
+"""How often in a row that question may stay unanswered before the connection is given up."""
+
 SLOWEST_UPLOAD: Final = 100_000
 """Bytes a second; the server does not work on a statement that it is still receiving."""
 
@@ -51,12 +54,13 @@ _BEGIN: Final = Statement(b"BEGIN ISOLATION LEVEL READ COMMITTED")
 
 _SET_PATH: Final = "set_config('search_path', quote_ident(%(schema)s) || ', pg_temp', true)"
 
-_MAY_BE_WORKING: Final = """
-SELECT FROM pg_stat_activity
+_STATES: Final = """
+SELECT state FROM pg_stat_activity
 WHERE usename = session_user AND pid <> pg_backend_pid() AND (
     state = 'disabled' OR state = 'active' AND starts_with(query, %(tag)s) AND wait_event IS DISTINCT FROM 'ClientRead'
 )
 """
+_SESSION: Final = "SELECT FROM pg_stat_activity WHERE pid = %(pid)s"
 _AS_LOGIN: Final = Statement(b"SET LOCAL ROLE NONE")
 """A login that acts as a group role sees nothing of its own sessions."""
 
@@ -68,7 +72,7 @@ class Link:
 
     Attributes:
         wire: what carries the statements.
-        is_pooled: whether a pooler is in between. That names a process id of its own, in place of the server's.
+        is_pooled: whether a pooler is in between. A pooler shows itself by making up a process id at the login.
     """
 
     def __init__(self, address: Address, options: dict[str, Any], wire: Wire) -> None:
@@ -111,19 +115,24 @@ class Link:
         # A pooler accepts a client at once, and lets its statement wait until a session is free.
         unserved = StorageError(
             f"{self._address}: the login was accepted, but no session was free within {seconds:g} seconds; "
-            "the pool is full or paused, or cannot reach its server",
+            "the pool is full or paused, or the server has stopped answering",
             kind="too_many_connections",
         )
         asking = self.wire.exchange([Statement(b"SELECT pg_backend_pid()")])
         [(backend,)] = await self._within(seconds, asking, unserved)
         return int(backend)
 
-    async def may_see_running(self, tag: bytes) -> bool:
-        """Return whether another session of this login may be working on a statement that begins with a tag."""
-        question = encode(_MAY_BE_WORKING, {"tag": tag.decode()})
-        return bool(
-            await self._within(PATIENCE, self.wire.exchange([_BEGIN, _AS_LOGIN, question, self._commit], 2))
-        )
+    async def sees_running(self, tag: bytes) -> bool | None:
+        """Return whether another session of this login works on a tagged statement; None if that is not tracked."""
+        statements = [_BEGIN, _AS_LOGIN, encode(_STATES, {"tag": tag.decode()}), self._commit]
+        states = await self._within(PATIENCE, self.wire.exchange(statements, 2))
+        if ("active",) in states:
+            return True
+        return None if states else False
+
+    async def sees_session(self, backend: int) -> bool:
+        """Return whether the server has a session with this process id."""
+        return bool(await self._within(PATIENCE, self.wire.exchange([encode(_SESSION, {"pid": backend})])))
 
     async def fetch(self, statement: str, parameters: Mapping[str, Any] | None = None) -> list[Row]:
         """Return the rows of a statement, which is a transaction of its own unless `begin` has opened one.
@@ -203,8 +212,12 @@ class Link:
 
     async def _give_up_unless_working(self) -> None:
         reason = StorageError(f"{self._address}: the server does not answer", kind="unreachable")
+        doubts = 0
         try:
-            while await self._may_be_working():  # noqa: ASYNC110 - there is no event
+            while (is_working := await self._ask_if_working()) is not False:
+                doubts = 0 if is_working else doubts + 1
+                if doubts == MAX_DOUBTS:
+                    break
                 await asyncio.sleep(PATIENCE)
         except StorageError as error:
             reason = error
@@ -221,16 +234,19 @@ class Link:
                 raise
         return await self.connect(self._address, await ask_options(self._address))
 
-    async def _may_be_working(self) -> bool:
+    async def _ask_if_working(self) -> bool | None:
+        """Return whether the server works on our statement; None if that cannot be found out."""
         try:
             other = await self._connect_again()
         except StorageError as error:
             # A refusal says nothing about this session: a busy server has no connection to spare.
-            return not isinstance(error, ConnectTimeoutError)
+            return False if isinstance(error, ConnectTimeoutError) else None
         try:
             await other.ask_backend()
-            # Another login cannot see what ours is doing.
-            return other.wire.pgconn.user != self.wire.pgconn.user or await other.may_see_running(self._tag)
+            if other.wire.pgconn.user == self.wire.pgconn.user:
+                return await other.sees_running(self._tag)
+            # Another login sees that our session exists, but not what it is doing.
+            return None if self.is_pooled or await other.sees_session(self.wire.pgconn.backend_pid) else False
         finally:
             other.close()
 

@@ -6,7 +6,7 @@ import pytest
 
 from contract_tests import make_task
 from durable_queue import StorageError
-from durable_queue.postgres import PostgresQueueStorage
+from durable_queue.postgres import PostgresQueueStorage, _link
 from tests.postgres.held import Held, running
 from tests.queue.common import assert_task
 from tests.support import Work
@@ -36,6 +36,30 @@ async def test_a_slow_statement_outlasts_a_rotation_of_the_login(
         await storage.save(make_task())
 
         assert await storage.get("task") == make_task()
+
+
+@pytest.mark.parametrize(
+    "case", ["no other login", "another login", "another login, and the session has ended"]
+)
+async def test_a_call_on_a_dead_connection_ends_after_a_rotation(
+    quick, relay, group_login, login, postgres, schema, monkeypatch, case
+):
+    """S28.4."""
+    has_ended = case.endswith("has ended")
+    monkeypatch.setattr(_link, "MAX_DOUBTS", 1000 if has_ended else 2)
+    addresses = [postgres.dsn_of(schema, port=relay.port)]
+    async with PostgresQueueStorage(lambda: addresses[-1], schema=schema) as storage:
+        postgres.execute(f"ALTER ROLE {schema} NOLOGIN")
+        if case != "no other login":
+            addresses.append(group_login)
+        relay.silence(new_ones=False)
+        if has_ended:
+            postgres.execute(
+                "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = %s", [schema]
+            )
+
+        with pytest.raises(StorageError, match="does not answer"):
+            await asyncio.wait_for(storage.get("task"), 30)
 
 
 async def test_a_consumer_in_a_group_role_ends_its_own_stale_session(relay, group_login, program, postgres):
