@@ -305,6 +305,10 @@ class RecordLockedError(StorageError):
     kind: StorageErrorKind = "locked"
 
 
+class LockUnavailableError(StorageError):
+    """The storage cannot hold the consumer lock, as behind a pooler in transaction mode; nothing was changed."""
+
+
 class CorruptRecordError(StorageError):
     """One stored record cannot be read; the others can.
 

@@ -3,6 +3,19 @@
 The lock is held by a session of its own in the background, so it lasts while the application blocks its event loop. It
 ends with its process, or once the server has heard nothing for `SERVER_TIMEOUT`. Each holder writes a new *tenure* into
 the table `consumer`, and each of its writes checks that in its own transaction.
+
+The lock is in one of four states, and only `ConsumerLock` changes them:
+
+- *Free*: there is no tenure. `acquire` begins one. Just after an outage it first waits for the last consumer.
+- *Held*: the session in the background has the advisory lock. If only the writing connection was lost, the next one
+  renews the tenure, and that fences off a write which is still on its way.
+- *At risk*: the session in the background is lost, and a deadline runs. Each operation, and a timer, tries to take the
+  advisory lock again and to renew the tenure.
+- *Lost*: the deadline has passed, another queue has had the lock, or the server lacks our last write. The queue is
+  told, and its writes are refused until it releases the lock or acquires it again.
+
+A read-only server cannot renew a tenure. Reads are then allowed if that server has all our writes, and if no write
+whose answer was lost can still be committed.
 """
 
 from __future__ import annotations
@@ -38,6 +51,9 @@ GIVE_UP_AFTER = 15.0
 
 COME_BACK_WITHIN = 3.0
 """For how many seconds after an outage other queues leave the lock to the last consumer."""
+
+COME_BACK_EVERY = 0.5
+"""Seconds between two tries to take a lock again that is at risk. The queue's retry delay may be too long for that."""
 
 _HOLDER: Final = "SELECT get_consumer()"
 _LAST_HOLDER: Final = """
@@ -113,6 +129,8 @@ class ConsumerLock:
         self._consumer_seen_on: int | None = None
         self._was_lost = self._is_acquiring = self._is_write_in_doubt = self._has_tested_pooler = False
         self._deadline: asyncio.TimerHandle | None = None
+        self._next_try: asyncio.TimerHandle | None = None
+        self._trying: asyncio.Task[None] | None = None
         connection.on_connect = self._go_on
 
     async def holder(self) -> Consumer | None:
@@ -149,6 +167,8 @@ class ConsumerLock:
                 raise QueueInUseError(f"{self._address}: the lock was lost at once; try again")
         except BaseException as error:
             self.drop()
+            if isinstance(error, psycopg.Error):
+                raise error_for(self._address, "acquire_consumer", error) from error
             if isinstance(error, RecordLockedError):
                 raise QueueInUseError(f"{self._address}: the last consumer is still writing") from error
             raise
@@ -306,7 +326,7 @@ class ConsumerLock:
             with_visitors=not self._has_tested_pooler,
             is_borrowed=self._holder.is_borrowed,
         )
-        self._has_tested_pooler = True
+        self._has_tested_pooler |= link.is_pooled
         return link
 
     async def _try_lock(self, ask_writer: AskBackend) -> bool:
@@ -337,11 +357,9 @@ class ConsumerLock:
         )
         try:
             self._locker = await asyncio.wrap_future(listener.started)
-        except BaseException as error:
+        except BaseException:
             listener.stop()
             self._listener = None
-            if isinstance(error, psycopg.Error):
-                raise error_for(self._address, "acquire_consumer", error) from error
             raise
         return self._locker is not None
 
@@ -355,11 +373,22 @@ class ConsumerLock:
         if self._deadline is None and self._listener is not None and self.tenure is not None:
             left = GIVE_UP_AFTER - self._listener.silence
             self._deadline = self._loop.call_later(left, self._lose, self.tenure)
+            self._next_try = self._loop.call_later(COME_BACK_EVERY, self._try_again)
+
+    def _try_again(self) -> None:
+        self._next_try = self._loop.call_later(COME_BACK_EVERY, self._try_again)
+        if self._trying is None or self._trying.done():
+            self._trying = asyncio.Task(self._come_back(), name="durable_queue postgres")
+
+    async def _come_back(self) -> None:
+        # Any operation takes the lock again first. The queue meets the same errors in its own calls, and reports them.
+        with suppress(StorageError):
+            await self.run("acquire_consumer", lambda _: asyncio.sleep(0), needs_lock=False)
 
     def _cancel_deadline(self) -> None:
-        if self._deadline is not None:
-            self._deadline.cancel()
-            self._deadline = None
+        timers, self._deadline, self._next_try = (self._deadline, self._next_try), None, None
+        for timer in filter(None, timers):
+            timer.cancel()
 
     def _lose(self, tenure: str) -> None:
         if tenure == self.tenure:

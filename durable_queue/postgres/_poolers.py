@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from typing import Final, TypeAlias
 
-import psycopg
-
-from durable_queue.errors import StorageError
+from durable_queue.errors import LockUnavailableError, StorageError
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._connecting import ask_options
 from durable_queue.postgres._connection import Connection
-from durable_queue.postgres._errors import error_for
 from durable_queue.postgres._link import Link
 
 AskBackend: TypeAlias = Callable[[], Awaitable[int]]
@@ -39,7 +36,7 @@ _FOR_A_CALL: Final = (
 async def open_session(
     address: Address, writer: Connection, ask_writer: AskBackend, *, with_visitors: bool, is_borrowed: bool
 ) -> Link:
-    """Return a new connection that keeps its session, or raise StorageError. Nothing is set on any connection.
+    """Return a new connection that keeps its session. Nothing is set on any connection.
 
     Args:
         address: where it connects.
@@ -47,19 +44,19 @@ async def open_session(
         ask_writer: asks `writer` for its session.
         with_visitors: whether further connections check that they do not get one of the two sessions.
         is_borrowed: whether the lock is wanted for one call; only the advice in the error depends on this.
+
+    Raises:
+        LockUnavailableError: the pooler has failed the test. The errors of `Link` are passed on.
     """
     run = writer.where_possible
-    try:
-        with ExitStack() as on_failure:
-            link = await run(Link.open(address))
-            on_failure.callback(link.close)
-            if link.is_pooled:
-                backends = await _kept_sessions(ask_writer, lambda: run(link.ask_backend()))
-                if not backends or (with_visitors and await run(_is_lent_to_visitor(address, backends))):
-                    raise StorageError(f"{address}: {_FOR_A_CALL if is_borrowed else _FOR_A_START}")
-            on_failure.pop_all()
-    except psycopg.Error as error:
-        raise error_for(address, "acquire_consumer", error) from error
+    with ExitStack() as on_failure:
+        link = await run(Link.open(address))
+        on_failure.callback(link.close)
+        if link.is_pooled:
+            backends = await _kept_sessions(ask_writer, lambda: run(link.ask_backend()))
+            if not backends or (with_visitors and await run(_is_lent_to_visitor(address, backends))):
+                raise LockUnavailableError(f"{address}: {_FOR_A_CALL if is_borrowed else _FOR_A_START}")
+        on_failure.pop_all()
     return link
 
 
@@ -74,10 +71,13 @@ async def _kept_sessions(first: AskBackend, second: AskBackend) -> Collection[in
 
 
 async def _is_lent_to_visitor(address: Address, backends: Collection[int]) -> bool:
-    # A pool that has no session to spare for a visitor has not lent ours either.
-    with suppress(StorageError):
+    try:
         for _ in range(_VISITORS):
             with closing(await Link.connect(address, await ask_options(address))) as visitor:
                 if await visitor.ask_backend(seconds=_VISITOR_PATIENCE) in backends:
                     return True
+    except StorageError as error:
+        # A pool that has no session to spare for a visitor has not lent ours either.
+        if error.kind != "too_many_connections":
+            raise
     return False

@@ -93,6 +93,12 @@ def quick(monkeypatch):
 
 
 @pytest.fixture
+def no_come_back(monkeypatch):
+    """A storage takes a lost lock again only in a call, so that the test decides who gets it."""
+    monkeypatch.setattr(_consumer_lock, "COME_BACK_EVERY", 3600)
+
+
+@pytest.fixture
 def slow_down(postgres, schema):
     """A function that makes each insert of a task take some seconds."""
     return lambda seconds: postgres.execute(f"""

@@ -15,6 +15,7 @@ from tests.waiting import until
 POOLS = {
     "session": "pool_mode=session pool_size=40",
     "two_sessions": "pool_mode=session pool_size=2",
+    "four_sessions": "pool_mode=session pool_size=4",
     "transaction": "pool_mode=transaction pool_size=12",
 }
 

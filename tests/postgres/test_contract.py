@@ -24,7 +24,7 @@ class TestPostgresQueueStorage(QueueStorageContract):
         return damage
 
     @pytest.fixture(params=["locker", "locker, writer"])
-    def lose_claim(self, request, postgres, schema):
+    def lose_claim(self, request, postgres, schema, no_come_back):
         """End the session that holds the lock, or that and the one that writes."""
 
         async def lose_claim(storage):

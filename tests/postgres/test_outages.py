@@ -10,7 +10,14 @@ from functools import partial
 import pytest
 
 from contract_tests import make_task
-from durable_queue import DurableQueue, FakeQueueClock, QueueInUseError, RunState, StorageError
+from durable_queue import (
+    DurableQueue,
+    FakeQueueClock,
+    QueueInUseError,
+    QueueStorageFailure,
+    RunState,
+    StorageError,
+)
 from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _listener
 from durable_queue.storage import Delete, Preconditions, WriteConflictError
 from tests.postgres.held import Held, running
@@ -55,7 +62,9 @@ def count_looks(storage, monkeypatch):
     return looks
 
 
-async def test_a_standby_that_was_cut_too_waits_for_the_consumer(relay, postgres, schema, stack, monkeypatch):
+async def test_a_standby_that_was_cut_too_waits_for_the_consumer(
+    no_come_back, relay, postgres, schema, stack, monkeypatch
+):
     """S28.3."""
     monkeypatch.setattr(_consumer_lock, "COME_BACK_WITHIN", 60)
     consumer, standby = [
@@ -81,7 +90,9 @@ async def test_a_standby_that_was_cut_too_waits_for_the_consumer(relay, postgres
 
 
 @pytest.mark.parametrize("outage", ["a restart", "a refusal"])
-async def test_a_newcomer_waits_for_the_consumer_after_an_outage(own_server, stack, monkeypatch, outage):
+async def test_a_newcomer_waits_for_the_consumer_after_an_outage(
+    no_come_back, own_server, stack, monkeypatch, outage
+):
     """S28.3."""
     own_server.execute("DROP SCHEMA IF EXISTS newcomer CASCADE")
     dsn = own_server.add_role(role := outage.replace(" ", "_"), "SUPERUSER")
@@ -110,6 +121,36 @@ async def test_a_newcomer_waits_for_the_consumer_after_an_outage(own_server, sta
 
     with pytest.raises(QueueInUseError, match="consumes it"):
         await taking
+
+
+async def test_a_consumer_comes_back_before_a_standby_whatever_its_retry_delay(
+    relay, program, postgres, schema
+):
+    """S28.3: with the times as they are shipped. The standby reaches the server before the consumer does."""
+    is_away = False
+
+    def address():
+        if is_away:
+            raise ConnectionError
+        return postgres.dsn_of(port=relay.port)
+
+    consumer = await program(held := Held(), dsn=address, storage_retry_delay=3600)
+    task_id = await running(consumer, held)
+    standby = await program(succeed, via=relay, standby=True, rerun_interrupted=True)
+    await standby.start()
+    failures = consumer.subscribe(QueueStorageFailure)
+    tenure = partial(postgres.execute, f"SELECT tenure, renewals FROM {schema}.consumer")
+    [(first, _)] = tenure()
+
+    is_away = True
+    relay.cut()
+    await anext(failures)
+    lock = standby._storage._opened.lock
+    await eventually(lambda: lock._connection.sessions > 1 and (lock._is_acquiring or lock.tenure))
+    is_away = False
+
+    assert await eventually(tenure, lambda rows: rows != [(first, 0)]) == [(first, 1)]
+    assert_task(await standby.get_task(task_id), "running", attempts=1, interruptions=0)
 
 
 async def test_a_standby_takes_over_from_a_consumer_that_does_not_come_back(relay, program, monkeypatch):
@@ -149,8 +190,6 @@ async def test_a_consumer_reads_on_a_server_that_has_turned_read_only(login, pos
     await storage.save(task := make_task())
     with pytest.raises(WriteConflictError):
         await storage.apply([Delete(task.id, preconditions=Preconditions(statuses={task.id: {None}}))])
-    # A refusal is an answer, so the write is not in doubt.
-    assert not storage._opened.lock._is_write_in_doubt
     postgres.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
     postgres.execute(f"SELECT pg_terminate_backend(writer, 5000) FROM {schema}.consumer")
 
@@ -169,6 +208,43 @@ async def test_a_consumer_reads_on_a_server_that_has_turned_read_only(login, pos
     postgres.execute(f"ALTER ROLE {schema} RESET default_transaction_read_only")
     await storage.update(make_task(priority=2))
     assert await storage.get(task.id) == make_task(priority=2)
+
+
+async def test_a_read_only_server_is_not_believed_while_a_write_may_still_commit(
+    quick, relay, login, postgres, schema, stack
+):
+    """S28.3."""
+    storage = await stack.enter_async_context(
+        PostgresQueueStorage(postgres.dsn_of(schema, port=relay.port), schema=schema)
+    )
+    await storage.acquire_consumer()
+    await storage.save(task := make_task())
+    postgres.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
+    relay.silence(new_ones=False)
+    with pytest.raises(StorageError):
+        await storage.update(make_task(priority=1))
+
+    with pytest.raises(StorageError, match="read-only"):
+        await storage.get(task.id)
+
+    postgres.execute(f"SELECT pg_terminate_backend(writer, 5000) FROM {schema}.consumer")
+    assert await storage.get(task.id) == task
+
+
+async def test_a_consumer_reads_from_a_server_that_has_become_a_replica(stack):
+    server = stack.enter_context(Server())
+    storage = await stack.enter_async_context(PostgresQueueStorage(server.dsn))
+    await storage.acquire_consumer()
+    await storage.save(task := make_task())
+
+    server.stop()
+    (server.folder / "data" / "standby.signal").touch()
+    server.start()
+    await eventually(lambda: storage._opened.lock._deadline)
+
+    assert await storage.get(task.id) == task
+    with pytest.raises(StorageError, match="replica"):
+        await storage.update(make_task(priority=1))
 
 
 async def test_after_a_cut_the_consumer_is_woken_again(relay, program):
@@ -277,7 +353,7 @@ async def test_a_take_over_or_a_renewal_that_arrives_late_changes_nothing(open_p
         assert await storage.changes_elsewhere() is None
 
 
-async def test_a_deposed_consumer_only_enqueues(open_postgres, postgres, schema, stack):
+async def test_a_deposed_consumer_only_enqueues(no_come_back, open_postgres, postgres, schema, stack):
     first, second = [await stack.enter_async_context(open_postgres()) for _ in range(2)]
     await first.save(make_task())
     await first.acquire_consumer()

@@ -3,7 +3,9 @@
 # ruff: noqa: F811 - imported fixtures
 
 import asyncio
+import threading
 from contextlib import ExitStack
+from datetime import timedelta
 from itertools import cycle
 
 import psycopg
@@ -11,12 +13,13 @@ import pytest
 from sqlalchemy import NullPool, create_engine
 
 from contract_tests import make_task
-from durable_queue import BlockingQueue, StorageError
+from durable_queue import BlockingQueue, FakeQueueClock, StorageError
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage
 from tests.command.operate.conftest import cli, folder  # noqa: F401
 from tests.postgres.pooler import Pooler
 from tests.queue.common import assert_task
 from tests.support import Work
+from tests.waiting import eventually
 
 
 def number_of(work, context):
@@ -111,9 +114,55 @@ async def test_a_queue_enqueues_steers_and_waits_through_a_pool_of_transactions(
         await web._storage.compact()
 
 
+async def test_an_enqueue_through_a_pool_of_transactions_needs_no_consumer(pooler, program):
+    """With the lock, it would first cancel the holder of the key, which has expired."""
+    clock = FakeQueueClock()
+    web = await program(dsn=pooler.dsn("transaction"), clock=clock)
+    expired = await web.enqueue(Work(1), deduplication_key="k", expires_at=clock.now() + timedelta(seconds=1))
+    clock.advance(2)
+
+    fresh = await web.enqueue(Work(2), deduplication_key="k")
+
+    worker = await program(number_of, clock=clock)
+    await worker.start()
+    assert await worker.result(fresh) == 2
+    assert_task(await worker.wait(expired), "cancelled")
+
+
+async def test_nothing_listens_if_the_address_has_come_to_lead_to_a_pooler(postgres, program):
+    with Pooler(postgres) as pooler:
+        addresses = [postgres.dsn]
+        storage = (await program(dsn=lambda: addresses[-1]))._storage
+        addresses.append(pooler.dsn("transaction"))
+        is_woken = threading.Event()
+
+        with storage.consumer_mailbox.watch(is_woken.set):
+            await eventually(is_woken.is_set)
+
+            assert pooler.left_behind("transaction") == set()
+
+
+async def test_a_pooler_does_not_pass_a_test_that_could_not_be_finished(pooler, program):
+    addresses = [pooler.dsn("session")] * 2
+    queue = await program(dsn=addresses.pop)
+
+    with pytest.raises(StorageError, match="raised IndexError"):
+        await queue.start()
+
+
 async def test_two_sessions_are_enough_for_a_consumer(pooler, program):
     queue = await program(number_of, dsn=pooler.dsn("two_sessions"))
     await queue.start()
+
+    assert await queue.result(await queue.enqueue(Work(5)), timeout=60) == 5
+
+
+async def test_four_sessions_are_enough_for_reports_and_a_slow_statement(quick, pooler, program, slow_down):
+    """S28.10: the number that the guide gives."""
+    queue = await program(number_of, dsn=pooler.dsn("four_sessions"))
+    await queue.start()
+    await queue.health()
+    slow_down(2)
 
     assert await queue.result(await queue.enqueue(Work(5)), timeout=60) == 5
 

@@ -15,7 +15,12 @@ from durable_queue._engine.loop.writer import Writer
 from durable_queue._options import EnqueueOptions, SharedOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_plain
 from durable_queue.calls import Call, TaskId, declaration_of
-from durable_queue.errors import QueueInUseError, TaskAlreadyExistsError, UnknownTaskTypeError
+from durable_queue.errors import (
+    LockUnavailableError,
+    QueueInUseError,
+    TaskAlreadyExistsError,
+    UnknownTaskTypeError,
+)
 from durable_queue.tasks import StoredTask
 
 FIRST = f"{AUTOMATIC}1"
@@ -105,7 +110,7 @@ async def _store(
         access = Access.INSERT_ONLY
     try:
         return await writer.change(decide)
-    except QueueInUseError:
+    except (QueueInUseError, LockUnavailableError):
         return await writer.submit(decide)
 
 
