@@ -32,7 +32,6 @@ logger = logging.getLogger("durable_queue")
 LOG_RESET_AFTER = timedelta(minutes=1)
 """The time without a failure after which the log counts from one again, so that an intermittent fault counts as one."""
 
-
 _T = TypeVar("_T")
 
 
@@ -65,6 +64,7 @@ class Faults:
         self.is_for_task = False
         self._write_failed = False
         self._logged = 0
+        self._logged_faults: set[str] = set()
         self._failed_at = -math.inf
         self._has_warned = False
         self._parked_types: set[str] = set()
@@ -99,11 +99,12 @@ class Faults:
     def _log(self, operation: str, error: BaseException) -> None:
         now = self._clock.monotonic()
         if now - self._failed_at > max(LOG_RESET_AFTER, 2 * self.delay).total_seconds():
-            self._logged = 0
+            self._logged, self._logged_faults = 0, set()
         self._failed_at = now
         self._logged += 1
         # 1, 2, 4, 8, ...: an outage of a day leaves seventeen lines.
-        if self._logged & (self._logged - 1) == 0:
+        if self._logged & (self._logged - 1) == 0 or self.fault not in self._logged_faults:
+            self._logged_faults.add(self.fault)
             self._has_warned = True
             logger.warning(
                 "the storage failed in %s with %s (failure %d); trying again every %s s",

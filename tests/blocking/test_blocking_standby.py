@@ -2,6 +2,7 @@
 
 import gc
 import signal
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -94,3 +95,15 @@ def test_the_wait_can_be_ended(make_queue, monkeypatch, end, error):
     with pytest.raises(error):
         queue.start()
     assert queue.run_state is RunState.IDLE
+
+
+def test_the_start_tries_for_ten_seconds(make_queue, monkeypatch):
+    """By a clock that gains a second with each try."""
+    storage = Away(1000)
+    seconds = SimpleNamespace(monotonic=lambda: storage.openings)
+    monkeypatch.setattr("durable_queue._engine.server_wait.SystemQueueClock", lambda: seconds)
+
+    with pytest.raises(StorageError, match="away"):
+        make_queue(storage, standby=True).start()
+
+    assert storage.openings == 10

@@ -340,3 +340,25 @@ async def test_a_handler_that_outlives_its_consumer_does_not_repeat_the_effect(
     go_on.set()
 
     assert [await outcomes.get(), await outcomes.get()] == ["paid", "refused"]
+
+
+async def test_explain_says_that_an_outcome_waits_for_an_open_transaction(program, connect):
+    """S15.7."""
+
+    async def spawn(work, context):
+        if work.n:
+            context.spawn(Work(), key="home")
+
+    queue = await program(spawn, max_concurrent_tasks=2)
+    await queue.start()
+    await PostgresEnqueuer(db := await connect(), queue).enqueue(Work(), key="home")
+    waiting = await queue.enqueue(Work(1))
+
+    said = await eventually(
+        lambda: queue.explain(waiting), lambda one: "transaction is still open" in str(one)
+    )
+
+    assert "nothing starts" not in str(said)
+    assert_task(await queue.wait(await queue.enqueue(Work()), timeout=60), "completed")
+    await db.rollback()
+    assert_task(await queue.wait(waiting, timeout=60), "completed", attempts=1)

@@ -139,3 +139,20 @@ async def test_health_says_why_it_has_no_counts(make_queue, flaky):
     health = await make_queue(storage=flaky).health()
     assert (health.ready, health.storage_fault) == (None, "too_many_connections")
     assert health.warning == "the storage cannot be read: its server or pool has no connection to spare"
+
+
+async def test_a_new_cause_is_logged_at_once(make_queue, flaky, clock, caplog):
+    """S10.2: as when a server returns, and refuses the password."""
+    queue = make_queue(storage=flaky, work=succeed)
+    await queue.enqueue(Work())
+    await queue.start(paused=True)
+    flaky.fail_until_cleared(["apply"], error=StorageError("away", kind="unreachable"))
+    await queue.resume()
+    await pass_delays(clock, 20)
+    flaky.clear()
+    flaky.fail_until_cleared(["apply"], error=StorageError("refused", kind="login_refused"))
+
+    await pass_delays(clock, 3)
+
+    assert sum("password" in message for message in caplog.messages) == 1
+    flaky.clear()
