@@ -109,7 +109,7 @@ WITH RECURSIVE found (key, name, count) AS (
     SELECT next.*, count + (found.name > %(after)s)::integer FROM found, LATERAL (
         SELECT group_key, group_name FROM tasks WHERE group_key > found.key ORDER BY group_key LIMIT 1
     ) AS next
-    WHERE count < %(limit)s OR found.key <> found.name
+    WHERE count < %(limit)s::bigint OR found.key <> found.name
 )
 SELECT name FROM found WHERE name > %(after)s ORDER BY name LIMIT %(limit)s
 """

@@ -1,12 +1,16 @@
 """The work of the queue reads a few rows however many are stored, whatever the statistics say (S3.5)."""
 
+import sys
+
 import attrs
 import pytest
 
 from durable_queue import Delete, Save, TaskStatus, Update
-from durable_queue.postgres._link import Link
+from durable_queue.postgres._calls import SELF_CONTAINED
+from durable_queue.postgres._link import _PLANNING, Link
 from durable_queue.storage import KnownDependents, Preconditions, StoredStep, TaskFilter
 from tests.benchmarks.filling import LATER, NOW, id_of, put, ready, record
+from tests.support import Work
 
 MANY = 300
 
@@ -101,3 +105,21 @@ async def test_no_call_walks_a_backlog(open_postgres, postgres, schema, analyzed
 
     assert min(read["get_ready"], read["claim"]) > 0
     assert {name: rows for name, rows in read.items() if rows > MANY / 4} == {}
+
+
+async def test_the_functions_for_other_connections_bring_their_settings(open_postgres, postgres, schema):
+    """The lists in Python and in the migrations have to agree. A purge of markers may scan."""
+    async with open_postgres():
+        query = "SELECT proname, proconfig FROM pg_proc WHERE pronamespace = %s::regnamespace"
+        settings = dict(postgres.execute(query, [schema]))
+
+    path, planning = {f"search_path={schema}, pg_temp"}, {f"{name}={one}" for name, one in _PLANNING.items()}
+    for function in SELF_CONTAINED:
+        assert set(settings[function]) >= (path if function == "purge_markers" else path | planning), function
+
+
+async def test_a_limit_may_exceed_32_bits(program):
+    queue = await program()
+    await queue.enqueue(Work(), group="mail")
+
+    assert await queue.groups(limit=sys.maxsize) == ["mail"]
