@@ -15,7 +15,8 @@ def post_worker_init(_worker: object) -> None:
 
     start_once()
     _cleanup.callback(queue.close, grace=GRACE)
-    if queue.run_state is not RunState.IDLE:  # it needs the storage, whose server may be down
+    # stop_on_signals opens the storage, so skip it while the database is down.
+    if queue.run_state is not RunState.IDLE:
         _cleanup.enter_context(stop_on_signals(queue, grace=GRACE))
 
 

@@ -38,7 +38,7 @@ class Connection:
     Attributes:
         sessions: how many it has made.
         back_at: when it last connected after a session was lost or refused, by the clock of the event loop.
-        has_tried: whether it has tried to connect before, so that the next session is such a return.
+        has_tried: whether it has tried to connect before; the next success then sets `back_at`.
         is_pooled: whether the last one went through a pooler.
         on_connect: awaited on each new session before any operation; if it raises, the session is closed.
     """

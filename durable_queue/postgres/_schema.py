@@ -31,7 +31,7 @@ SELECT (SELECT max(version) FROM durable_queue_migrations), EXISTS (SELECT FROM 
 _VERSION_BY_PARTS: Final = """
 SELECT CASE WHEN to_regclass('entries') IS NULL THEN 1 WHEN to_regproc('schema_version') IS NULL THEN 2 END
 """
-"""Null from version 3 on, which has a function that tells it."""
+"""Infers the version of a schema without rows. From version 3 on this is null, and `schema_version()` tells it."""
 
 _ADD_ROWS: Final = """
 INSERT INTO durable_queue_migrations SELECT generate_series(1, {version:d}) ON CONFLICT (version) DO NOTHING;

@@ -67,8 +67,9 @@ class QueueDatabase(Store):
         await self.storage.__aenter__()
         self.queue = await self.keys.queue_on(self.storage)
 
-    def is_outage(self, error: StorageError) -> bool:
+    def may_pass(self, error: StorageError) -> bool:
         """Return whether an error is that of a server that gives no connection now, and may give one later."""
+        # A password file may be a moment behind a rotation.
         return error.is_outage or error.kind == "login_refused"
 
     @asynccontextmanager

@@ -89,7 +89,7 @@ class Store(ABC):
     async def refresh(self) -> None:  # noqa: B027 - most need nothing
         """Make the next reads show the present state."""
 
-    def is_outage(self, error: StorageError) -> bool:  # noqa: ARG002
+    def may_pass(self, error: StorageError) -> bool:  # noqa: ARG002
         """Return whether the error of a read may end by itself."""
         return False
 

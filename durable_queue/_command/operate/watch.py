@@ -90,7 +90,7 @@ async def watch(store: Store, options: Namespace, out: Output) -> int:
         try:
             frame = await _read(store, task)
         except StorageError as error:
-            if not (history and store.is_outage(error)):
+            if not (history and store.may_pass(error)):
                 raise
             if error.kind != outage:
                 warn(f"{error}. Trying again until Ctrl+C.")
