@@ -320,7 +320,9 @@ def _renew_thread(connection: Any) -> None:
     calls: queue.SimpleQueue[Any] = queue.SimpleQueue()
     connection._tx = calls  # noqa: SLF001
     serve = aiosqlite.core._connection_worker_thread  # noqa: SLF001
-    connection._thread = threading.Thread(target=serve, args=[calls], daemon=True)  # noqa: SLF001
+    # The name marks it as one of the queue's greenlets, which a forked child does not resume.
+    thread = threading.Thread(target=serve, args=[calls], name="durable_queue sqlite", daemon=True)
+    connection._thread = thread  # noqa: SLF001
 
 
 def _after_fork_in_child() -> None:

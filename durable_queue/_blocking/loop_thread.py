@@ -275,6 +275,7 @@ class LoopThread:
             reply.set(error=self._closed_error())
 
     async def _keep_storage_open(self) -> None:
+        separate_greenlets()
         async with AsyncExitStack() as stack:
             if isinstance(self._storage, AbstractAsyncContextManager):
                 await stack.enter_async_context(self._storage)

@@ -36,7 +36,7 @@ class Process:
     def exit_child(self, error: BaseException | None = None) -> None:
         """Exit a child that was forked inside a handler when the handler ends, as `multiprocessing` does."""
         if self.in_forked_child and not _has_reentered_loop():
-            _exit_process(error)
+            exit_process(error)
 
 
 def _after_fork() -> None:
@@ -55,7 +55,7 @@ def _has_reentered_loop() -> bool:
     return running_loop() is not None
 
 
-def _exit_process(error: BaseException | None) -> NoReturn:
+def exit_process(error: BaseException | None) -> NoReturn:
     """Exit with the status for the error, without running the clean-up inherited from the parent."""
     status = 0
     try:

@@ -14,6 +14,7 @@ from tests.web_frameworks.server import PATIENCE
 pytestmark = needs_posix
 
 PROGRAM = Path(__file__).with_name("under_gevent.py")
+FORKS = ["fork_in_handler", "fork_in_application", "fork_in_async_queue"]
 
 
 def run(*arguments):
@@ -30,13 +31,31 @@ def run(*arguments):
 @pytest.mark.parametrize("patched", ["early", "late"])
 def test_every_kind_of_handler_runs_on_sqlite(patched, tmp_path):
     """S13.15: `gunicorn --preload` patches after the imports."""
-    done = run(PROGRAM, patched, tmp_path / "q.db")
+    done = run(PROGRAM, patched, "handlers", tmp_path / "q.db")
     assert done.returncode == 0, done.stderr
 
 
-def test_handlers_run_on_postgres_and_cannot_stop_the_heartbeats(postgres, schema):
+@pytest.mark.parametrize("patched", ["early", "late"])
+def test_handlers_run_on_postgres_and_cannot_stop_the_heartbeats(patched, postgres, schema):
     """S13.15."""
-    done = run(PROGRAM, "early", postgres.dsn, schema)
+    done = run(PROGRAM, patched, "handlers", postgres.dsn, schema)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("patched", ["early", "late"])
+@pytest.mark.parametrize("check", FORKS)
+def test_a_forked_child_runs_no_greenlet_of_a_queue_on_sqlite(check, patched, tmp_path):
+    """S13.15, S2.9: no handler finishes a second time in the child, and the child does all its own work."""
+    done = run(PROGRAM, patched, check, tmp_path / "q.db")
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("patched", ["early", "late"])
+@pytest.mark.parametrize("check", FORKS)
+def test_a_forked_child_runs_no_greenlet_of_a_queue_on_postgres(check, patched, postgres, schema):
+    """S13.15, S2.9."""
+    done = run(PROGRAM, patched, check, postgres.dsn, schema)
     assert done.returncode == 0, done.stderr
 
 

@@ -1,4 +1,4 @@
-"""A program that gevent patches before or after its imports: ``under_gevent.py early|late ADDRESS [SCHEMA]``."""
+"""A program that gevent patches before or after its imports: ``under_gevent.py early|late CHECK ADDRESS [SCHEMA]``."""
 
 import sys
 
@@ -8,8 +8,16 @@ if sys.argv[1] == "early":
     monkey.patch_all()
 
 import asyncio
+import multiprocessing
 import os
+import select
 import signal
+import socket
+import subprocess
+import tempfile
+import threading
+from contextlib import contextmanager
+from pathlib import Path
 
 import aiosqlite
 import gevent
@@ -19,6 +27,7 @@ from durable_queue import BlockingQueue, DurableQueue, RunState, TaskContext, ta
 from durable_queue_sqlite import SqliteQueueStorage
 
 AIOSQLITE = dict(vars(aiosqlite.core))
+IS_SQLITE = len(sys.argv) == 4
 
 if sys.argv[1] == "late":
     monkey.patch_all()
@@ -59,12 +68,12 @@ def elsewhere(text: str) -> tuple[int, str]:
 HERE = [at_once, with_step, with_own_loop, switching]
 
 
-def storage():
-    if len(sys.argv) == 3:
-        return SqliteQueueStorage(sys.argv[2])
+def storage(suffix=""):
+    if IS_SQLITE:
+        return SqliteQueueStorage(sys.argv[3] + suffix)
     from durable_queue.postgres import PostgresQueueStorage  # noqa: PLC0415 - slow to import
 
-    return PostgresQueueStorage(sys.argv[2], schema=sys.argv[3])
+    return PostgresQueueStorage(sys.argv[3], schema=sys.argv[4] + suffix)
 
 
 def run_together(queue, calls):
@@ -80,7 +89,7 @@ def check_blocking_queues():
         assert asyncio._get_running_loop() is None
         for queue in first, second:
             assert run_together(queue, [function.bind() for function in HERE * 2]) == ["done"] * 8
-        if len(sys.argv) == 3:
+        if IS_SQLITE:
             check_processes(first)
         else:
             check_heartbeats(first)
@@ -108,7 +117,7 @@ async def use_async_queue():
         return [await queue.result(await queue.enqueue(function.bind())) for function in HERE]
 
 
-if __name__ == "__main__":
+def check_handlers():
     if sys.argv[1] == "early":
         # A loop of the application that was there first has to survive the first queue.
         may_end = asyncio.Event()
@@ -123,3 +132,158 @@ if __name__ == "__main__":
     if sys.argv[1] == "late":
         check_blocking_queues()
     assert vars(aiosqlite.core) == AIOSQLITE, "the application may use aiosqlite too"
+
+
+CHILD_FINISHED = 7
+"""The status of a forked child that has done all its work."""
+
+
+class Bystanders:
+    """Handlers that wait, each in its own way, while something else forks. The child wakes them all."""
+
+    current = None
+
+    def __init__(self, log):
+        self.log = log
+        self.waiting = threading.Semaphore(0)
+        self.event = threading.Event()
+        self.near, self.far = socket.socketpair()
+
+    def wait(self, how):
+        self.waiting.release()
+        if how == "socket":
+            self.near.recv(1)
+        elif how == "select":
+            select.select([self.near], [], [])
+        else:
+            self.event.wait()
+        with self.log.open("a") as log:
+            print(how, file=log)
+
+    def wait_for_all(self):
+        for _ in WAITS:
+            self.waiting.acquire()
+
+    def wake(self):
+        self.event.set()
+        self.far.shutdown(socket.SHUT_WR)
+
+
+@task
+def bystander(how: str) -> None:
+    Bystanders.current.wait(how)
+
+
+@task
+async def async_bystander(how: str) -> None:
+    await asyncio.to_thread(Bystanders.current.wait, how)
+
+
+WAITS = {"event": bystander, "select": bystander, "socket": bystander, "to_thread": async_bystander}
+
+
+@contextmanager
+def bystanders():
+    """Yield the calls of the waiting handlers, and check at the end that each has finished once."""
+    with tempfile.TemporaryDirectory() as folder:
+        Bystanders.current = Bystanders(Path(folder, "log"))
+        yield [function.bind(how) for how, function in WAITS.items()]
+        assert sorted(Bystanders.current.log.read_text().split()) == list(WAITS)
+
+
+def work_in_child():
+    Bystanders.current.wake()
+    # It returns once no other greenlet can run, and no watched descriptor is ready.
+    gevent.idle()
+    assert subprocess.run(["/bin/echo", "hi"], capture_output=True, check=True).stdout == b"hi\n"
+    with BlockingQueue(storage("_child"), tasks=[at_once]) as queue:
+        task_id = queue.enqueue(at_once.bind())
+        assert queue.result(task_id) == "done"
+    sys.exit(CHILD_FINISHED)
+
+
+def be_interrupted():
+    # `asyncio.run` has replaced the usual handler.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        # gevent's hub is running when a signal reaches a program that waits.
+        gevent.get_hub().loop.run_callback(signal.raise_signal, signal.SIGINT)
+        threading.Event().wait()
+    except KeyboardInterrupt:
+        sys.exit(CHILD_FINISHED)
+
+
+def status_of(target):
+    child = multiprocessing.get_context("fork").Process(target=target)
+    child.start()
+    child.join()
+    return child.exitcode
+
+
+@task
+def forking() -> list[int]:
+    Bystanders.current.wait_for_all()
+    assert subprocess.run(["/bin/echo", "hi"], capture_output=True, check=True).stdout == b"hi\n"
+    statuses = [status_of(be_interrupted), status_of(work_in_child)]
+    Bystanders.current.event.set()
+    return statuses
+
+
+def idle_and_exit():
+    gevent.idle()
+    sys.exit(CHILD_FINISHED)
+
+
+@task(run_in="process")
+def forking_elsewhere() -> int:
+    TaskContext.current().call(asyncio.sleep(0))
+    return status_of(idle_and_exit)
+
+
+FORK_OPTIONS = {
+    "tasks": [at_once, bystander, async_bystander, forking, forking_elsewhere],
+    "max_concurrent_tasks": len(WAITS) + 1,
+}
+
+
+def check_fork_in_handler():
+    with BlockingQueue(storage(), **FORK_OPTIONS) as queue, bystanders() as calls:
+        *others, forker = queue.enqueue_all([*calls, forking.bind()])
+        # The child wakes this greenlet too. If it went on there, it would end the child.
+        Bystanders.current.event.wait()
+        assert queue.result(forker) == [CHILD_FINISHED] * 2
+        for task_id in others:
+            queue.result(task_id)
+        assert queue.result(queue.enqueue(forking_elsewhere.bind())) == CHILD_FINISHED
+
+
+def check_fork_in_application():
+    def work_with_own_greenlet():
+        Bystanders.current.event.set()
+        assert own.get()
+        work_in_child()
+
+    with BlockingQueue(storage(), **FORK_OPTIONS) as queue, bystanders() as calls:
+        others = queue.enqueue_all(calls)
+        own = gevent.spawn(Bystanders.current.event.wait)
+        Bystanders.current.wait_for_all()
+        assert status_of(work_with_own_greenlet) == CHILD_FINISHED
+        Bystanders.current.event.set()
+        for task_id in others:
+            queue.result(task_id)
+
+
+def check_fork_in_async_queue():
+    async def main():
+        async with storage() as opened, DurableQueue(opened, **FORK_OPTIONS) as queue:
+            with bystanders() as calls:
+                *others, forker = await queue.enqueue_all([*calls, forking.bind()])
+                assert await queue.result(forker) == [CHILD_FINISHED] * 2
+                for task_id in others:
+                    await queue.result(task_id)
+
+    asyncio.run(main())
+
+
+if __name__ == "__main__":
+    globals()[f"check_{sys.argv[2]}"]()

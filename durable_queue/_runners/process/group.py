@@ -109,7 +109,8 @@ os.killpg(0, signal.SIGKILL)
         try:
             return subprocess.Popen(command, **options)  # noqa: S603 - this interpreter
         finally:
-            # Not back to `before`: under gevent all threads share one mask, and that may have been another start's.
+            # Unblock only what this call has blocked. Under gevent all threads share one mask, so `before` may hold
+            # signals that another thread had blocked for a moment. Restoring `before` would block those for ever.
             signal.pthread_sigmask(signal.SIG_UNBLOCK, masked - before)
 
     def set_member_signals() -> None:
