@@ -57,8 +57,9 @@ class Background:
                 finally:
                     starting.release()
                 self._run()
-            # Its descriptors would stay open.
-            sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
+                # Its descriptors would stay open. Before the lock is released, because a greenlet switch in this
+                # thread crashes an interpreter that has begun to exit.
+                sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
 
         starting.acquire()
         start_thread(run, ())
