@@ -6,7 +6,7 @@ import asyncio
 import threading
 from contextlib import ExitStack
 from datetime import timedelta
-from itertools import cycle
+from itertools import cycle, islice
 
 import psycopg
 import pytest
@@ -53,14 +53,12 @@ async def test_sqlalchemy_leaves_no_prepared_statement_in_a_pool(pooler, program
 def test_starts_and_commands_leave_nothing_in_a_busy_pool_of_transactions(pooler, schema, cli):
     """S28.10."""
     with pooler.busy("transaction", per_second=1000) as dsn:
-        for number in range(200):
+        for command in islice(cycle(["list", "why", "check"]), 200):
             queue = BlockingQueue(PostgresQueueStorage(dsn, schema=schema), standby=True)
             with pytest.raises(StorageError, match="pooler in transaction mode"):
                 queue.start()
             queue.close()
-            if number % 10 == 0:
-                for command in "list", "why", "check":
-                    assert cli(f"{command} '{dsn}' --schema {schema}").status == 0
+            assert cli(f"{command} '{dsn}' --schema {schema}").status == 0
 
 
 @pytest.mark.parametrize("idle_sessions", [1, 2, 3])
