@@ -45,13 +45,13 @@ _REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
     (r'database "" does not exist|no such database', "missing", "check the name of the database"),
     (r"permission denied for database", "denied", "the role needs CONNECT on the database"),
     (
-        r"too many (connections|clients)|remaining connection slots|no more connections allowed",
+        r"too many (connections|clients)|remaining connection slots|no more connections allowed|[Mm]ax client",
         "too_many_connections",
         "close other connections, or raise the limit",
     ),
     (
         (
-            r"(invalid|bad)( \S+)? value|invalid port|(startup|configuration) parameter|command-line argument"
+            r'(invalid|bad) (\S+ )?value|invalid port|startup parameter|parameter ""|command-line argument'
             r"|service file|definition of service"
             r"|does not support SSL|certificate|channel binding|authentication method requirement"
         ),

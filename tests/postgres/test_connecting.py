@@ -65,6 +65,7 @@ def test_a_parameter_for_another_library_is_named(parameter, said):
         "port=99999",
         "options=-c%20colour%3Dblue",
         "options=-c%20statement_timeout%3Dabc",
+        "options=-c%20shared_buffers%3D1000",
         "options=colour",
         "channel_binding=require",
     ],

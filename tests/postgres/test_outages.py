@@ -18,7 +18,7 @@ from durable_queue import (
     RunState,
     StorageError,
 )
-from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _listener
+from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _link, _listener
 from durable_queue.storage import Delete, Preconditions, WriteConflictError
 from tests.postgres.held import Held, running
 from tests.postgres.server import Server
@@ -211,9 +211,10 @@ async def test_a_consumer_reads_on_a_server_that_has_turned_read_only(login, pos
 
 
 async def test_a_read_only_server_is_not_believed_while_a_write_may_still_commit(
-    quick, relay, login, postgres, schema, stack
+    relay, login, postgres, schema, stack, monkeypatch
 ):
     """S28.3."""
+    monkeypatch.setattr(_link, "PATIENCE", 0.8)
     storage = await stack.enter_async_context(
         PostgresQueueStorage(postgres.dsn_of(schema, port=relay.port), schema=schema)
     )

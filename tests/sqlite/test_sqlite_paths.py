@@ -119,7 +119,9 @@ def test_a_uri_is_not_taken_for_a_name(uri, advice):
     [
         "postgresql://ann:hunter2@db/shop",
         Path("postgres://ann:hunter2@db/shop"),
+        "jdbc:postgresql://ann:hunter2@db/shop",
         "host=db dbname=shop password=hunter2",
+        "application_name=shop password = 'hunter2 and more' host = db",
     ],
     ids=str,
 )
