@@ -11,6 +11,7 @@ import re
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 import psycopg
@@ -130,18 +131,23 @@ def _refusal(address: Address, error: Exception) -> StorageError:
 async def _in_thread(function: Callable[[], _T], discard: Callable[[_T], object] = lambda _: None) -> _T:
     """Return the result of a blocking function; `discard` gets it if the caller has been cancelled meanwhile."""
     future: Future[_T] = Future()
-    future.set_running_or_notify_cancel()
+    loop, has_ended = asyncio.get_running_loop(), asyncio.Event()
 
     def run() -> None:
         try:
             future.set_result(function())
         except BaseException as error:  # noqa: BLE001 - passed on
             future.set_exception(error)
+        # Not `asyncio.wrap_future`. Under gevent this thread seems to run inside the loop, and then Python 3.14 does
+        # not wake the loop. RuntimeError means that the loop has been closed.
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(has_ended.set)
 
     # A daemon, so that a look-up which hangs does not keep the program from exiting.
     threading.Thread(target=run, name="durable_queue postgres connect", daemon=True).start()
     try:
-        return await asyncio.wrap_future(future)
+        await has_ended.wait()
     except asyncio.CancelledError:
         future.add_done_callback(lambda done: done.exception() or discard(done.result()))
         raise
+    return future.result()

@@ -58,7 +58,16 @@ class Backup:
         Raises:
             StorageError: see `copy`.
         """
-        copying = asyncio.get_running_loop().run_in_executor(None, self._copy_file, path)
+        loop = asyncio.get_running_loop()
+
+        def copy() -> None:
+            try:
+                self._copy_file(path)
+            finally:
+                # Under gevent this thread may seem to run inside the loop, and then Python 3.14 does not wake the loop.
+                loop.call_soon_threadsafe(lambda: None)
+
+        copying = loop.run_in_executor(None, copy)
         try:
             await asyncio.wait([copying])
         except asyncio.CancelledError:

@@ -42,6 +42,19 @@ def test_handlers_run_on_postgres_and_cannot_stop_the_heartbeats(patched, postgr
     assert done.returncode == 0, done.stderr
 
 
+def test_sqlite_works_before_any_queue_is_used(tmp_path):
+    """S13.15."""
+    done = run(PROGRAM, "early", "storage_alone", tmp_path / "q.db")
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("check", ["storage_alone", "connect_beside_heartbeats"])
+def test_postgres_connects_before_any_queue_is_used(check, postgres, schema):
+    """S13.15."""
+    done = run(PROGRAM, "early", check, postgres.dsn, schema)
+    assert done.returncode == 0, done.stderr
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("patched", ["early", "late"])
 @pytest.mark.parametrize("check", FORKS)

@@ -25,6 +25,7 @@ import gevent
 import durable_queue._runners.process.pool  # noqa: F401 - or it would be imported after the late patch
 from durable_queue import BlockingQueue, DurableQueue, RunState, TaskContext, task
 from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._operations.maintenance import Backup
 
 AIOSQLITE = dict(vars(aiosqlite.core))
 IS_SQLITE = len(sys.argv) == 4
@@ -132,6 +133,35 @@ def check_handlers():
     if sys.argv[1] == "late":
         check_blocking_queues()
     assert vars(aiosqlite.core) == AIOSQLITE, "the application may use aiosqlite too"
+
+
+def check_storage_alone():
+    """No queue has been used, so each greenlet seems to run inside the event loop of its thread."""
+
+    async def main():
+        async with storage() as opened:
+            assert await opened.get("absent") is None
+        if IS_SQLITE:
+            # Without the storage, whose timer would wake the loop by chance. The first copy ends while its thread
+            # starts, and the second while the loop waits.
+            for _ in range(2):
+                await Backup(sys.argv[3] + "_copy", replace=True).run(sys.argv[3])
+
+    asyncio.run(main())
+
+
+def check_connect_beside_heartbeats():
+    """The lock's thread connects too, and no timer of its loop may be needed to notice that it has."""
+    from durable_queue.postgres._background import Background  # noqa: PLC0415 - slow to import
+    from durable_queue.postgres._link import Link  # noqa: PLC0415
+
+    async def connect():
+        (await Link.open(storage()._address)).close()
+
+    background = Background()
+    asyncio.run(background.run(connect()))
+    background.stop()
+    background.join()
 
 
 CHILD_FINISHED = 7
