@@ -1,4 +1,4 @@
-"""`Link`: a connection on which nothing is left behind, and no statement waits for ever.
+"""`Link`: a connection that leaves nothing behind for other clients, and on which no statement waits for ever.
 
 A pooler may lend the server's session to another client after each transaction. So every statement is sent in a
 transaction of its own, together with the settings that it needs, and none is prepared.
@@ -18,7 +18,7 @@ import psycopg
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import Address
-from durable_queue.postgres._calls import SELF_CONTAINED, call_of
+from durable_queue.postgres._calls import SELF_CONTAINED, call_of, identifier
 from durable_queue.postgres._connecting import ConnectTimeoutError, ask_options, connect
 from durable_queue.postgres._wire import Row, Statement, Wire, encode
 
@@ -34,9 +34,13 @@ SLOWEST_UPLOAD: Final = 100_000
 """Bytes a second; the server does not work on a statement that it is still receiving."""
 
 KEEPALIVES: Final = {"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
-"""With these the server notices a machine that has vanished, and frees its locks."""
+"""With these the server notices a machine that has vanished, and frees its locks.
 
-_TIMEOUTS: Final = {"lock_timeout": "5s", "statement_timeout": "0", **KEEPALIVES}
+They are options of the server's socket, and slow to change. So a connection without a pooler sets them only once. They
+change no query, so they would do no harm behind a pooler that goes unnoticed.
+"""
+
+_TIMEOUTS: Final = {"lock_timeout": "5s", "statement_timeout": "0"}
 """A large cascade is one statement, which a timeout of the role would refuse for ever."""
 
 _PLANNING: Final = {
@@ -53,6 +57,14 @@ _HAS_TRANSACTION_TIMEOUT: Final = 170000
 _BEGIN: Final = Statement(b"BEGIN ISOLATION LEVEL READ COMMITTED")
 
 _SET_PATH: Final = "set_config('search_path', quote_ident(%(schema)s) || ', pg_temp', true)"
+
+_WRITE_ALONE: Final = """
+SELECT CASE WHEN current_setting('transaction_isolation') = 'read committed'
+    AND current_setting('statement_timeout') = '0' AND coalesce(current_setting('transaction_timeout', true), '0') = '0'
+THEN {schema}.write_changes($1, $2, $3) END
+"""
+"""A write that needs no other statement: its request has the lock timeout, and its function the other settings. It
+returns null, and writes nothing, if the session's defaults are not the ones that it needs."""
 
 _STATES: Final = """
 SELECT state FROM pg_stat_activity
@@ -82,13 +94,8 @@ class Link:
         # By this comment another connection finds our statement, whichever session a pooler has given it to.
         self._tag = f"/* durable_queue {secrets.token_hex(6)} */ ".encode()
         self._commit = Statement(self._tag + b"COMMIT")
-        timeouts = dict(_TIMEOUTS)
-        if wire.pgconn.server_version >= _HAS_TRANSACTION_TIMEOUT:
-            timeouts["transaction_timeout"] = "0"
-        self._set_timeouts = encode(f"SELECT {_setting(timeouts)}", {})
-        self._set_all = encode(
-            f"SELECT {_setting(timeouts | _PLANNING)}, {_SET_PATH}", {"schema": address.schema}
-        )
+        self._set_timeouts, self._set_all = self._set_ups(_TIMEOUTS | KEEPALIVES)
+        self._write_alone: bytes | None = None
         self._inquiry: asyncio.Task[None] | None = None
         self._reason: StorageError | None = None
         _open.add(self)
@@ -98,7 +105,7 @@ class Link:
         """Connect, and wait for a session on the server."""
         link = await cls.connect(address, await ask_options(address))
         try:
-            link.is_pooled = await link.ask_backend() != link.wire.pgconn.backend_pid
+            await link.begin_session()
         except BaseException:
             link.close()
             raise
@@ -108,6 +115,15 @@ class Link:
     async def connect(cls, address: Address, options: dict[str, Any]) -> Self:
         """Only log in; behind a pooler there is no session yet."""
         return cls(address, options, Wire(await connect(address, options)))
+
+    async def begin_session(self) -> None:
+        """Wait for a session, and find out whether a pooler lends it. Without one, later statements send less."""
+        self.is_pooled = await self.ask_backend() != self.wire.pgconn.backend_pid
+        if not self.is_pooled:
+            script = "; ".join(f"SET {name} = {value}" for name, value in KEEPALIVES.items())
+            await self.run_script(script, seconds=PATIENCE)
+            self._set_timeouts, self._set_all = self._set_ups(_TIMEOUTS)
+            self._write_alone = _WRITE_ALONE.format(schema=identifier(self._address.schema)).encode()
 
     async def ask_backend(self, *, seconds: float | None = None) -> int:
         """Return the process id of the session that the connection has at this moment."""
@@ -148,14 +164,20 @@ class Link:
 
     async def call(self, function: str, arguments: Sequence[object]) -> list[Row]:
         """Return the rows of a function of the schema, as `fetch` does."""
-        # Setting everything twice would make an enqueue a twentieth slower.
+        statement = encode(*call_of(self._address.schema, function, arguments))
+        # Each task needs a write, which the statements around it would make a tenth slower.
+        if function == "write_changes" and self._write_alone is not None:
+            rows = await self._fetch(Statement(self._write_alone, statement.values), None)
+            if rows != [(None,)]:
+                return rows
+            self._write_alone = None
         set_up = self._set_timeouts if function in SELF_CONTAINED else self._set_all
-        return await self._fetch(encode(*call_of(self._address.schema, function, arguments)), set_up)
+        return await self._fetch(statement, set_up)
 
-    async def _fetch(self, statement: Statement, set_up: Statement) -> list[Row]:
+    async def _fetch(self, statement: Statement, set_up: Statement | None) -> list[Row]:
         text, values = statement
         tagged, size = Statement(self._tag + text, values), sum(len(value) for value in values if value)
-        if self.wire.is_in_transaction:
+        if set_up is None or self.wire.is_in_transaction:
             return await self._patiently(self.wire.exchange([tagged]), size)
         try:
             return await self._patiently(self.wire.exchange([_BEGIN, set_up, tagged, self._commit], 2), size)
@@ -179,6 +201,15 @@ class Link:
         """Close the connection without waiting for the server."""
         _open.discard(self)
         self.wire.close()
+
+    def _set_ups(self, timeouts: dict[str, str]) -> tuple[Statement, Statement]:
+        """Return the statement that sets these timeouts for a transaction, and the one that sets everything."""
+        if self.wire.pgconn.server_version >= _HAS_TRANSACTION_TIMEOUT:
+            timeouts = timeouts | {"transaction_timeout": "0"}
+        return (
+            encode(f"SELECT {_setting(timeouts)}", {}),
+            encode(f"SELECT {_setting(timeouts | _PLANNING)}, {_SET_PATH}", {"schema": self._address.schema}),
+        )
 
     async def _within(
         self, seconds: float, exchange: Awaitable[_T], reason: StorageError | None = None

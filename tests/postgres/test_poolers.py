@@ -196,6 +196,15 @@ async def test_a_slow_statement_is_waited_for_in_any_session(quick, pooler, sche
             assert await storage.get("task") == make_task()
 
 
+async def test_the_server_watches_for_a_vanished_client_with_and_without_a_pooler(postgres, pooler, schema):
+    for address in postgres.dsn, pooler.dsn("transaction"):
+        async with PostgresQueueStorage(address, schema=schema) as storage:
+            query = "SELECT current_setting('tcp_keepalives_idle')"
+            assert await storage._client().connection.query("test", query) == [("5",)]
+
+    assert pooler.left_behind("transaction") == set()
+
+
 async def test_the_lock_leaves_nothing_in_its_session(postgres, program):
     with Pooler(postgres) as pooler:
         queue = await program(dsn=pooler.dsn("two_sessions"))

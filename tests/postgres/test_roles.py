@@ -88,6 +88,41 @@ async def test_the_defaults_of_a_role_change_nothing(login, program, postgres, s
     assert [await queue.result(task_id, timeout=60) for task_id in set(ids)] == [7]
 
 
+@pytest.mark.parametrize(
+    "setting",
+    [
+        "default_transaction_isolation = 'repeatable read'",
+        "statement_timeout = '1min'",
+        "transaction_timeout = '1min'",
+    ],
+)
+async def test_a_write_keeps_its_settings_when_a_default_changes(open_postgres, postgres, schema, setting):
+    """A reload of the server's configuration changes the defaults of sessions that are open."""
+    if not postgres.execute("SELECT FROM pg_settings WHERE name = %s", [setting.split()[0]]):
+        pytest.skip("this server has no such setting")
+    async with open_postgres() as storage:
+        connection = storage._client().connection
+        if connection.is_pooled:
+            pytest.skip("the setting would reach other clients of the pool")
+        postgres.execute(f"""
+            CREATE FUNCTION {schema}.check_settings() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+                ASSERT current_setting('transaction_isolation') = 'read committed';
+                ASSERT current_setting('statement_timeout') = '0';
+                ASSERT coalesce(current_setting('transaction_timeout', true), '0') = '0';
+                RETURN new;
+            END $$;
+            CREATE TRIGGER settings BEFORE INSERT ON {schema}.tasks
+                FOR EACH ROW EXECUTE FUNCTION {schema}.check_settings()
+        """)
+        await storage.save(make_task("before"))
+
+        await connection.run("test", lambda: connection.use(lambda link: link.run_script(f"SET {setting}")))
+        await storage.save(make_task("first"))
+        await storage.save(make_task("second"))
+
+        assert {task.id for task in await storage.get_all()} == {"before", "first", "second"}
+
+
 async def test_a_function_gives_the_password_for_each_connection(login, program, postgres, schema):
     addresses = [login]
     queue = await program(held := Held(), dsn=lambda: addresses[-1])
