@@ -15,6 +15,7 @@ from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.backend import Backend
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.threads import Returned
+from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.loops import running_loop
 from durable_queue.clock import QueueClock
@@ -71,6 +72,8 @@ class LoneBackend(LocalBackend):
         self.step_results = step_results
         self.reports: list[ProgressReport] = []
         self._dependencies = dependencies
+        # A queue does this at its first use, and the one of this backend is never used.
+        separate_greenlets()
         self._request = uncancellable_future()
         self._lock = threading.Lock()
         self._thread: LoopThread | None = None

@@ -65,7 +65,9 @@ class Backup:
                 self._copy_file(path)
             finally:
                 # Under gevent this thread may seem to run inside the loop, and then Python 3.14 does not wake the loop.
-                loop.call_soon_threadsafe(lambda: None)
+                # No other greenlet runs between this wake-up and the result. RuntimeError means a closed loop.
+                with suppress(RuntimeError):
+                    loop.call_soon_threadsafe(lambda: None)
 
         copying = loop.run_in_executor(None, copy)
         try:

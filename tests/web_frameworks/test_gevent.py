@@ -42,9 +42,10 @@ def test_handlers_run_on_postgres_and_cannot_stop_the_heartbeats(patched, postgr
     assert done.returncode == 0, done.stderr
 
 
-def test_sqlite_works_before_any_queue_is_used(tmp_path):
+@pytest.mark.parametrize("check", ["storage_alone", "context_alone"])
+def test_threads_wake_the_loop_before_any_queue_is_used(check, tmp_path):
     """S13.15."""
-    done = run(PROGRAM, "early", "storage_alone", tmp_path / "q.db")
+    done = run(PROGRAM, "early", check, tmp_path / "q.db")
     assert done.returncode == 0, done.stderr
 
 

@@ -24,6 +24,7 @@ import gevent
 
 import durable_queue._runners.process.pool  # noqa: F401 - or it would be imported after the late patch
 from durable_queue import BlockingQueue, DurableQueue, RunState, TaskContext, task
+from durable_queue.testing import make_context
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations.maintenance import Backup
 
@@ -146,6 +147,16 @@ def check_storage_alone():
             # starts, and the second while the loop waits.
             for _ in range(2):
                 await Backup(sys.argv[3] + "_copy", replace=True).run(sys.argv[3])
+
+    asyncio.run(main())
+
+
+def check_context_alone():
+    """A context of `make_context` has threads too, and no queue that starts."""
+
+    async def main():
+        context = make_context()
+        assert await context.step("only", lambda: gevent.sleep(0.01) or "done") == "done"
 
     asyncio.run(main())
 
