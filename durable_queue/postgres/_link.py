@@ -1,7 +1,8 @@
 """`Link`: a connection that leaves nothing behind for other clients, and on which no statement waits for ever.
 
 A pooler may lend the server's session to another client after each transaction. So every statement is sent in a
-transaction of its own, together with the settings that it needs, and none is prepared.
+transaction of its own, together with the settings that it needs, and none is prepared. Only a small write on a
+connection without a pooler is sent alone.
 """
 
 from __future__ import annotations
@@ -63,8 +64,12 @@ SELECT CASE WHEN current_setting('transaction_isolation') = 'read committed'
     AND current_setting('statement_timeout') = '0' AND coalesce(current_setting('transaction_timeout', true), '0') = '0'
 THEN {schema}.write_changes($1, $2, $3) END
 """
-"""A write that needs no other statement: its request has the lock timeout, and its function the other settings. It
-returns null, and writes nothing, if the session's defaults are not the ones that it needs."""
+"""A write that needs no other statement. The request carries the lock timeout, and `bind_functions` has given the
+function the planner's settings. It returns null, and writes nothing, if the session's defaults are not the right ones.
+"""
+
+_MAX_ALONE_BYTES: Final = 8000
+"""A role's timeout runs during the upload, before the statement can look at it. So a larger write is never alone."""
 
 _STATES: Final = """
 SELECT state FROM pg_stat_activity
@@ -117,7 +122,7 @@ class Link:
         return cls(address, options, Wire(await connect(address, options)))
 
     async def begin_session(self) -> None:
-        """Wait for a session, and find out whether a pooler lends it. Without one, later statements send less."""
+        """Wait for a session. If no pooler lends it, set its keepalives and let small writes be sent alone."""
         self.is_pooled = await self.ask_backend() != self.wire.pgconn.backend_pid
         if not self.is_pooled:
             script = "; ".join(f"SET {name} = {value}" for name, value in KEEPALIVES.items())
@@ -163,20 +168,23 @@ class Link:
         return await self._fetch(encode(statement, parameters or {}), self._set_all)
 
     async def call(self, function: str, arguments: Sequence[object]) -> list[Row]:
-        """Return the rows of a function of the schema, as `fetch` does."""
+        """Return the rows of a function of the schema, as `fetch` does.
+
+        A request to `write_changes` must have a `lock_timeout`, or it may wait for a lock without limit.
+        """
         statement = encode(*call_of(self._address.schema, function, arguments))
         # Each task needs a write, which the statements around it would make a tenth slower.
-        if function == "write_changes" and self._write_alone is not None:
+        if function == "write_changes" and self._write_alone and _size(statement) <= _MAX_ALONE_BYTES:
             rows = await self._fetch(Statement(self._write_alone, statement.values), None)
             if rows != [(None,)]:
                 return rows
+            # Nothing was written, so it is safe to send it again.
             self._write_alone = None
         set_up = self._set_timeouts if function in SELF_CONTAINED else self._set_all
         return await self._fetch(statement, set_up)
 
     async def _fetch(self, statement: Statement, set_up: Statement | None) -> list[Row]:
-        text, values = statement
-        tagged, size = Statement(self._tag + text, values), sum(len(value) for value in values if value)
+        tagged, size = Statement(self._tag + statement.text, statement.values), _size(statement)
         if set_up is None or self.wire.is_in_transaction:
             return await self._patiently(self.wire.exchange([tagged]), size)
         try:
@@ -280,6 +288,10 @@ class Link:
             return None if self.is_pooled or await other.sees_session(self.wire.pgconn.backend_pid) else False
         finally:
             other.close()
+
+
+def _size(statement: Statement) -> int:
+    return sum(len(value) for value in statement.values if value)
 
 
 def _setting(values: Mapping[str, str]) -> str:

@@ -36,7 +36,7 @@ _FOR_A_CALL: Final = (
 async def open_session(
     address: Address, writer: Connection, ask_writer: AskBackend, *, with_visitors: bool, is_borrowed: bool
 ) -> Link:
-    """Return a new connection that keeps its session. Nothing is set on any connection.
+    """Return a new connection that keeps its session. Nothing is set on a pooled connection.
 
     Args:
         address: where it connects.

@@ -123,6 +123,21 @@ async def test_a_write_keeps_its_settings_when_a_default_changes(open_postgres, 
         assert {task.id for task in await storage.get_all()} == {"before", "first", "second"}
 
 
+async def test_the_timeout_of_a_role_does_not_cut_a_slow_upload(relay, login, postgres, schema):
+    postgres.execute(f"ALTER ROLE {schema} SET statement_timeout = '1s'")
+    task = make_task(payload={"text": "x" * 200_000 + "middle" * 10 + "x" * 200_000})
+    async with PostgresQueueStorage(postgres.dsn_of(schema, port=relay.port), schema=schema) as storage:
+        is_halfway = relay.silence_before(b"middle")
+        saving = asyncio.create_task(storage.save(task))
+        assert await asyncio.to_thread(is_halfway.wait, 60)
+        # Longer than the role's timeout.
+        await asyncio.sleep(1.3)
+        relay.heal()
+        await saving
+
+        assert await storage.get(task.id) == task
+
+
 async def test_a_function_gives_the_password_for_each_connection(login, program, postgres, schema):
     addresses = [login]
     queue = await program(held := Held(), dsn=lambda: addresses[-1])
