@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Collection, Mapping
 from datetime import datetime
 from typing import TypeVar
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core import cancelling, holding, operations
 from durable_queue._core.reopening import reopen
 from durable_queue._core.transaction import Transaction
@@ -25,7 +26,8 @@ class Preview:
     """
 
     def __init__(self, storage: QueueStorage, now: datetime) -> None:
-        self._tx = Transaction(storage, now)
+        boundary = storage if isinstance(storage, StorageBoundary) else StorageBoundary(storage)
+        self._tx = Transaction(boundary, now)
 
     @property
     def changes(self) -> Mapping[str, StoredTask | None]:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack
 
 import cattrs
 
-from durable_queue._compat.adapters import capabilities_of
+from durable_queue._boundary import StorageBoundary, check_storage
 from durable_queue._core import explaining, scheduling
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import failure_of
@@ -55,7 +55,7 @@ from durable_queue._engine.calls.register import RunIn as RunIn
 from durable_queue._engine.calls.tree_counts import TreeCounts
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.drafting import Drafter, Node
-from durable_queue._engine.encrypting import Encrypting
+from durable_queue._engine.encrypting import Encrypting, encryption_layer
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.lifecycle import Lifecycle
@@ -68,7 +68,6 @@ from durable_queue._engine.retention import Retention
 from durable_queue._engine.runner_host import EngineHost
 from durable_queue._engine.server_wait import ServerWait
 from durable_queue._engine.status import Status
-from durable_queue._engine.storage_check import check_storage
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
 from durable_queue._options import EnqueueOptions, SharedOptions, label
@@ -227,8 +226,9 @@ class DurableQueue:
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
         retention = check_optional_delay(retention, "retention")
         self._stop_grace = check_optional_delay(stop_grace, "stop_grace")
-        self._encrypting = encrypting = Encrypting(storage, encryption)
-        self._storage = storage = encrypting.layer or storage
+        layer = encryption_layer(storage, encryption)
+        self._storage = storage = StorageBoundary(layer or storage)
+        self._encrypting = encrypting = Encrypting(storage, layer)
         self._clock = clock = clock or SystemQueueClock()
         self._registry = registry = Registry(
             converter,
@@ -1516,7 +1516,7 @@ class DurableQueue:
 
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
         runner = None if task_type.handler is None else self._runner_for(run_in)
-        if task_type.cache and Capability.CACHE not in capabilities_of(self._storage):
+        if task_type.cache and Capability.CACHE not in self._storage.capabilities:
             raise TypeError(
                 f"{task_type.name!r} has cache=True, and this storage does not declare Capability.CACHE; "
                 "use a built-in storage, or register the function with cache=False"

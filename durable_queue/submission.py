@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast
 
-from durable_queue._compat.adapters import with_defaults
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.admission import admit
 from durable_queue._core.keys import Access
 from durable_queue._core.transaction import Transaction
@@ -173,8 +173,8 @@ class Submission(Generic[T]):
         if not self._drafts:
             return [], None, self._answer({})
         # `admit` reads nothing else of a storage while it only inserts.
-        reader = cast(TransactionReader, with_defaults(lookups, TransactionReader))
-        tx = Transaction(cast(QueueStorage, reader), self._now, conflicting)
+        storage = StorageBoundary.around_lookups(lookups, TransactionReader)
+        tx = Transaction(storage, self._now, conflicting)
         ids = await admit(
             tx,
             self._drafts,
@@ -191,7 +191,7 @@ class Submission(Generic[T]):
                     tx.reads.expect_status(task_id, ACTIVE_STATUSES - {TaskStatus.RUNNING})
         tasks = [task for task in tx.records.values() if task is not None]
         if self._cipher is not None:
-            tasks = await _encrypted(tasks, self._cipher, reader)
+            tasks = await _encrypted(tasks, self._cipher, cast(TransactionReader, storage.inner))
         return tasks, tx.preconditions(), self._answer(ids_of(self._nodes, ids))
 
 
@@ -228,7 +228,7 @@ class Submitter:
     @property
     def storage(self) -> QueueStorage | None:
         """The storage of the queue that was given, without any `ForwardingStorage` around it; or None."""
-        storage = self._queue._storage if self._queue else None  # noqa: SLF001 - one package
+        storage: QueueStorage | None = self._queue._storage if self._queue else None  # noqa: SLF001 - one package
         while isinstance(storage, ForwardingStorage):
             storage = storage.inner
         return storage

@@ -12,7 +12,7 @@ from typing import Any, Literal, cast, get_args
 
 import attrs
 
-from durable_queue._compat.records import guess_kind, unpickle
+from durable_queue._compat.records import guess_attempts_reset, guess_kind, unpickle
 from durable_queue._util import envelope, json_text
 from durable_queue._util.json_text import JsonText, Reader, Unordered, as_object, stored_text, text_list
 from durable_queue._util.templates import is_template, output_ids
@@ -149,6 +149,11 @@ def kind_of(failure: TaskFailure | None) -> FailureKind | None:
     return failure.kind or guess_kind(
         failure.error_type, failure.error, failure.stack_trace, failure.cause_task_id
     )
+
+
+def were_attempts_reset(task: StoredTask) -> bool:
+    """Whether the attempts of a failed or postponed task were ever set back, also if that fact was not stored."""
+    return task.attempts_reset or guess_attempts_reset(task)
 
 
 def _id_set(ids: Iterable[str]) -> frozenset[str]:

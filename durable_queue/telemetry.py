@@ -10,12 +10,10 @@ except ImportError as error:
         'instrument needs OpenTelemetry; in a clone of durable-queue, run: pip install ".[telemetry]"'
     ) from error
 
-from durable_queue._compat.adapters import capabilities_of
 from durable_queue._telemetry.gauges import Load
 from durable_queue._telemetry.observer import Telemetry
 from durable_queue._util.checks import check_kind
 from durable_queue.blocking import BlockingQueue
-from durable_queue.capabilities import Capability
 from durable_queue.errors import QueueStateError
 from durable_queue.queue import DurableQueue
 
@@ -51,7 +49,7 @@ def instrument(
     hooks, clock = queue._hooks, queue._clock  # noqa: SLF001 - one package
     if hooks.observer is not None:
         raise QueueStateError("the queue is instrumented already; call instrument once for each queue")
-    if Capability.METADATA not in capabilities_of(queue._storage):  # noqa: SLF001 - one package
+    if not queue._storage.keeps_metadata:  # noqa: SLF001 - one package
         raise NotImplementedError(
             "this storage does not declare Capability.METADATA, so it would drop the trace context of a task; "
             "use SQLite or memory, or leave out instrument"

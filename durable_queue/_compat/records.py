@@ -10,16 +10,7 @@ from typing import Any
 
 import attrs
 
-from durable_queue.errors import FailureKind
-
-PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
-"""Ends the traceback of a "payload" failure, so that it is recognised on an adapter that drops `kind`."""
-
-MOVED_MODULES = {
-    "durable_queue._engine.cluster_call": "durable_queue._runners.dask.call",
-    "durable_queue._engine.remote": "durable_queue._runners.remote",
-}
-"""The modules that the pickled outcomes on a Dask cluster may name, and where they are now."""
+from durable_queue.errors import PAYLOAD_NOTE, FailureKind
 
 _EARLIER_PAYLOAD_TRACE = re.compile(
     r", in (?:_run|_remember|_collect)\n(?:    .*\n)*"

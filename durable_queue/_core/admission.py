@@ -122,7 +122,7 @@ async def admit(
         copy = thaw(draft.record)
         copy.created_at, copy.sequence = created_at, first_sequence + index
         record = freeze(copy)
-        if record.metadata_text is not None and not tx.keeps_metadata:
+        if record.metadata_text is not None and not tx.storage.keeps_metadata:
             raise NotImplementedError(NO_METADATA)
         if record.key is not None or record.deduplication_key is not None:
             taken = await holders.take(draft, record)
@@ -133,7 +133,7 @@ async def admit(
         id_of[draft.name], records[draft.name] = record.id, record
         has_edges = has_edges or bool(record.depends_on)
         if draft.outputs:
-            if record.tolerated and not tx.keeps_children:
+            if record.tolerated and not tx.storage.keeps_children:
                 raise NotImplementedError(NO_CHILDREN)
             wanted += draft.outputs
             # An input is stored only if a task that takes its output is, so it joins the loop here.
@@ -197,7 +197,7 @@ class _Holders:
                 self._tx, stored, deduplicate_running=draft.deduplicate_running, spawner=self._spawner
             ):
                 self._by_key[key] = stored
-            elif self._tx.keeps_children:
+            elif self._tx.storage.keeps_children:
                 record = behind(record, [stored.id])
             else:
                 # The equal keys alone then say that this edge only orders the two.
@@ -290,7 +290,7 @@ async def _put_graph(
             if draft.turn is not NO_TURN
         }
         inputs = {id_of[name] for name, draft in drafts.items() if draft.is_input}
-        linked |= with_turns(linked, inputs, turns, can_tolerate=tx.keeps_children)
+        linked |= with_turns(linked, inputs, turns, can_tolerate=tx.storage.keeps_children)
         order = in_order()
     outside = {id_ for task in linked.values() for id_ in task.depends_on if id_ not in name_of}
     # Not read again: the caller has not named the holder of a key, and must not be refused because it has gone.

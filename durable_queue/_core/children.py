@@ -99,7 +99,7 @@ async def conclude_with(
 
 async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -> StoredTask:
     """Put the new tasks, and return the record of the task that adds them; it is waiting if it has become a parent."""
-    if not tx.keeps_children:
+    if not tx.storage.keeps_children:
         raise NotImplementedError(NO_CHILDREN)
     drafts = new.drafts
     if task.held:

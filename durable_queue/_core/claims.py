@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Collection, Sequence
+from collections.abc import Set as AbstractSet
 from datetime import datetime
 from itertools import takewhile
 from typing import Protocol
 
-from durable_queue._compat.adapters import capabilities_of
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core import transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, settle
@@ -16,10 +17,8 @@ from durable_queue._core.failures import parked_failure
 from durable_queue._core.keys import Successors
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import ReadyKey, is_eligible, is_expired, ready_key
-from durable_queue.capabilities import Capability
 from durable_queue.events import TaskStarted
 from durable_queue.outcomes import Completed
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
 
 MAX_SKIPPED = 500
@@ -218,19 +217,9 @@ async def _next_ready(
             made_ready.append(task)
     count = limit + min(hidden, MAX_HIDDEN) + len(without)
     if types is None:
-        stored = await cache.get(tx.now, count)
+        stored = await cache.get(tx.now, count, without)
     else:
-        stored = await tx.storage.get_ready(tx.now, count, types=types)
-    if (
-        without
-        and 0 < len(stored) < count
-        and not cache.is_used
-        and without.issuperset(task.id for task in stored)
-    ):
-        # An adapter may name only its first ready task, and that one is skipped: walk the pages for the others.
-        stored = await QueueStorage.get_ready(
-            tx.storage, tx.now, count, types=types or await _ready_types(tx)
-        )
+        stored = await tx.storage.get_ready_beyond(tx.now, count, without, types)
     ready = [task for task in stored if task.id not in tx.records and task.id not in without]
     if made_ready:
         ready += [
@@ -247,15 +236,14 @@ async def _next_ready(
 class ReadyCache:
     """The head of the stored ready order, so that most claims need no read (S3.7).
 
-    It follows each write of the queue, and is cleared whenever the storage may have changed in another way.
+    It follows each write of the queue, and is cleared whenever the storage may have changed in another way. It stays
+    empty if the storage cannot read ahead.
 
     Attributes:
-        is_used: whether the storage can read ahead; otherwise every `get` asks it.
         childless: ids of ready and running tasks without dependents: their end has nothing to settle.
     """
 
-    def __init__(self, storage: QueueStorage, slots: int = 0, running: Collection[str] = ()) -> None:
-        self.is_used = Capability.READ_AHEAD in capabilities_of(storage)
+    def __init__(self, storage: StorageBoundary, slots: int = 0, running: Collection[str] = ()) -> None:
         self.childless: set[str] = set()
         self._storage = storage
         self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
@@ -275,8 +263,10 @@ class ReadyCache:
         self._by_id.clear()
         self.childless.clear()
 
-    async def get(self, now: datetime, limit: int) -> list[StoredTask]:
-        """Return the next stored tasks in ready order."""
+    async def get(
+        self, now: datetime, limit: int, skipped: AbstractSet[str] = frozenset()
+    ) -> list[StoredTask]:
+        """Return the next stored tasks in ready order; not only skipped ones, if there are others within the limit."""
         if (
             self._as_of is not None
             # After the clock has gone back, a task that was due may not be due any more.
@@ -286,8 +276,8 @@ class ReadyCache:
         ):
             self._as_of = now
             return self._order[:limit]
-        if not self.is_used:
-            return await self._storage.get_ready(now, limit)
+        if not self._storage.can_read_ahead:
+            return await self._storage.get_ready_beyond(now, limit, skipped)
         generation = self._generation
         head = await self._storage.read_ahead(now, max(limit, self._size))
         # If another queue has written during the read, the answer serves this transaction only.

@@ -174,7 +174,7 @@ async def outlast(tx: Transaction, task: StoredTask) -> bool:
 
     Otherwise a failure would free the key, and the next holder would work beside the rest of this tree.
     """
-    if task.deduplication_key is None or not tx.keeps_children:
+    if task.deduplication_key is None or not tx.storage.keeps_children:
         return False
     if active := [one.id async for one in walk(tx, [task]) if not one.status.is_terminal]:
         tx.put(changed(transitions.behind(task, active), outlasts=frozenset(active)))
@@ -351,7 +351,7 @@ async def cancel_trees(tx: Transaction, chosen: Sequence[StoredTask], *, is_grou
             break
         # The task outside that needed one of them may have fallen with the others.
         chosen = [tx.records.get(task.id) or task for task in chosen]
-    if tx.keeps_children and any(task.status is TaskStatus.RUNNING for task in reached.values()):
+    if tx.storage.keeps_children and any(task.status is TaskStatus.RUNNING for task in reached.values()):
         await _note_stopping(tx, [task for task in chosen if task.id in reached])
     return list(reached)
 

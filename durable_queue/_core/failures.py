@@ -5,11 +5,11 @@ from __future__ import annotations
 import traceback
 from datetime import datetime
 
-from durable_queue._compat.records import PAYLOAD_NOTE
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
 from durable_queue._util.frames import drop_our_frames
 from durable_queue.errors import (
+    PAYLOAD_NOTE,
     DecryptionError,
     DependencyFailedError,
     FailureKind,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from datetime import datetime
 
-from durable_queue._compat.adapters import capabilities_of
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.dependencies import (
     evaluate_waiting,
     settle,
@@ -13,9 +13,7 @@ from durable_queue._core.dependencies import (
 from durable_queue._core.outputs import needed_outputs
 from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_kind
-from durable_queue.capabilities import Capability
 from durable_queue.errors import CorruptRecordError, HandOffError, TaskStateError
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
 
 REOPENABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED})
@@ -126,10 +124,9 @@ async def purge_batch(
     return len(deleted), page.last
 
 
-async def purge_entries(storage: QueueStorage, not_after: datetime) -> bool:
+async def purge_entries(storage: StorageBoundary, not_after: datetime) -> bool:
     """Delete a batch of the cache's entries that were stored by an instant; return whether more may be left."""
-    has_cache = Capability.CACHE in capabilities_of(storage)
-    return has_cache and await storage.purge_entries(not_after, _ENTRY_BATCH) == _ENTRY_BATCH
+    return await storage.purge_entries(not_after, _ENTRY_BATCH) == _ENTRY_BATCH
 
 
 async def find_reported(tx: Transaction, task_id: str, reference: str | None) -> StoredTask | None:

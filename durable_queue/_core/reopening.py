@@ -421,7 +421,7 @@ async def _reopen_one(
         if len(tx.journal) > mark:
             # A holder has expired, and may have taken a shared input with it.
             states = await _states_of(tx, task)
-        if holder and holder.id in peers and tx.keeps_children:
+        if holder and holder.id in peers and tx.storage.keeps_children:
             predecessor = holder
         elif (
             holder

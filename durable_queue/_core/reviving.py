@@ -136,7 +136,7 @@ async def _advance(tx: Transaction, tasks: Collection[StoredTask], need: Need) -
     kept = need.shares.union(*(task.behind for task in tasks))
     waiting = []
     for task in tasks:
-        record = _without_edges(task, task.turn - kept, need, keeps_tolerated=tx.keeps_children)
+        record = _without_edges(task, task.turn - kept, need, keeps_tolerated=tx.storage.keeps_children)
         if task.has_turn_time and task.next_attempt_at is not None and not need.is_after:
             record = changed(record, next_attempt_at=need.at and min(need.at, task.next_attempt_at))
         if record != task:

@@ -11,18 +11,18 @@ from typing import Any, NamedTuple, TypeAlias
 import attrs
 
 from durable_queue import events
-from durable_queue._compat.adapters import capabilities_of
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.reads import Reads
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transitions import changed
-from durable_queue._ordering import dependencies_first, is_expired, order_key
-from durable_queue.capabilities import Answer, CacheEntry, Capability, ForgetSteps, SaveEntry
+from durable_queue._ordering import is_expired, order_key
+from durable_queue.capabilities import Answer, CacheEntry, ForgetSteps, SaveEntry
 from durable_queue.changes import Change, Delete, KnownDependents, Preconditions, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
 from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
 from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
-from durable_queue.storage import QueueStorage, TaskFilter, pages
+from durable_queue.storage import TaskFilter
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 CHECKPOINT_EVERY = 64
@@ -33,9 +33,6 @@ READ_BATCH = 500
 
 Entry: TypeAlias = tuple[str, StoredTask | None, type[QueueEvent] | None, timedelta | None]
 """One change: the id, the new record or None for a deletion, the class of its event, and the attempt's duration."""
-
-_ATOMIC = Capability.ATOMIC
-_CHILDREN = Capability.ATOMIC | Capability.CHILDREN
 
 _FINAL_EVENTS = {
     TaskStatus.COMPLETED: TaskCompleted,
@@ -105,7 +102,7 @@ class Transaction:
 
     def __init__(
         self,
-        storage: QueueStorage,
+        storage: StorageBoundary,
         now: datetime,
         conflicting: Collection[str] = (),
         sequences: Sequences | None = None,
@@ -128,21 +125,6 @@ class Transaction:
         self._sequences = sequences or Sequences()
         self._conflicting = conflicting
         self._conflicting_by_key: dict[str | None, list[StoredTask]] | None = None
-
-    @property
-    def is_atomic(self) -> bool:
-        """Whether the storage writes all of it or nothing."""
-        return _ATOMIC in capabilities_of(self.storage)
-
-    @property
-    def keeps_children(self) -> bool:
-        """Whether the storage keeps parents and tolerated failures."""
-        return _CHILDREN in capabilities_of(self.storage)
-
-    @property
-    def keeps_metadata(self) -> bool:
-        """Whether the storage keeps the metadata of tasks."""
-        return Capability.METADATA in capabilities_of(self.storage)
 
     @property
     def reads(self) -> Reads:
@@ -216,10 +198,7 @@ class Transaction:
                 setattr(self, name, getattr(kept, name))
 
     def changes(self) -> Sequence[Change]:
-        """Return the write: inserts in their order, then updates, deletions, and the other changes.
-
-        A storage that is not atomic gets the updates in an order that recovery can continue wherever it stops (S4.7).
-        """
+        """Return the write: inserts in their order, then updates, deletions, and the other changes."""
         changes: list[TaskChange] = []
         updates: dict[str, StoredTask] = {}
         deletes: list[Delete] = []
@@ -231,7 +210,7 @@ class Transaction:
             else:
                 updates[task_id] = task
         if updates:
-            changes += map(Update, updates.values() if self.is_atomic else _safe_order(updates))
+            changes += map(Update, self.storage.order_updates(updates))
         changes += deletes
         if changes and self._reads and (needed := self.preconditions()):
             changes[0] = attrs.evolve(changes[0], preconditions=needed)
@@ -258,10 +237,7 @@ class Transaction:
 
     async def stored_ids(self) -> set[str]:
         """Return the ids whose change the storage has: a write that has raised may have been carried out."""
-        try:
-            stored = await self.storage.get_many(list(self.records))
-        except CorruptRecordError:
-            stored = await QueueStorage.get_many(self.storage, self.records)
+        stored = await self.storage.get_readable(self.records)
         found = set()
         for task_id, task in self.records.items():
             # `get_many` also leaves out an unreadable record, so a deletion needs `get` to be sure.
@@ -370,7 +346,7 @@ class Transaction:
                 waiting = await self.storage.get_waiting_dependents_of([task.id])
                 stored += [one for one in waiting if one.deduplication_key == key]
         if first is not None and is_expired(first, self.now):
-            stored += await self._hidden_holders(key)
+            stored += await self.storage.get_holders_behind_expired(key)
         if self._conflicting:
             stored[:0] = await self._conflicting_with(key)
         self.reads.expect_holders(key, {task.id for task in stored if not task.status.is_terminal})
@@ -392,19 +368,6 @@ class Transaction:
                 self._conflicting_by_key.setdefault(task.deduplication_key, []).append(task)
         return self._conflicting_by_key.get(key, ())
 
-    async def _hidden_holders(self, key: str) -> list[StoredTask]:
-        """Search for the task that another queue has stored behind an expired holder, which it may not cancel."""
-        if self.is_atomic:
-            # The write conflicts with that task instead.
-            return []
-        return [
-            task
-            for status in ACTIVE_STATUSES
-            async for page in pages(self.storage, status)
-            for task in page
-            if task.deduplication_key == key
-        ]
-
     async def step_names(self, task: StoredTask) -> Sequence[str]:
         """Return the names under which `context.step` has stored results for a task."""
         if task.started_at is None or not self.storage.has_steps:
@@ -420,20 +383,6 @@ class Transaction:
         for task_id in changed_ids:
             found[task_id] = self.records[task_id]
         return [task for task in found.values() if task is not None]
-
-
-def _safe_order(updates: dict[str, StoredTask]) -> list[StoredTask]:
-    """Order updates: a settled dependent before its dependency, a reopened dependency before what waits for it."""
-    # The dependent alone chooses the direction of its edges, so they cannot form a cycle.
-    before: dict[str, list[str]] = {task_id: [] for task_id in reversed(updates)}
-    for task in updates.values():
-        for dependency in task.depends_on:
-            if dependency in before:
-                if task.status is TaskStatus.WAITING:
-                    before[task.id].append(dependency)
-                else:
-                    before[dependency].append(task.id)
-    return [updates[task_id] for task_id in dependencies_first(before)]
 
 
 def _event(kind: type[QueueEvent], task: StoredTask, duration: timedelta | None, now: datetime) -> QueueEvent:

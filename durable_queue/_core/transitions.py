@@ -12,12 +12,11 @@ from typing import Any
 
 import attrs
 
-from durable_queue._compat.records import guess_attempts_reset
 from durable_queue._core.failures import cancelled_failure, expired_failure
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import TaskStateError
 from durable_queue.retry import RetryPolicy
-from durable_queue.tasks import Children, StoredTask, TaskFailure, TaskStatus, kind_of
+from durable_queue.tasks import Children, StoredTask, TaskFailure, TaskStatus, kind_of, were_attempts_reset
 
 PENDING = TaskStatus.PENDING
 WAITING = TaskStatus.WAITING
@@ -58,7 +57,7 @@ def claim(task: StoredTask, now: datetime) -> StoredTask:
     copy.started_at = now
     copy.next_attempt_at = copy.hand_off_reference = copy.hand_off_deadline = copy.schedule = None
     if task.last_failure is not None or task.status is RETRY_SCHEDULED:
-        copy.attempts_reset = task.attempts_reset or guess_attempts_reset(task)
+        copy.attempts_reset = were_attempts_reset(task)
     return freeze(copy)
 
 

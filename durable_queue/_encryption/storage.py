@@ -12,7 +12,6 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 import attrs
 
-from durable_queue._compat import adapters
 from durable_queue._encryption import agreement, records
 from durable_queue._encryption.cipher import Cipher, decrypt_if_encrypted, entry_place, step_place
 from durable_queue._encryption.records import Pair
@@ -104,13 +103,13 @@ class EncryptedStorage(ForwardingStorage):
         if not self._is_agreed and any(map(_is_plain_write, changes)):
             await self.agree()
         try:
-            await adapters.apply(self.inner, [self._encrypted_change(change) for change in changes])
+            await super().apply([self._encrypted_change(change) for change in changes])
         except EncryptionError:
             refused = self.cipher
             await self.agree()
             if self.cipher is refused:
                 raise
-            await adapters.apply(self.inner, [self._encrypted_change(change) for change in changes])
+            await super().apply([self._encrypted_change(change) for change in changes])
 
     async def save(self, task: StoredTask) -> None:
         await self.apply([Save(task)])

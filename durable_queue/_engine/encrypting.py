@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from durable_queue._compat.adapters import capabilities_of
+from durable_queue._boundary import StorageBoundary
 from durable_queue.errors import DecryptionError
-from durable_queue.storage import Capability, QueueStorage, StoredStep
+from durable_queue.storage import QueueStorage, StoredStep
 from durable_queue.tasks import StoredTask, effect_key
 
 if TYPE_CHECKING:
@@ -15,24 +15,26 @@ if TYPE_CHECKING:
     from durable_queue.encryption import Keys
 
 
+def encryption_layer(storage: QueueStorage, keys: Keys | None) -> EncryptedStorage | None:
+    """Return the layer that a queue with these keys puts in front of its storage; None without keys."""
+    if keys is None:
+        return None
+    from durable_queue._encryption.storage import EncryptedStorage  # noqa: PLC0415 - as below
+    from durable_queue.encryption import cipher_of  # noqa: PLC0415 - most programs have no keys
+
+    return EncryptedStorage(storage, cipher_of(keys))
+
+
 class Encrypting:
     """The encryption of one queue.
 
     Args:
-        storage: the application's.
-        keys: the argument `encryption`.
-
-    Attributes:
-        layer: what the queue uses in place of the storage; None without keys.
+        storage: the application's storage, with the layer in front of it if there is one.
+        layer: what encrypts and decrypts the records; None without keys.
     """
 
-    def __init__(self, storage: QueueStorage, keys: Keys | None) -> None:
-        self.layer: EncryptedStorage | None = None
-        if keys is not None:
-            from durable_queue._encryption.storage import EncryptedStorage  # noqa: PLC0415 - as below
-            from durable_queue.encryption import cipher_of  # noqa: PLC0415 - most programs have no keys
-
-            self.layer = EncryptedStorage(storage, cipher_of(keys))
+    def __init__(self, storage: StorageBoundary, layer: EncryptedStorage | None) -> None:
+        self.layer = layer
         self._storage = storage
 
     async def agree(self, *, as_consumer: bool = False) -> None:
@@ -44,10 +46,9 @@ class Encrypting:
         await (self._check_plain() if self.layer is None else self.layer.check_can_consume())
 
     async def _check_plain(self) -> None:
-        if Capability.ENCRYPTION in capabilities_of(self._storage):
-            keys = await self._storage.get_keys_in_use()
-            if keys.current:
-                raise keys.refusal([])
+        keys = await self._storage.get_keys_in_use()
+        if keys.current:
+            raise keys.refusal([])
 
     def error_of(self, task: StoredTask) -> DecryptionError:
         """Return why a record is still encrypted."""

@@ -10,6 +10,7 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
 from durable_queue._engine.attempts.runner import RemoteProcess
@@ -32,7 +33,6 @@ from durable_queue._util.storage_faults import name_with_cause
 from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RecoveryReport, RunState
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
 
 logger = logging.getLogger("durable_queue")
@@ -49,7 +49,7 @@ class Lifecycle:
 
     def __init__(
         self,
-        storage: QueueStorage,
+        storage: StorageBoundary,
         clock: QueueClock,
         *,
         writer: Writer,
@@ -408,7 +408,7 @@ class Lifecycle:
             await self._storage.acquire_consumer()
             self._writer.has_consumer = True
             self._writer.drop_external()
-            self._storage.consumer_listener = self._listener
+            self._storage.listen(self._listener)
         self._listener.loop, self._has_lost_lock = asyncio.get_running_loop(), False
 
     def _check_lock(self) -> None:
@@ -421,7 +421,7 @@ class Lifecycle:
     async def _release_lock(self) -> None:
         if self._writer.has_consumer:
             self._writer.has_consumer = False
-            self._storage.consumer_listener = None
+            self._storage.listen(None)
             await self._faults.release_lock(self._storage)
 
     async def _release_unused_lock(self) -> None:

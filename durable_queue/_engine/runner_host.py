@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import (
@@ -28,7 +29,6 @@ from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
 from durable_queue.health import RunState
 from durable_queue.outcomes import Outcome
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
 EVENT_BUFFER = 1024
@@ -39,7 +39,7 @@ class EngineHost:
 
     def __init__(
         self,
-        storage: QueueStorage,
+        storage: StorageBoundary,
         clock: QueueClock,
         *,
         faults: Faults,

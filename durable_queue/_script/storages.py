@@ -9,7 +9,7 @@ import shlex
 import sys
 from subprocess import list2cmdline
 
-from durable_queue._compat.adapters import capabilities_of
+from durable_queue._boundary import StorageBoundary
 from durable_queue.capabilities import Capability
 from durable_queue.storage import QueueStorage
 
@@ -24,7 +24,7 @@ def storage_for(given: object) -> tuple[QueueStorage, str]:
         ValueError: it is the address of something else than PostgreSQL.
     """
     if isinstance(given, QueueStorage):
-        if _NEEDED not in capabilities_of(given):
+        if _NEEDED not in StorageBoundary(given).capabilities:
             raise TypeError(
                 f"run needs a storage with the capabilities ATOMIC and METADATA, which {type(given).__name__} does "
                 "not declare; give a path, or use BlockingQueue"

@@ -5,6 +5,7 @@ from datetime import timedelta
 import attrs
 
 from durable_queue import RetryPolicy, TaskFailure, TaskStarted, TaskStatus
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.claims import ReadyCache, claim_next
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, evaluate_waiting, settle
@@ -34,7 +35,7 @@ def decide(world, tx, *ends, slots=10, expire=False, inserted=(), without=()):
             records += [end_expired(tx, task) for task in await tx.expired(100)]
         await settle(tx, [task for task in records if task.status.is_terminal], alone=True)
         return await claim_next(
-            tx, slots, ReadyCache(world), reason_to_park=lambda task: None, without=without
+            tx, slots, ReadyCache(StorageBoundary(world)), reason_to_park=lambda task: None, without=without
         )
 
     return [task.id for task in world.run(rules(), tx)]

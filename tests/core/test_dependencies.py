@@ -12,6 +12,7 @@ from durable_queue import (
     TaskFailure,
     TaskStatus,
 )
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core import dependencies, transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
@@ -197,4 +198,4 @@ async def test_the_cycle_that_is_named_does_not_depend_on_the_order_of_a_read(or
         await storage.save(task)
 
     with pytest.raises(DependencyCycleError, match="parent -> a -> parent"):
-        await dependencies.check_acyclic(Transaction(storage, NOW), "parent", ["a", "b"])
+        await dependencies.check_acyclic(Transaction(StorageBoundary(storage), NOW), "parent", ["a", "b"])

@@ -6,6 +6,7 @@ import attrs
 import pytest
 
 from durable_queue import ExplanationReason, ReasonKind, Save, TaskStatus
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.explaining import explain
 from durable_queue._core.transaction import Transaction
 from durable_queue.memory import MemoryQueueStorage
@@ -126,7 +127,7 @@ async def test_a_wide_parent_is_not_read_whole(reads, monkeypatch):
     others = [attrs.evolve(done, id=one) for one in ids[-100:]]
     storage = MemoryQueueStorage()
     await storage.apply([Save(one) for one in (parent("t", ids), record("c0"), *others)])
-    sentence = (await explain(Transaction(storage, CLEAR.now), "t", CLEAR)).sentence
+    sentence = (await explain(Transaction(StorageBoundary(storage), CLEAR.now), "t", CLEAR)).sentence
     assert "waits for its 10,001 or more children, among them task 'c0' (work)" in sentence
     assert sum(reads) < 200
 

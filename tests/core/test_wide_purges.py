@@ -3,6 +3,7 @@
 import pytest
 
 from durable_queue import TaskStatus
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core import operations
 from durable_queue._core.retention import Sweep
 from durable_queue._core.transaction import Transaction
@@ -27,7 +28,7 @@ def test_a_join_is_not_read_more_often_because_it_is_wider(batch, monkeypatch):
     world = World(*done, record("join", *(task.id for task in done if task.id not in free)))
     after = None
     while True:
-        tx = Transaction(world, NOW)
+        tx = Transaction(StorageBoundary(world), NOW)
         after = world.run(batch(tx, after), tx)
         world.write(tx)
         if after is None:

@@ -4,6 +4,7 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 
 from durable_queue import Capability, DependencyFailurePolicy, Save, StoredTask, TaskStatus, Update
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.dependencies import DependencyState
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import order_key
@@ -49,7 +50,7 @@ class World:
 
     def run(self, rule, tx):
         """Run a rule whose transaction lies over this world, and return what it returns; nothing is stored."""
-        tx.storage = self
+        tx.storage = StorageBoundary(self)
         while True:
             before = len(tx.journal)
             try:
@@ -62,7 +63,7 @@ class World:
 
     def decide(self, rule, *args, **options):
         """Return the answer of a rule in a transaction of its own; nothing is stored."""
-        tx = Transaction(self, NOW)
+        tx = Transaction(StorageBoundary(self), NOW)
         return self.run(rule(tx, *args, **options), tx)
 
     async def get_max_sequence(self):
@@ -102,7 +103,8 @@ class World:
     async def get_by_group(self, group, *, status):
         return [t for t in self.stored.values() if t.group == group and status in (None, t.status)]
 
-    async def get_ready(self, now, limit):
+    async def get_ready(self, now, limit, *, types):
+        assert types is None
         ready = [task for task in self.stored.values() if _is_ready(task, now)]
         return sorted(ready, key=lambda task: (-task.priority, *in_order(task)))[:limit]
 
@@ -137,7 +139,7 @@ class World:
 
 def new_transaction():
     """Make an empty transaction at `NOW`."""
-    return Transaction(World(), NOW)
+    return Transaction(StorageBoundary(World()), NOW)
 
 
 def expected_status(name, edges, policies, ended):

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import ClassVar, Protocol, TypeVar
 
 from durable_queue import Consumer, DurableQueue, StorageError, StoredTask, TaskStatus
+from durable_queue._boundary import StorageBoundary
 from durable_queue._command.address import hide_password
 from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import Output, name_of, state_of
@@ -76,7 +77,7 @@ class Store(ABC):
         return "job" if self.is_jobs_file else "task"
 
     @property
-    def records(self) -> QueueStorage:
+    def records(self) -> StorageBoundary:
         """The storage as `queue` reads it: decrypted, as far as the keys allow."""
         return self.queue._storage  # noqa: SLF001 - hidden from applications
 

@@ -90,7 +90,7 @@ class _Service:
         return 1 if self._has_started else 3 if is_in_use else 2
 
     async def _run(self, queue: DurableQueue) -> None:
-        storage = queue._storage  # noqa: SLF001
+        storage = queue._storage.inner  # noqa: SLF001
         async with AsyncExitStack() as stack:
             if isinstance(storage, AbstractAsyncContextManager):
                 await queue._server_wait().retry(lambda: stack.enter_async_context(storage))  # noqa: SLF001

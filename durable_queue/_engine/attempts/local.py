@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import attrs
 import cattrs
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.outputs import argument_results
 from durable_queue._engine.attempts.backend import Backend, calling_backend
 from durable_queue._engine.attempts.cache import Cache
@@ -38,7 +39,7 @@ from durable_queue.errors import (
 )
 from durable_queue.health import ProgressReport
 from durable_queue.outcomes import HandedOff, Postponed
-from durable_queue.storage import QueueStorage, StoredStep
+from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ SHORTEST_POSTPONEMENT = timedelta(seconds=1)
 class PatientReader:
     """Reads records, and waits out failures of the storage as long as a condition holds."""
 
-    storage: QueueStorage
+    storage: StorageBoundary
     faults: Faults
     while_: Callable[[], bool]
 
@@ -71,7 +72,7 @@ class PatientReader:
 class Services:
     """What all attempts of one worker share."""
 
-    storage: QueueStorage
+    storage: StorageBoundary
     clock: QueueClock
     faults: Faults
     limiter: Limiter

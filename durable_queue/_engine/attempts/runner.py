@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from datetime import timedelta
 from typing import Any, Protocol
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.encrypting import Encrypting
@@ -21,7 +22,6 @@ from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
 from durable_queue.health import RunState
 from durable_queue.outcomes import Outcome
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
 
@@ -63,7 +63,7 @@ class RunnerHost(Protocol):
     """All that a runner may use of its queue."""
 
     @property
-    def storage(self) -> QueueStorage:
+    def storage(self) -> StorageBoundary:
         """For reading only."""
 
     @property

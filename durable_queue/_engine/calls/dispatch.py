@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
 from durable_queue._engine.calls.bodies import Bodies
@@ -25,7 +26,6 @@ from durable_queue.errors import (
 )
 from durable_queue.health import ProgressReport
 from durable_queue.mailbox import Mailbox, Request, Stopwatch
-from durable_queue.storage import QueueStorage
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ class Dispatcher:
         with_contents: the caller of a local change that stores a payload, a result or an error.
     """
 
-    def __init__(self, storage: QueueStorage, writer: Writer, faults: Faults, engine: Engine) -> None:
+    def __init__(self, storage: StorageBoundary, writer: Writer, faults: Faults, engine: Engine) -> None:
         self._storage = storage
         self._writer = writer
         self._faults = faults
@@ -169,7 +169,7 @@ class Dispatcher:
 
     def _wake_other_queue(self) -> bool:
         # A storage does not report a request that came through the same object.
-        if (consumer := self._storage.consumer_listener) is not None:
+        if (consumer := self._storage.listener) is not None:
             consumer.announce(ExternalChanges(has_requests=True))
         return consumer is not None
 

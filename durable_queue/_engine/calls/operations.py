@@ -366,9 +366,9 @@ class Reencrypt(Operation[int]):
     left: tuple[str, ...] = ()
 
     async def run(self, engine: Engine, caller: Caller) -> int | Operation[int]:
-        return await caller.change(lambda _: self._next_batch(engine.worker.encrypting))
+        return await caller.change(lambda tx: self._next_batch(tx, engine.worker.encrypting))
 
-    async def _next_batch(self, encrypting: Encrypting) -> int | Operation[int]:
+    async def _next_batch(self, tx: Transaction, encrypting: Encrypting) -> int | Operation[int]:
         from durable_queue._encryption.requests import rewritten_body  # noqa: PLC0415 - as below
         from durable_queue._encryption.rotation import Rotation  # noqa: PLC0415 - most programs have no keys
 
@@ -383,7 +383,9 @@ class Reencrypt(Operation[int]):
         rotation = Rotation(storage, self.key_id)
         await rotation.check(is_first=self.stage == "keys")
         # Entries cannot be moved: each is named by a digest with its key, and the name behind that is not stored.
-        if self.stage == "keys" and await operations.purge_entries(storage, datetime.max.replace(tzinfo=UTC)):
+        if self.stage == "keys" and await operations.purge_entries(
+            tx.storage, datetime.max.replace(tzinfo=UTC)
+        ):
             return rest
         if self.stage == "results":
             rest.after_result = await rotation.rewrite_results(self.after_result, body_of)

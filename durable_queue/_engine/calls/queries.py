@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import attrs
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import parked_failure, reason_of, status_of
 from durable_queue._core.transaction import Transaction
@@ -26,7 +27,7 @@ from durable_queue.clock import QueueClock, later
 from durable_queue.explanations import ExplanationReason, ReasonKind
 from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
-from durable_queue.storage import PAGE_SIZE, QueueStorage, TaskFilter
+from durable_queue.storage import PAGE_SIZE, TaskFilter
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
 T = TypeVar("T")
@@ -37,7 +38,7 @@ class Queries:
 
     def __init__(
         self,
-        storage: QueueStorage,
+        storage: StorageBoundary,
         clock: QueueClock,
         writer: Writer,
         worker: Worker,
@@ -64,7 +65,9 @@ class Queries:
 
         async def read() -> list[StoredTask]:
             await self._faults.report_unreadable(self._storage)
-            tasks = await _list(self._storage, wanted, newest_first=newest_first, limit=limit, after=after)
+            tasks = await self._storage.list_tasks(
+                wanted, newest_first=newest_first, limit=limit, after=after
+            )
             for error in await self._faults.report_unreadable(self._storage):
                 raise error
             return tasks
@@ -247,31 +250,3 @@ def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationRea
         until=until,
         is_for_key=obstacle.is_for_key,
     )
-
-
-async def _list(
-    storage: QueueStorage,
-    wanted: TaskFilter,
-    *,
-    newest_first: bool,
-    limit: int | None,
-    after: StoredTask | None,
-) -> list[StoredTask]:
-    """Return tasks in order; by the abstract methods where they suffice, because every adapter has those indexed."""
-    is_plain = wanted == TaskFilter(wanted.statuses, group=wanted.group) and len(wanted.statuses) in (
-        1,
-        len(TaskStatus),
-    )
-    if newest_first or not is_plain or (wanted.group and (limit or after)):
-        return await storage.get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
-    status = next(iter(wanted.statuses)) if len(wanted.statuses) == 1 else None
-    if wanted.group is not None:
-        return await storage.get_by_group(wanted.group, status=status)
-    if status is not None:
-        return await storage.get_by_status(status, limit=limit, after=after)
-    if limit is None and after is None:
-        return await storage.get_all()
-    found: list[StoredTask] = []
-    for one in TaskStatus:
-        found.extend(await storage.get_by_status(one, limit=limit, after=after))
-    return sorted(found, key=order_key)[:limit]

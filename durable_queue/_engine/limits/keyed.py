@@ -16,8 +16,7 @@ from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import NO_LIMIT
 from durable_queue._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.clock import EPOCH
-from durable_queue.storage import pages
-from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask
+from durable_queue.tasks import StoredTask
 
 
 class KeyedReady:
@@ -227,9 +226,12 @@ class _Search:
         return nsmallest(min(limit, self._wanted(key)), tasks, key=ready_key) if tasks else []
 
     def _wanted(self, key: str) -> int:
-        """Return how many tasks of a key to offer: more after skips, or a run of those would be read one by one."""
+        """Return how many candidates to fetch for a key."""
         room = self._limits.room(self._name, key)
-        return room and room + self._skipped
+        if room == 0:
+            return 0
+        # The claim may skip candidates. Fetch extra, to avoid one query for each skip.
+        return room + self._skipped
 
     def _may_have_better(self, key: str, found: Sequence[StoredTask], before: ReadyKey | None) -> bool:
         """Whether a task behind those that were read of a lane could be among the best."""
@@ -261,20 +263,15 @@ class _Search:
         known = ready.walked.get(self._name, {})
         computed: dict[ReadyKey, str] = {}
         by_key = defaultdict(list)
-        for status in CLAIMABLE_STATUSES:
-            async for page in pages(tx.storage, status):
-                for task in page:
-                    if task.type != self._name or not is_eligible(task, tx.now):
-                        continue
-                    if task.limit_key is not None:
-                        by_key[task.limit_key].append(task)
-                    elif ready.registry.reason_to_park(task) is not None:
-                        self._to_park.append(task)
-                    else:
-                        place = ready_key(task)
-                        key = computed[place] = known.get(place) or await find_key(
-                            tx, task, ready.registry.types[task.type]
-                        )
-                        by_key[key].append(changed(task, limit_key=key))
+        async for task in tx.storage.all_ready(tx.now, self._name):
+            if task.limit_key is not None:
+                by_key[task.limit_key].append(task)
+            elif ready.registry.reason_to_park(task) is not None:
+                self._to_park.append(task)
+            else:
+                place = ready_key(task)
+                key = known.get(place) or await find_key(tx, task, ready.registry.types[task.type])
+                computed[place] = key
+                by_key[key].append(changed(task, limit_key=key))
         ready.walked[self._name] = computed
         self._stored.update(by_key)

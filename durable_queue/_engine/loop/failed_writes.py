@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.claims import HITS_PER_WRITE
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.batch import Batch
-from durable_queue._engine.loop.named_calls import NamedCalls
 from durable_queue._engine.notifier import Notifier
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.clock import QueueClock, TimerHandle
@@ -44,7 +44,7 @@ class FailedWrites:
 
     def __init__(
         self,
-        storage: NamedCalls,
+        storage: StorageBoundary,
         clock: QueueClock,
         faults: Faults,
         notifier: Notifier,
@@ -108,7 +108,7 @@ class FailedWrites:
         batch.fault = fault_of(error)
         if self._timer is None:
             self._timer = self._clock.call_later(self._faults.delay, self._end_delay)
-        operation = "apply" if is_write else self._storage.name_of(error)
+        operation = "apply" if is_write else self._storage.name_of_failed_read(error)
         self._faults.report(operation, error, batch.failures, is_write=is_write, is_single=batch.is_single)
 
     async def find_stored(
@@ -121,7 +121,7 @@ class FailedWrites:
             try:
                 stored = await tx.stored_ids()
                 if (
-                    tx.is_atomic
+                    self._storage.is_atomic
                     or len(stored) in (0, len(tx.records))
                     or batch.failures >= MAX_WRITE_FAILURES
                 ):

@@ -10,12 +10,11 @@ import heapq
 from collections.abc import Callable
 from datetime import datetime, timedelta
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import can_expire
 from durable_queue.capabilities import Capability
 from durable_queue.clock import EPOCH, QueueClock, TimerHandle
-from durable_queue.errors import CorruptRecordError
-from durable_queue.storage import QueueStorage, pages
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 RECHECK_EVERY = timedelta(seconds=1)
@@ -48,7 +47,7 @@ class Timers:
         poll_timer: the timer for the next poll, if one is armed.
     """
 
-    def __init__(self, storage: QueueStorage, clock: QueueClock, wake: Callable[[], object]) -> None:
+    def __init__(self, storage: StorageBoundary, clock: QueueClock, wake: Callable[[], object]) -> None:
         self.may_be_ready = self.needs_housekeeping = self.has_changed = self.is_poll_due = (
             self.has_postponed
         ) = False
@@ -155,9 +154,7 @@ class Timers:
         if first is None or checked_at is None or not _was_checked(first, checked_at, self._clock.now()):
             return first
         # It is the time of a task that may not start or cannot be read, and it hides the later times.
-        if Capability.READ_AHEAD in self._storage.capabilities:
-            return (await self._storage.read_ahead(checked_at, 1)).until
-        return await _due_behind(first, checked_at, self._storage)
+        return await self._storage.get_next_due_after(checked_at, if_unreadable=first)
 
     async def find_expired(self, tx: Transaction) -> list[StoredTask]:
         """Return a batch of expired tasks, without a read where the bound says that there is none (S8.2)."""
@@ -250,19 +247,6 @@ class Timers:
             self._set_timer(self._armed_for)
         self.is_poll_due = self.needs_housekeeping = True
         self._wake()
-
-
-async def _due_behind(first: datetime, checked_at: datetime, storage: QueueStorage) -> datetime | None:
-    """Return the next due time after an instant by a walk, for a storage that can name only the first of all."""
-    due: datetime | None = None
-    try:
-        for status in CLAIMABLE_STATUSES:
-            async for page in pages(storage, status):
-                times = [task.next_attempt_at for task in page if task.next_attempt_at and not task.held]
-                due = min((at for at in (due, *times) if at is not None and at > checked_at), default=None)
-    except CorruptRecordError:
-        return first
-    return due
 
 
 def _was_checked(bound: datetime, checked_at: datetime | None, now: datetime) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
 
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.children import conclude_with
 from durable_queue._core.claims import ReadyCache, claim, claim_next, complete_hits
 from durable_queue._core.dependencies import leaves_inputs, settle
@@ -31,7 +32,6 @@ from durable_queue._engine.limits.tuner import SlotTuner
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.housekeeping import Housekeeping
-from durable_queue._engine.loop.named_calls import NamedCalls
 from durable_queue._engine.loop.outages import Outages
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
@@ -40,10 +40,8 @@ from durable_queue._ordering import is_eligible, is_expired
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency
-from durable_queue.capabilities import Capability
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.events import TaskFailed, TaskRetryScheduled
-from durable_queue.storage import ForwardingStorage, QueueStorage
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
 
 OUTCOMES_PER_WRITE = 256
@@ -82,7 +80,7 @@ class Worker:
 
     def __init__(
         self,
-        storage: QueueStorage,
+        storage: StorageBoundary,
         clock: QueueClock,
         drafter: Drafter,
         faults: Faults,
@@ -95,7 +93,7 @@ class Worker:
         random_fraction: Callable[[], float],
         wake: Callable[[], None],
     ) -> None:
-        self.storage = reads = NamedCalls(storage)
+        self.storage = reads = storage
         self.runners = Runners()
         self.attempts: dict[str, Attempt] = {}
         self.is_started = self.is_claiming = self.is_grace_over = self.is_exiting = False
@@ -123,9 +121,8 @@ class Worker:
         self.meter = Meter(clock.monotonic)
         self.tuner = None if isinstance(slots, int) else SlotTuner(slots, clock, self.meter, self._set_slots)
         self.progress = ProgressBoard(clock, notifier.emit, self.attempts.keys)
-        # Wrapped, so that attempts use markers and steps only if the storage declares them.
         self._services = Services(
-            ForwardingStorage(storage),
+            storage,
             clock,
             faults,
             self.limiter,
@@ -138,7 +135,7 @@ class Worker:
         self.result_cache = self._services.cache
         self._hooks = drafter.hooks
         self._wake = wake
-        self._is_atomic = Capability.ATOMIC in reads.capabilities
+        self._is_atomic = storage.is_atomic
         self._clock = clock
         self._faults = faults
         self._notifier = notifier

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 import attrs
 
-from durable_queue._compat import adapters
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
@@ -24,7 +24,7 @@ from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.blockage import Blockage
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.notifier import Notifier
-from durable_queue.capabilities import MAX_ARRIVALS, Capability, ExternalChanges
+from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.changes import WriteConflictError
 from durable_queue.clock import QueueClock
 from durable_queue.errors import (
@@ -35,7 +35,6 @@ from durable_queue.errors import (
     StorageClosedError,
 )
 from durable_queue.outcomes import Parked
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import TaskStatus
 
 T = TypeVar("T")
@@ -78,7 +77,7 @@ class Writer:
 
     def __init__(
         self,
-        storage: QueueStorage,
+        storage: StorageBoundary,
         clock: QueueClock,
         worker: Worker,
         faults: Faults,
@@ -93,8 +92,8 @@ class Writer:
         self.transactions = 0
         self._storage = storage
         self._announced: deque[ExternalChanges] = deque()
-        self._news = adapters.news_of(storage)
-        self._is_atomic = Capability.ATOMIC in worker.storage.capabilities
+        self._news = storage.earlier_announcements()
+        self._is_atomic = storage.is_atomic
         self._on_requests = on_requests
         self._clock = clock
         self._sequences = Sequences()
@@ -354,7 +353,7 @@ class Writer:
         return None
 
     async def _apply_with_answers_or_steps(self, tx: Transaction) -> None:
-        await adapters.apply(self._storage, tx.changes())
+        await self._storage.apply(tx.changes())
         if self._faults.is_failing and not self._worker.failed.waiting:
             self._faults.clear(wrote=True, quiet=False)
 
@@ -456,7 +455,7 @@ class Writer:
         self._worker.observe(tx)
         self._notifier.publish(tx)
         # A storage notices other connections, but not another queue that writes through the same object.
-        if not self.has_consumer and (consumer := self._storage.consumer_listener):
+        if not self.has_consumer and (consumer := self._storage.listener):
             new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
             consumer.announce(ExternalChanges(new[:MAX_ARRIVALS], len(new[MAX_ARRIVALS:])))
             consumer.wake(
@@ -500,7 +499,7 @@ class Writer:
 
     async def _borrow_consumer(self, calls: list[_Call]) -> None:
         try:
-            await adapters.borrow_consumer(self._storage)
+            await self._storage.borrow_consumer()
             self.has_consumer = self._is_borrowing = True
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:

@@ -17,13 +17,11 @@ from typing import Any, NamedTuple
 import cloudpickle
 from distributed import Reschedule, get_worker
 
-from durable_queue._compat.adapters import identity_of
-from durable_queue._compat.records import MOVED_MODULES
+from durable_queue._boundary import StorageBoundary
 from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._runners.importing import importable
 from durable_queue._runners.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
 from durable_queue.clock import SystemQueueClock
-from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
 Progress = tuple[float, str | None]
@@ -31,16 +29,22 @@ Progress = tuple[float, str | None]
 REPORT_EVERY = 0.2
 """Seconds between two reports of a running call, and between its checks for cancellation."""
 
+_MOVED_MODULES = {
+    "durable_queue._engine.cluster_call": "durable_queue._runners.dask.call",
+    "durable_queue._engine.remote": "durable_queue._runners.remote",
+}
+"""The modules that the pickled outcomes of an earlier release may name, and where they are now."""
+
 
 def digest(*parts: object) -> str:
     """Return 16 hex digits for some values."""
     return blake2b(ascii(parts).encode(), digest_size=8).hexdigest()
 
 
-def owner_of(storage: QueueStorage) -> str:
+def owner_of(storage: StorageBoundary) -> str:
     """Return a name that no other store in use has; it outlasts the process if the storage has an `identity`."""
     # Machines that were cloned from one image may give two stores the same identity.
-    return digest(uuid.getnode(), identity_of(storage) or uuid.uuid4())
+    return digest(uuid.getnode(), storage.identity or uuid.uuid4())
 
 
 def pack(value: object) -> bytes:
@@ -77,7 +81,7 @@ class _OutcomeUnpickler(pickle.Unpickler):
     """Also reads the outcomes that a cluster holds from an earlier release."""
 
     def find_class(self, module: str, name: str) -> Any:
-        return super().find_class(MOVED_MODULES.get(module, module), name)
+        return super().find_class(_MOVED_MODULES.get(module, module), name)
 
 
 def _pack_outcome(value: object) -> bytes:
