@@ -59,6 +59,8 @@ from durable_queue._engine.encrypting import Encrypting, encryption_layer
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.lifecycle import Lifecycle
+from durable_queue._engine.loop.arrivals import Arrivals
+from durable_queue._engine.loop.consumer_lock import ConsumerLock
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.migration import Migrate
@@ -254,9 +256,11 @@ class DurableQueue:
             random_fraction=random_fraction or random.random,
             wake=self._wake_writer,
         )
-        self._writer = writer = Writer(
-            storage, clock, worker, faults, notifier, on_requests=self._take_requests
+        arrivals = Arrivals(
+            storage, notifier, is_started=lambda: worker.is_started, on_requests=self._take_requests
         )
+        lock = ConsumerLock(storage, faults, arrivals)
+        self._writer = writer = Writer(storage, clock, worker, faults, notifier, lock=lock, arrivals=arrivals)
         self._status = status = Status()
         self._queries = Queries(storage, clock, writer, worker, faults, status=status)
         self._tree_counts = TreeCounts(storage)
@@ -1512,6 +1516,7 @@ class DurableQueue:
         self._writer.wake()
 
     def _take_requests(self) -> None:
+        self._worker.timers.hurry()
         self._dispatcher.notice_requests()
 
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:

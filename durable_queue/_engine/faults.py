@@ -19,7 +19,6 @@ from durable_queue.errors import (
     CorruptRecordError,
     DecryptionError,
     RecordLockedError,
-    StorageClosedError,
     StorageError,
 )
 from durable_queue.events import QueueEvent, QueueStorageFailure
@@ -119,21 +118,13 @@ class Faults:
         self.announce("consume", error, is_final=is_final)
         logger.log(logging.DEBUG if is_expected else logging.WARNING, "%s", error)
 
-    async def release_lock(self, storage: QueueStorage) -> None:
-        """Release the consumer lock, or report why that failed.
-
-        It is not tried again: if only the answer was lost, another queue may hold the lock of this object by then.
-        """
-        try:
-            # Closing has released it.
-            with suppress(StorageClosedError):
-                await storage.release_consumer()
-        except Exception as error:  # noqa: BLE001 - the caller's own work has succeeded
-            self.announce("release_consumer", error)
-            logger.warning(
-                "the consumer lock could not be released (%s); no queue can start until the storage is closed",
-                name_with_cause(error),
-            )
+    def report_unreleased_lock(self, error: Exception) -> None:
+        """Publish and log why the consumer lock could not be released."""
+        self.announce("release_consumer", error)
+        logger.warning(
+            "the consumer lock could not be released (%s); no queue can start until the storage is closed",
+            name_with_cause(error),
+        )
 
     def announce(
         self, operation: str, error: BaseException, consecutive: int = 1, *, is_final: bool = False

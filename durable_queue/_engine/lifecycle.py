@@ -19,6 +19,7 @@ from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.exits import excuse, prepare_exit
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.listener import ConsumerListener
+from durable_queue._engine.loop.consumer_lock import LockState
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
@@ -77,7 +78,8 @@ class Lifecycle:
         self._notifier = notifier
         self._faults = faults
         self._retention = retention
-        self._is_starting = self._is_stop_asked = self._has_lost_lock = False
+        self._is_starting = self._is_stop_asked = False
+        self._lock = writer.lock
         self._stopping: asyncio.Task[list[str]] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._grace_timers: list[TimerHandle] = []
@@ -196,7 +198,7 @@ class Lifecycle:
             if self._starts_as_standby and self._status.state is RunState.IDLE:
                 # Or the keys would turn out to be wrong only when this queue is needed.
                 await self._worker.encrypting.check_can_consume()
-            acquire = partial(self._writer.exclusive, self._acquire_lock)
+            acquire = partial(self._writer.exclusive, partial(self._lock.acquire, self._listener))
             if mailbox is None:
                 await acquire()
             elif self._status.state is RunState.STANDBY:
@@ -207,12 +209,12 @@ class Lifecycle:
             await self._recover()
             # Another process may have inserted waiting tasks while there was no consumer to evaluate them.
             self._worker.housekeeping.to_review += await self._storage.changes_elsewhere() or ()
-            if self._writer.has_unpublished_requests:
+            if self._writer.arrivals.has_requests:
                 # Before the first claim: a request that was left behind may be to cancel or hold a task.
                 await self._dispatcher.serve()
             self._check_lock()
         except BaseException:
-            await self._writer.exclusive(self._release_lock)
+            await self._writer.exclusive(self._lock.release)
             raise
         else:
             self._status.state = RunState.PAUSED if paused else RunState.RUNNING
@@ -319,11 +321,11 @@ class Lifecycle:
                     attempt.when_done(partial(self._writer.exclusive, self._release_unused_lock))
             elif self._writer.is_changing:
                 # That call has read under the lock, and must write under it.
-                released = self._writer.exclusive(self._release_lock)
+                released = self._writer.exclusive(self._lock.release)
                 released.add_done_callback(lambda _: self._notifier.check_conditions())
                 await self._notifier.until(lambda: self._is_grace_over or released.done())
             else:
-                await self._release_lock()
+                await self._lock.release()
             return interrupted
         finally:
             while self._grace_timers:
@@ -389,7 +391,7 @@ class Lifecycle:
         self._end_standby()
         self._abort()
         self._enter(RunState.IDLE)
-        await self._release_lock()
+        await self._lock.release()
 
     def _abort(self) -> list[str]:
         attempts, left = self._worker.running, self._abandon_work()
@@ -403,31 +405,16 @@ class Lifecycle:
 
     # The consumer lock
 
-    async def _acquire_lock(self) -> None:
-        if not self._writer.has_consumer:
-            await self._storage.acquire_consumer()
-            self._writer.has_consumer = True
-            self._writer.drop_external()
-            self._storage.listen(self._listener)
-        self._listener.loop, self._has_lost_lock = asyncio.get_running_loop(), False
-
     def _check_lock(self) -> None:
-        # Not `has_consumer`, which a call may have borrowed since.
-        if self._has_lost_lock:
+        if self._lock.state is not LockState.HELD:
             raise QueueInUseError(
                 "the queue has lost the consumer lock while it was starting; start it again"
             )
 
-    async def _release_lock(self) -> None:
-        if self._writer.has_consumer:
-            self._writer.has_consumer = False
-            self._storage.listen(None)
-            await self._faults.release_lock(self._storage)
-
     async def _release_unused_lock(self) -> None:
         self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
         if self._status.state is RunState.IDLE and not self._is_starting and not self._abandoned:
-            await self._release_lock()
+            await self._lock.release()
 
     def _lose_lock(self, stays_open: bool) -> Callable[[], bool]:
         """Stop consuming at once; see `QueueStorage.notify_lock_lost` (S7.9)."""
@@ -442,7 +429,7 @@ class Lifecycle:
         return is_working
 
     def _stop_consuming(self, *, stands_by: bool) -> None:
-        self._writer.has_consumer, self._has_lost_lock = False, True
+        self._lock.lose()
         if (
             self._status.state in (RunState.IDLE, RunState.STANDBY)
             or self._worker.loop is not asyncio.get_running_loop()
@@ -472,7 +459,7 @@ class Lifecycle:
 
     def _take_requests_if_stopped(self) -> None:
         # It has kept the lock for abandoned handlers. A start takes the requests itself, after its recovery.
-        if self._writer.has_consumer and not self._is_starting:
+        if self._lock.is_ours and not self._is_starting:
             self._dispatcher.notice_requests()
 
     @property

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection
 
 from durable_queue._engine.loop.worker import Worker
@@ -20,12 +19,7 @@ class ConsumerListener(StorageListener):
         on_requests: takes requests while the worker is not started.
         on_lock_lost: stops consuming; its argument is `stays_open`.
         on_reconnected: reads again the tasks that are waited for.
-
-    Attributes:
-        loop: the event loop in which the consumer lock was taken.
     """
-
-    loop: asyncio.AbstractEventLoop | None = None
 
     def __init__(
         self,
@@ -43,12 +37,12 @@ class ConsumerListener(StorageListener):
         self._on_reconnected = on_reconnected
 
     def wake(self, waiting: Collection[str] = ()) -> None:
-        if self.loop is not None:
-            call_in(self.loop, self._wake, list(waiting))
+        if self._writer.lock.loop is not None:
+            call_in(self._writer.lock.loop, self._wake, list(waiting))
 
     def announce(self, changes: ExternalChanges) -> None:
         # Kept at once, so that the write which has found a task publishes its arrival before its start.
-        self._writer.keep_external(changes)
+        self._writer.arrivals.add(changes)
         if self._worker.loop is not None:
             call_in(self._worker.loop, self._publish, changes)
 
@@ -65,6 +59,6 @@ class ConsumerListener(StorageListener):
 
     def _publish(self, changes: ExternalChanges) -> None:
         if self._worker.is_started:
-            self._writer.publish_external()
+            self._writer.arrivals.publish()
         elif changes.has_requests:
             self._on_requests()

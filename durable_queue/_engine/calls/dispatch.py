@@ -97,7 +97,7 @@ class Dispatcher:
     async def ask(self, query: Query[T]) -> Reply[T]:
         """Return who else consumes the store, and its answer if that comes in time."""
         mailbox, consumer = self._storage.consumer_mailbox, None
-        if mailbox is None or self._writer.has_consumer:
+        if mailbox is None or self._writer.lock.is_ours:
             return Reply()
         waited, is_late = Stopwatch(self._engine.clock), False
 

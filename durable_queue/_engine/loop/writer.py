@@ -20,8 +20,10 @@ from durable_queue._core.scheduling import plan_next_runs
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.faults import Faults, is_locked
+from durable_queue._engine.loop.arrivals import Arrivals
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.blockage import Blockage
+from durable_queue._engine.loop.consumer_lock import ConsumerLock
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.notifier import Notifier
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
@@ -68,7 +70,6 @@ class Writer:
     """Runs the transactions of one queue.
 
     Attributes:
-        has_consumer: whether the queue holds the storage's consumer lock.
         is_closing: whether `close` has been called.
         context: the context variables that transactions, and so handlers, start with.
         batch: the worker's part of the transaction under way, or None.
@@ -83,18 +84,17 @@ class Writer:
         faults: Faults,
         notifier: Notifier,
         *,
-        on_requests: Callable[[], None],
+        lock: ConsumerLock,
+        arrivals: Arrivals,
     ) -> None:
-        self.has_consumer = False
+        self.lock = lock
+        self.arrivals = arrivals
         self.is_closing = False
         self.context = contextvars.copy_context()
         self.batch: Batch | None = None
         self.transactions = 0
         self._storage = storage
-        self._announced: deque[ExternalChanges] = deque()
-        self._news = storage.earlier_announcements()
         self._is_atomic = storage.is_atomic
-        self._on_requests = on_requests
         self._clock = clock
         self._sequences = Sequences()
         self._worker = worker
@@ -104,7 +104,6 @@ class Writer:
         self._taken: list[_Call] = []
         self._exclusive: deque[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]] = deque()
         self._task: asyncio.Task[None] | None = None
-        self._is_borrowing = False
         self._blockage: Blockage | None = None
 
     @property
@@ -146,7 +145,7 @@ class Writer:
         try:
             return await future
         finally:
-            if self._is_borrowing and not future.cancelled():
+            if self.lock.is_on_loan and not future.cancelled():
                 # The caller may now tell another process to start, which needs the lock.
                 await self.exclusive(checkpoint)
 
@@ -186,7 +185,8 @@ class Writer:
     def leave_loop(self) -> None:
         """Forget the task of an event loop that the queue no longer belongs to."""
         if self._task is not None and self._task.get_loop() is not asyncio.get_running_loop():
-            self._task, self._is_borrowing = None, False
+            self._task = None
+            self.lock.forget_loan()
 
     async def _run(self) -> None:
         worker = self._worker
@@ -252,8 +252,9 @@ class Writer:
         while self._calls and len(calls) < CALLS_PER_WRITE:
             calls.append(call := self._calls.popleft())
             needs_consumer |= call.needs_consumer
+        borrows = needs_consumer and not self.lock.is_ours
         try:
-            if needs_consumer and not self.has_consumer:
+            if borrows:
                 await self._borrow_consumer(calls)
             if self._is_atomic and (self.batch is None or not self.batch.is_single):
                 await self._write(self.batch, calls)
@@ -266,10 +267,9 @@ class Writer:
             raise
         finally:
             calls.clear()
-            if self._is_borrowing:
-                await self._return_consumer()
-        if self._announced or self._news:
-            self.publish_external()
+            if borrows:
+                await self.lock.give_back()
+        self.arrivals.publish()
         if self._notifier.conditions:
             self._notifier.check_conditions()
 
@@ -449,41 +449,17 @@ class Writer:
 
     def _publish(self, tx: Transaction) -> None:
         """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""
-        if self._announced or self._news:
-            # First, so that a task from elsewhere is announced before it is started.
-            self.publish_external()
+        # First, so that a task from elsewhere is announced before it is started.
+        self.arrivals.publish()
         self._worker.observe(tx)
         self._notifier.publish(tx)
         # A storage notices other connections, but not another queue that writes through the same object.
-        if not self.has_consumer and (consumer := self._storage.listener):
+        if not self.lock.is_ours and (consumer := self._storage.listener):
             new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
             consumer.announce(ExternalChanges(new[:MAX_ARRIVALS], len(new[MAX_ARRIVALS:])))
             consumer.wake(
                 [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
             )
-
-    def keep_external(self, changes: ExternalChanges) -> None:
-        """Keep what others have stored until it is published; safe to call from any thread."""
-        self._announced.append(changes)
-
-    def drop_external(self) -> None:
-        """Forget what was announced under an earlier lock."""
-        self._announced.clear()
-        self._news.clear()
-
-    @property
-    def has_unpublished_requests(self) -> bool:
-        """Whether requests were announced that `publish_external` has not passed on."""
-        return any(changes.has_requests for changes in (*self._announced.copy(), *self._news.copy()))
-
-    def publish_external(self) -> None:
-        """Publish what others have stored, and have their requests taken."""
-        while (waiting := self._announced or self._news) and self._worker.is_started:
-            changes = waiting.popleft()
-            self._notifier.announce(changes)
-            if changes.has_requests:
-                self._worker.timers.hurry()
-                self._on_requests()
 
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
         if self.is_closing and isinstance(error, StorageClosedError):
@@ -499,19 +475,11 @@ class Writer:
 
     async def _borrow_consumer(self, calls: list[_Call]) -> None:
         try:
-            await self._storage.borrow_consumer()
-            self.has_consumer = self._is_borrowing = True
+            await self.lock.borrow()
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:
                 if call.needs_consumer:
                     self._fail(call.future, error)
-
-    async def _return_consumer(self) -> None:
-        self.has_consumer = False
-        try:
-            await self._faults.release_lock(self._storage)
-        finally:
-            self._is_borrowing = False
 
 
 class Caller:

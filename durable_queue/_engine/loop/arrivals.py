@@ -1,0 +1,59 @@
+"""What other programs have stored, from the storage's announcement until the queue has acted on it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from durable_queue._boundary import StorageBoundary
+from durable_queue._engine.notifier import Notifier
+from durable_queue.capabilities import ExternalChanges
+
+
+class Arrivals:
+    """Keeps the announcements of new tasks and requests until they can be published.
+
+    Args:
+        storage: makes the announcements.
+        notifier: publishes an event for each new task.
+        is_started: returns whether the queue consumes.
+        on_requests: called when other programs have stored requests.
+    """
+
+    def __init__(
+        self,
+        storage: StorageBoundary,
+        notifier: Notifier,
+        *,
+        is_started: Callable[[], bool],
+        on_requests: Callable[[], None],
+    ) -> None:
+        self._announced: deque[ExternalChanges] = deque()
+        self._from_earlier_adapter = storage.earlier_announcements()
+        self._notifier = notifier
+        self._is_started = is_started
+        self._on_requests = on_requests
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether requests were announced that `publish` has not passed on."""
+        # Copies, because another thread may add to them.
+        waiting = (*self._announced.copy(), *self._from_earlier_adapter.copy())
+        return any(changes.has_requests for changes in waiting)
+
+    def add(self, changes: ExternalChanges) -> None:
+        """Keep an announcement; safe to call from any thread."""
+        self._announced.append(changes)
+
+    def clear(self) -> None:
+        """Forget what was announced under an earlier lock."""
+        self._announced.clear()
+        self._from_earlier_adapter.clear()
+
+    def publish(self) -> None:
+        """Publish the new tasks and have the requests taken, if the queue is started."""
+        while (waiting := self._announced or self._from_earlier_adapter) and self._is_started():
+            changes = waiting.popleft()
+            self._notifier.announce(changes)
+            if changes.has_requests:
+                self._on_requests()

@@ -1,0 +1,122 @@
+"""This queue's view of the consumer lock of its storage.
+
+Any program may insert tasks. Only the holder of the consumer lock may change or run stored ones. A queue has the lock
+in one of two ways:
+
+    FREE --acquire--> HELD --release or lose--> FREE
+    FREE --borrow--> BORROWED --give_back--> RETURNING --> FREE
+
+A started queue holds the lock. `Lifecycle` acquires it at the start and releases it at the stop. The storage may take
+it away in between, because the storage was closed or its server was out of reach. `Lifecycle` then calls `lose`.
+
+A queue that is not started borrows the lock for a single transaction, so that calls such as `cancel` work without a
+consumer. Only `Writer` borrows the lock and gives it back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from enum import Enum
+
+from durable_queue._boundary import StorageBoundary
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.loop.arrivals import Arrivals
+from durable_queue.capabilities import StorageListener
+from durable_queue.errors import StorageClosedError
+
+
+class LockState(Enum):
+    """How this queue has the consumer lock."""
+
+    FREE = "this queue does not have it; another queue may"
+    HELD = "this queue has it until it stops"
+    BORROWED = "this queue has it for the transaction that is under way"
+    RETURNING = "that transaction has ended, and the storage is releasing the lock"
+
+
+class ConsumerLock:
+    """Takes and releases the consumer lock for one queue.
+
+    Attributes:
+        state: how this queue has the lock.
+        loop: the event loop in which the lock was last acquired, or None.
+    """
+
+    def __init__(self, storage: StorageBoundary, faults: Faults, arrivals: Arrivals) -> None:
+        self.state = LockState.FREE
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self._storage = storage
+        self._faults = faults
+        self._arrivals = arrivals
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether this queue may change stored tasks."""
+        return self.state in _OURS
+
+    @property
+    def is_on_loan(self) -> bool:
+        """Whether another queue has to wait until this one has given a borrowed lock back."""
+        return self.state in _ON_LOAN
+
+    async def acquire(self, listener: StorageListener) -> None:
+        """Hold the lock from now on. A stop that has abandoned handlers may have kept it.
+
+        Raises:
+            QueueInUseError: another queue has the lock.
+        """
+        if not self.is_ours:
+            await self._storage.acquire_consumer()
+            self._arrivals.clear()
+            self._storage.listen(listener)
+        self.state, self.loop = LockState.HELD, asyncio.get_running_loop()
+
+    async def release(self) -> None:
+        """Release the lock if this queue has it."""
+        if self.is_ours:
+            self.state = LockState.FREE
+            self._storage.listen(None)
+            await self._release_in_storage()
+
+    def lose(self) -> None:
+        """Note that the storage has taken the lock away."""
+        if self.state is LockState.HELD:
+            self.state = LockState.FREE
+
+    async def borrow(self) -> None:
+        """Take the lock for one transaction.
+
+        Raises:
+            QueueInUseError: another queue has the lock.
+        """
+        await self._storage.borrow_consumer()
+        self.state = LockState.BORROWED
+
+    async def give_back(self) -> None:
+        """Release the lock if it is borrowed."""
+        if self.state is LockState.BORROWED:
+            self.state = LockState.RETURNING
+            try:
+                await self._release_in_storage()
+            finally:
+                if self.state is LockState.RETURNING:
+                    self.state = LockState.FREE
+
+    def forget_loan(self) -> None:
+        """Note that the transaction which has borrowed the lock will never end, because its event loop has gone."""
+        if self.is_on_loan:
+            self.state = LockState.HELD if self.is_ours else LockState.FREE
+
+    async def _release_in_storage(self) -> None:
+        # There is no second try. If only the answer was lost, another queue may have the lock of this object by then.
+        try:
+            await self._storage.release_consumer()
+        except StorageClosedError:
+            # Closing has released the lock.
+            pass
+        except Exception as error:  # noqa: BLE001 - the caller's own work has succeeded
+            self._faults.report_unreleased_lock(error)
+
+
+_OURS = (LockState.HELD, LockState.BORROWED)
+_ON_LOAN = (LockState.BORROWED, LockState.RETURNING)
