@@ -67,9 +67,9 @@ from durable_queue._engine.migration import Migrate
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.retention import Retention
+from durable_queue._engine.run_status import RunStatus
 from durable_queue._engine.runner_host import EngineHost
 from durable_queue._engine.server_wait import ServerWait
-from durable_queue._engine.status import Status
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
 from durable_queue._options import EnqueueOptions, SharedOptions, label
@@ -243,12 +243,14 @@ class DurableQueue:
         self._drafter = Drafter(registry, clock, id_generator, hooks)
         self._notifier = notifier = Notifier(clock)
         faults = Faults(clock, storage_retry_delay, notifier.emit, hooks)
+        self._status = status = RunStatus()
         self._worker = worker = Worker(
             storage,
             clock,
             self._drafter,
             faults,
             notifier,
+            status=status,
             encrypting=encrypting,
             slots=max_concurrent_tasks,
             keep_failures=failure_history,
@@ -257,11 +259,10 @@ class DurableQueue:
             wake=self._wake_writer,
         )
         arrivals = Arrivals(
-            storage, notifier, is_started=lambda: worker.is_started, on_requests=self._take_requests
+            storage, notifier, is_started=lambda: worker.status.is_started, on_requests=self._take_requests
         )
         lock = ConsumerLock(storage, faults, arrivals)
         self._writer = writer = Writer(storage, clock, worker, faults, notifier, lock=lock, arrivals=arrivals)
-        self._status = status = Status()
         self._queries = Queries(storage, clock, writer, worker, faults, status=status)
         self._tree_counts = TreeCounts(storage)
         self._hand_offs = HandOffs(writer, worker)
@@ -404,8 +405,8 @@ class DurableQueue:
             replace=replace,
             accept=partial(self._accept, run_in),
         )
-        if self._worker.is_started and self._worker.loop is not None:
-            call_in(self._worker.loop, self._start_runners)
+        if self._worker.status.is_started and self._worker.status.loop is not None:
+            call_in(self._worker.status.loop, self._start_runners)
         # Parked tasks may be of this type.
         self._worker.timers.needs_housekeeping = True
         self._worker.claim_again()
@@ -1408,7 +1409,7 @@ class DurableQueue:
         `progress` waits for a fresh one.
         """
         check_name(task_id, "task_id")
-        if self._worker.is_started or self._storage.consumer_mailbox is None or self.is_closed:
+        if self._worker.status.is_started or self._storage.consumer_mailbox is None or self.is_closed:
             return self._worker.progress.find(task_id)
         return self._dispatcher.progress_of(task_id)
 
@@ -1551,7 +1552,7 @@ class DurableQueue:
         raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def _start_runners(self) -> None:
-        if self._worker.is_started:
+        if self._worker.status.is_started:
             self._worker.runners.start()
 
     def _type_names(self, types: Collection[_Kind]) -> list[str]:
@@ -1581,7 +1582,7 @@ class DurableQueue:
             return reply.answer
         # A program that knows no type at all only looks at the file.
         only_reads = self._storage.consumer_mailbox is not None and not (
-            self._registry.types or self._worker.is_started
+            self._registry.types or self._worker.status.is_started
         )
         why = reply.why_unanswered
         found = await self._queries.explain(rule, subject, is_elsewhere=why is not None or only_reads)

@@ -25,9 +25,9 @@ from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.recovering import recover_all
 from durable_queue._engine.retention import Retention
+from durable_queue._engine.run_status import Move, RunStatus
 from durable_queue._engine.server_wait import ServerWait
 from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
-from durable_queue._engine.status import Status
 from durable_queue._util.fork import Process
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.storage_faults import name_with_cause
@@ -58,7 +58,7 @@ class Lifecycle:
         notifier: Notifier,
         faults: Faults,
         retention: Retention,
-        status: Status,
+        status: RunStatus,
         waits: Waits,
         dispatcher: Dispatcher,
         standby: bool,
@@ -78,7 +78,7 @@ class Lifecycle:
         self._notifier = notifier
         self._faults = faults
         self._retention = retention
-        self._is_starting = self._is_stop_asked = False
+        self._is_stop_asked = False
         self._lock = writer.lock
         self._stopping: asyncio.Task[list[str]] | None = None
         self._closing: asyncio.Task[None] | None = None
@@ -123,14 +123,14 @@ class Lifecycle:
 
     async def start(self, *, paused: bool) -> None:
         """Become the consumer, or a standby."""
-        if self._writer.is_closing:
+        if self._status.is_closing:
             raise QueueClosedError("the queue is being closed; make a new DurableQueue over the same storage")
         self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
         if self._abandoned:
             names = ", ".join(repr(attempt.task.id) for attempt in self._abandoned)
             raise QueueStateError(f"handlers that ignored the last stop are still running: tasks {names}")
-        if self._status.state is not RunState.IDLE or self._is_starting:
-            state = "being started already" if self._is_starting else self._status.state.value
+        if self._status.state is not RunState.IDLE or self._status.is_starting:
+            state = "being started already" if self._status.is_starting else self._status.state.value
             raise QueueStateError(f"the queue is {state}; only an idle queue can be started")
         self._writer.context = contextvars.copy_context()
         self._worker.interruptions.is_signalled = False
@@ -153,11 +153,11 @@ class Lifecycle:
 
     async def _pause_start(self, seconds: float) -> None:
         # A stop has to wait for this start, and a second start must be refused.
-        self._is_starting = True
+        self._status.move(Move.BEGIN_START)
         try:
             await asyncio.sleep(seconds)
         finally:
-            self._is_starting = False
+            self._status.move(Move.END_START)
             self._notifier.check_conditions()
 
     async def _consume_or_stand_by(self, *, paused: bool) -> None:
@@ -166,6 +166,7 @@ class Lifecycle:
         except QueueInUseError:
             if not self._starts_as_standby:
                 raise
+            self._status.move(Move.STAND_BY)
             self._stand_by(paused=paused)
 
     def _stand_by(self, *, paused: bool, aborted: Collection[Attempt] = ()) -> None:
@@ -183,7 +184,7 @@ class Lifecycle:
             if not standby.is_paused:
                 self.resume()
 
-        self._enter(RunState.STANDBY)
+        self._announce()
         standby.is_paused = paused
         standby.start(take_over)
 
@@ -192,7 +193,8 @@ class Lifecycle:
 
     async def _consume(self, *, paused: bool) -> None:
         """Take the consumer lock, recover, then start the worker (S7.1)."""
-        self._is_starting, self._is_stop_asked = True, False
+        self._status.move(Move.BEGIN_START)
+        self._is_stop_asked = False
         mailbox = self._storage.consumer_mailbox
         try:
             if self._starts_as_standby and self._status.state is RunState.IDLE:
@@ -217,29 +219,32 @@ class Lifecycle:
             await self._writer.exclusive(self._lock.release)
             raise
         else:
-            self._status.state = RunState.PAUSED if paused else RunState.RUNNING
-            self._worker.start(claiming=not paused)
+            self._status.move(Move.PAUSE if paused else Move.RUN)
+            self._worker.start()
             self._retention.start()
         finally:
-            self._is_starting = False
+            if self._status.is_starting:
+                self._status.move(Move.END_START)
             self._notifier.check_conditions()
 
     async def _recover(self) -> None:
         at, began = self._clock.now(), self._clock.monotonic()
         statuses = await recover_all(self._worker, self._writer, self._check_lock)
         await self._faults.report_unreadable(self._storage)
-        self._status.recovery = RecoveryReport(
-            at=at,
-            duration=timedelta(seconds=self._clock.monotonic() - began),
-            retried=statuses[TaskStatus.PENDING] + statuses[TaskStatus.RETRY_SCHEDULED],
-            failed=statuses[TaskStatus.FAILED],
-            cancelled=statuses[TaskStatus.CANCELLED],
+        self._status.note_recovery(
+            RecoveryReport(
+                at=at,
+                duration=timedelta(seconds=self._clock.monotonic() - began),
+                retried=statuses[TaskStatus.PENDING] + statuses[TaskStatus.RETRY_SCHEDULED],
+                failed=statuses[TaskStatus.FAILED],
+                cancelled=statuses[TaskStatus.CANCELLED],
+            )
         )
 
     async def pause(self) -> None:
         """Return once no claim can follow (S7.4)."""
         self._require(RunState.RUNNING, RunState.PAUSED, participle="paused")
-        self._enter(RunState.PAUSED)
+        self._enter(Move.PAUSE)
         await self._writer.exclusive(checkpoint)
 
     def resume(self) -> None:
@@ -248,7 +253,7 @@ class Lifecycle:
             self.standby.is_paused = False
             return
         self._require(RunState.RUNNING, RunState.PAUSED, participle="resumed")
-        self._enter(RunState.RUNNING)
+        self._enter(Move.RUN)
         self._worker.claim_again()
 
     async def stop(self, grace: timedelta | None) -> list[str]:
@@ -258,7 +263,7 @@ class Lifecycle:
         if self._is_in_use:
             self.bind()
             self._end_standby()
-            await self._notifier.until(lambda: not self._is_starting)
+            await self._notifier.until(lambda: not self._status.is_starting)
             # A start that was under way may have made it one.
             self._end_standby()
         self._retention.stop()
@@ -266,12 +271,13 @@ class Lifecycle:
             if self._stopping is None:
                 self._is_grace_over = False
                 self._stopping = asyncio.Task(self._stop(), name="durable_queue stop")
-                self._enter(RunState.STOPPING)
+                self._enter(Move.BEGIN_STOP)
             if grace is not None:
                 self._grace_timers.append(self._clock.call_later(grace, self._end_grace))
                 self._tell_runners(grace)
                 # At once, because a claim may be published before the timer fires.
-                self._worker.is_grace_over |= not grace
+                if not grace:
+                    self._status.move(Move.INTERRUPT)
             # Shielded: the stop goes on when a caller is cancelled.
             interrupted = list(await asyncio.shield(self._stopping))
         # Another caller of the same stop may have started the queue again by now.
@@ -288,7 +294,7 @@ class Lifecycle:
     def _end_standby(self) -> None:
         if self._status.state is RunState.STANDBY:
             self.standby.stop()
-            self._enter(RunState.IDLE)
+            self._enter(Move.END_STANDBY)
 
     def _tell_runners(self, grace: timedelta) -> None:
         for runner in self._worker.runners.all:
@@ -309,6 +315,7 @@ class Lifecycle:
                 left = [] if self._is_all_written() else await self._interrupt()
                 interrupted = list(dict.fromkeys([*worker.requeued, *left]))
             finally:
+                self._status.move(Move.HALT)
                 worker.stop()
                 self._dispatcher.stop()
             for runner in list(worker.runners.all):
@@ -331,12 +338,12 @@ class Lifecycle:
             while self._grace_timers:
                 self._grace_timers.pop().cancel()
             self._stopping = None
-            self._enter(RunState.IDLE)
+            self._enter(Move.END_STOP)
 
     async def _interrupt(self) -> list[str]:
         """Cancel the handlers, give them a last second, and return what could not be ended or written (S7.12)."""
         worker = self._worker
-        worker.is_grace_over = True
+        self._status.move(Move.INTERRUPT)
         for attempt in worker.running:
             attempt.stop(Stopped.GRACE)
         await self._notifier.holds_within(self._is_all_written, CLEANUP_GRACE)
@@ -347,6 +354,7 @@ class Lifecycle:
                 lambda: len(worker.running) == len(worker.attempts), CLEANUP_GRACE
             )
         self._abandoned = worker.running
+        self._status.move(Move.HALT)
         left = self._abandon_work()
         await excuse(self._abandoned, self._writer, self._clock)
         return left
@@ -371,7 +379,7 @@ class Lifecycle:
         if self._is_in_use:
             self.bind()
         if self._closing is None:
-            self._writer.is_closing = True
+            self._status.begin_close()
             self._closing = asyncio.Task(self._close(grace), name="durable_queue close")
         elif grace is not None:
             await self.stop(grace)
@@ -383,14 +391,15 @@ class Lifecycle:
             await self.stop(grace)
             await self._dispatcher.close()
         finally:
-            self._status.is_closed = True
+            self._status.end_close()
             self._notifier.close()
 
     async def crash(self) -> None:
         """Leave everything as the end of the process would, for tests."""
         self._end_standby()
+        self._status.move(Move.CRASH)
         self._abort()
-        self._enter(RunState.IDLE)
+        self._announce()
         await self._lock.release()
 
     def _abort(self) -> list[str]:
@@ -413,13 +422,13 @@ class Lifecycle:
 
     async def _release_unused_lock(self) -> None:
         self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
-        if self._status.state is RunState.IDLE and not self._is_starting and not self._abandoned:
+        if self._status.state is RunState.IDLE and not self._status.is_starting and not self._abandoned:
             await self._lock.release()
 
     def _lose_lock(self, stays_open: bool) -> Callable[[], bool]:
         """Stop consuming at once; see `QueueStorage.notify_lock_lost` (S7.9)."""
         self._stop_consuming(stands_by=stays_open or self._starts_as_standby)
-        threads, loop, abandoned = self._worker.threads, self._worker.loop, self._abandoned
+        threads, loop, abandoned = self._worker.threads, self._worker.status.loop, self._abandoned
 
         def is_working() -> bool:
             # A coroutine ends with its event loop, and a thread does not.
@@ -432,20 +441,23 @@ class Lifecycle:
         self._lock.lose()
         if (
             self._status.state in (RunState.IDLE, RunState.STANDBY)
-            or self._worker.loop is not asyncio.get_running_loop()
+            or self._worker.status.loop is not asyncio.get_running_loop()
         ):
             # The lock was left over from a stop with abandoned handlers, or from an event loop that has ended.
             return
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
         running, is_expected = self._worker.running, self._worker.seems_to_exit
         self._abandoned = [attempt for attempt in running if attempt.has_threads]
+        was_paused = self._status.state is RunState.PAUSED
+        stands_by = stands_by and self._stopping is None
+        self._status.move(Move.STAND_BY if stands_by else Move.HALT)
         # For the answer of a stop that is under way.
         self._worker.requeued += self._abort()
-        if not stands_by or self._stopping is not None:
-            self._enter(RunState.IDLE if self._stopping is None else RunState.STOPPING)
+        if not stands_by:
+            self._announce()
         else:
             # A cancelled coroutine may take its time too.
-            self._stand_by(paused=self._status.state is RunState.PAUSED, aborted=running)
+            self._stand_by(paused=was_paused, aborted=running)
         is_final = self.standby.timer is None
         self._faults.report_end(
             QueueStateError(
@@ -459,16 +471,18 @@ class Lifecycle:
 
     def _take_requests_if_stopped(self) -> None:
         # It has kept the lock for abandoned handlers. A start takes the requests itself, after its recovery.
-        if self._lock.is_ours and not self._is_starting:
+        if self._lock.is_ours and not self._status.is_starting:
             self._dispatcher.notice_requests()
 
     @property
     def _is_in_use(self) -> bool:
-        return self._status.state is not RunState.IDLE or self._is_starting or not self._writer.is_idle
+        return self._status.state is not RunState.IDLE or self._status.is_starting or not self._writer.is_idle
 
-    def _enter(self, state: RunState) -> None:
-        self._status.state = state
-        self._worker.is_claiming = state is RunState.RUNNING
+    def _enter(self, move: Move) -> None:
+        self._status.move(move)
+        self._announce()
+
+    def _announce(self) -> None:
         self._waits.poll_if_needed()
         self._notifier.check_conditions()
 

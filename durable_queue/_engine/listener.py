@@ -43,8 +43,8 @@ class ConsumerListener(StorageListener):
     def announce(self, changes: ExternalChanges) -> None:
         # Kept at once, so that the write which has found a task publishes its arrival before its start.
         self._writer.arrivals.add(changes)
-        if self._worker.loop is not None:
-            call_in(self._worker.loop, self._publish, changes)
+        if self._worker.status.loop is not None:
+            call_in(self._worker.status.loop, self._publish, changes)
 
     def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:
         return self._on_lock_lost(stays_open)
@@ -58,7 +58,7 @@ class ConsumerListener(StorageListener):
         self._worker.invalidate(waiting)
 
     def _publish(self, changes: ExternalChanges) -> None:
-        if self._worker.is_started:
+        if self._worker.status.is_started:
             self._writer.arrivals.publish()
         elif changes.has_requests:
             self._on_requests()

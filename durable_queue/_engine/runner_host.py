@@ -21,7 +21,7 @@ from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.status import Status
+from durable_queue._engine.run_status import RunStatus
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import TaskType
 from durable_queue.clock import QueueClock
@@ -44,7 +44,7 @@ class EngineHost:
         *,
         faults: Faults,
         notifier: Notifier,
-        status: Status,
+        status: RunStatus,
         worker: Worker,
         hand_offs: HandOffs,
     ) -> None:

@@ -54,9 +54,9 @@ class Load:
     @property
     def is_consuming(self) -> bool:
         """Whether the queue consumes, in this process."""
-        loop = self._worker.loop
+        loop = self._worker.status.loop
         return (
-            self._worker.is_started
+            self._worker.status.is_started
             and loop is not None
             and loop.is_running()
             and not self._lifecycle.is_forked
@@ -68,7 +68,7 @@ class Load:
 
     def ready(self) -> int | None:
         """Have the storage count, and return the latest number of ready tasks; an event loop cannot wait for it."""
-        counted, loop = self._counted, self._worker.loop
+        counted, loop = self._counted, self._worker.status.loop
         if loop is not None and (counted is None or counted.is_set()):
             counted = self._counted = threading.Event()
             call_in(loop, self._begin_count, counted)
@@ -95,7 +95,7 @@ class Load:
         self._counts = self._counting = self._counted = None
 
     def _begin_count(self, counted: threading.Event) -> None:
-        if counted is not self._counted or not self._worker.is_started:
+        if counted is not self._counted or not self._worker.status.is_started:
             counted.set()
             return
         # Not in the context of the collection, which may be a traced request.

@@ -64,7 +64,7 @@ class Dispatcher:
         """Return the answer of an operation that changes stored tasks."""
         check_open()
         ended = asyncio.get_running_loop().create_future()
-        if self._storage.consumer_mailbox is not None and not self._worker.is_started:
+        if self._storage.consumer_mailbox is not None and not self._worker.status.is_started:
             self._calls.add(ended)
         try:
             return await self._call(operation, check_open)
@@ -211,7 +211,9 @@ class Dispatcher:
 
     async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await self._faults.retry("request", work, while_=lambda: self._worker.is_started, is_write=True)
+            await self._faults.retry(
+                "request", work, while_=lambda: self._worker.status.is_started, is_write=True
+            )
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             # The lock was temporary or is lost; the callers that wait try for it again.
             self._failure = error
@@ -220,7 +222,9 @@ class Dispatcher:
         while True:
             self._has_untaken = False
             for request in await self._writer.change(lambda _: self._mailbox.take()):
-                if self._worker.is_started or not issubclass(OPERATIONS.get(request.verb, Operation), Query):
+                if self._worker.status.is_started or not issubclass(
+                    OPERATIONS.get(request.verb, Operation), Query
+                ):
                     self._spawn(request.id, partial(self._carry_out, request.id))
             if not self._has_untaken:
                 return
@@ -228,7 +232,7 @@ class Dispatcher:
     async def _carry_out(self, request_id: str) -> None:
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
             bodies = Bodies.for_consumer(request, self._encrypting)
-            if bodies.lacks_key and not self._worker.is_started:
+            if bodies.lacks_key and not self._worker.status.is_started:
                 # Its caller, or the next consumer, has the key.
                 return
             caller = _Requester(self._writer, self._mailbox, request, bodies)
@@ -262,7 +266,7 @@ class _CallerWithContents(Caller):
         self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
         async def check_and_decide(tx: Transaction) -> T:
-            if not self._worker.is_started:
+            if not self._worker.status.is_started:
                 await self._worker.encrypting.agree()
             return await decide(tx)
 

@@ -101,7 +101,7 @@ class HandOffs:
         """Store what a runner has learned about a stored hand-off, unless that has ended or the queue has stopped."""
 
         async def decide(tx: Transaction) -> None:
-            if not self._worker.is_started:
+            if not self._worker.status.is_started:
                 return
             try:
                 await self._decide(tx, task_id, reference, lambda _: ending.outcome, ending.new_tasks)

@@ -20,7 +20,7 @@ from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.status import Status
+from durable_queue._engine.run_status import RunStatus
 from durable_queue._ordering import order_key
 from durable_queue._util.storage_faults import fault_of, with_cause
 from durable_queue.clock import QueueClock, later
@@ -44,7 +44,7 @@ class Queries:
         worker: Worker,
         faults: Faults,
         *,
-        status: Status,
+        status: RunStatus,
     ) -> None:
         self._status = status
         self._storage = storage

@@ -14,7 +14,7 @@ from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier, Waiter
-from durable_queue._engine.status import Status
+from durable_queue._engine.run_status import RunStatus
 from durable_queue._util.pause import Pause
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
@@ -45,7 +45,7 @@ class Waits:
         *,
         worker: Worker,
         notifier: Notifier,
-        status: Status,
+        status: RunStatus,
     ) -> None:
         self._worker = worker
         self._storage = storage
@@ -279,7 +279,7 @@ class Waits:
     def _check_can_end(self) -> None:
         if self._notifier.is_closed:
             raise QueueClosedError("the queue is being closed, so the task will not end here")
-        if self._status.state is RunState.IDLE and not (self._relies_on_others or self._writer.is_closing):
+        if self._status.state is RunState.IDLE and not (self._relies_on_others or self._status.is_closing):
             raise QueueStateError(
                 "this queue runs no tasks, so the wait would never end; start it first, or poll get_task "
                 "if another program runs the task"

@@ -5,7 +5,6 @@ The writer drives it: `take_batch`, `decide`, and after the write `observe` and 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
@@ -35,9 +34,9 @@ from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.outages import Outages
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.run_status import RunStatus
 from durable_queue._engine.task_log import log_failed, log_not_interrupted, log_traceback
 from durable_queue._ordering import is_eligible, is_expired
-from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency
 from durable_queue.clock import QueueClock, TimerHandle
@@ -59,9 +58,6 @@ class Worker:
 
     Attributes:
         attempts: by task id, from the write of the claim to that of the outcome.
-        is_started: whether the queue is started.
-        is_claiming: false while it is paused or stopping.
-        is_grace_over: whether a claim that is written now is requeued at once.
         is_exiting: whether a handler's SystemExit is about to leave the event loop.
         prepare_exit: awaited before that; the lifecycle sets it.
         requeued: ids of the attempts that a stop has interrupted so far.
@@ -86,6 +82,7 @@ class Worker:
         faults: Faults,
         notifier: Notifier,
         *,
+        status: RunStatus,
         encrypting: Encrypting,
         slots: int | AdaptiveConcurrency,
         keep_failures: int,
@@ -96,11 +93,11 @@ class Worker:
         self.storage = reads = storage
         self.runners = Runners()
         self.attempts: dict[str, Attempt] = {}
-        self.is_started = self.is_claiming = self.is_grace_over = self.is_exiting = False
+        self.status = status
+        self.is_exiting = False
         self.requeued: list[str] = []
         self.raised_elsewhere: dict[str, str | None] = {}
         self.refresh_at = 0.0
-        self.loop: asyncio.AbstractEventLoop | None = None
         self.drafter = drafter
         self.encrypting = encrypting
         self.registry = registry = drafter.registry
@@ -129,7 +126,7 @@ class Worker:
             self.progress,
             drafter,
             encrypting,
-            lambda: self.is_started,
+            lambda: self.status.is_started,
         )
         self.threads = self._services.threads
         self.result_cache = self._services.cache
@@ -143,15 +140,12 @@ class Worker:
         self._ended: list[Attempt] = []
         self._successors = Successors()
         self._suspension: TimerHandle | None = None
-        self._process = Process.current
 
-    def start(self, *, claiming: bool) -> None:
+    def start(self) -> None:
         """Begin to take part in transactions."""
-        self.is_started, self.is_claiming, self.is_grace_over = True, claiming, False
         self.requeued.clear()
         # The call that has found the lock lost has failed after the stop.
         self.failed.clear()
-        self.loop, self._process = asyncio.get_running_loop(), Process.current
         self.housekeeping.start()
         self.limiter.start()
         self.result_cache.start()
@@ -160,7 +154,6 @@ class Worker:
 
     def stop(self) -> None:
         """Drop all timers and unwritten work; the next start recovers it."""
-        self.is_started = self.is_claiming = False
         self.timers.stop()
         self.limiter.stop()
         self.outages.clear()
@@ -199,7 +192,7 @@ class Worker:
         return len(self.attempts) + len(self.failed.claims)
 
     def _claimable(self, being_freed: int = 0, single: Batch | None = None) -> int:
-        if not self.is_claiming or self.is_exiting or self._suspension is not None:
+        if not self.status.may_claim or self.is_exiting or self._suspension is not None:
             return 0
         if not self.failed.waiting:
             return self.slots - len(self.attempts) + being_freed
@@ -209,7 +202,7 @@ class Worker:
 
     def take_batch(self) -> Batch | None:
         """Return the work that is due, or None."""
-        if not self.is_started or self.failed.is_backing_off or self._process.in_forked_child:
+        if not self.status.is_started or self.failed.is_backing_off or self.status.process.in_forked_child:
             return None
         if self.failed.singles:
             return self.failed.singles.popleft()
@@ -338,7 +331,7 @@ class Worker:
             self._hooks.observer.stored(tx)
         if self.progress.entries:
             self.progress.observe(tx)
-        if self.is_started:
+        if self.status.is_started:
             self.timers.observe(tx)
             self.cache.observe(tx)
             if self.keyed.types:
@@ -372,7 +365,7 @@ class Worker:
             )
             if self.tuner is not None:
                 self.tuner.started(len(self.attempts))
-            if self.is_grace_over or self.is_exiting:
+            if not self.status.may_call_handlers or self.is_exiting:
                 attempt.stop(Stopped.GRACE)
 
     @property
@@ -399,7 +392,7 @@ class Worker:
             attempt.answer_early_report(written=False)
             del self.attempts[attempt.task.id]
             self.suspend_claims()
-        elif not self._process.in_forked_child:
+        elif not self.status.process.in_forked_child:
             self._ended.append(attempt)
             self._wake()
             return
@@ -408,18 +401,18 @@ class Worker:
     async def refresh(self) -> None:
         """Report unreadable records, check what has become due, and arm the timers."""
         self.refresh_at = self._clock.monotonic() + REFRESH_EVERY
-        if not self.is_started or self.failed.is_backing_off or self._process.in_forked_child:
+        if not self.status.is_started or self.failed.is_backing_off or self.status.process.in_forked_child:
             return
         self.housekeeping.check_clock(self._clock)
         try:
             await self._faults.report_unreadable(self.storage)
             await self.timers.read_bounds()
-            while self.outages.has_changed and self.is_started:
+            while self.outages.has_changed and self.status.is_started:
                 await self.outages.publish()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             self.failed.back_off(error)
         else:
-            if self.is_started:
+            if self.status.is_started:
                 self.timers.arm(can_claim=self._claimable() > 0)
 
     # A transaction that has failed
@@ -456,8 +449,8 @@ class Worker:
 
     def claim_again(self) -> None:
         """Check for tasks that could not start before; safe to call from any thread."""
-        if self.loop is not None:
-            call_in(self.loop, self.timers.expect_ready)
+        if self.status.loop is not None:
+            call_in(self.status.loop, self.timers.expect_ready)
 
     def invalidate(self, inserted: Iterable[str] | None = None) -> None:
         """Read again, because the storage has changed unseen.
@@ -465,7 +458,7 @@ class Worker:
         Args:
             inserted: the waiting tasks to evaluate, if others have only inserted tasks; None after any other change.
         """
-        if self.is_started:
+        if self.status.is_started:
             self.cache.clear()
             if inserted is None:
                 self.keyed.clear()
@@ -476,7 +469,7 @@ class Worker:
 
     def suspend_claims(self) -> None:
         """Claim nothing for a moment: the program may be exiting."""
-        if self.is_started and self._suspension is None:
+        if self.status.is_started and self._suspension is None:
             self._suspension = self._clock.call_later(SUSPENSION, self._end_suspension)
 
     def _end_suspension(self) -> None:
@@ -484,7 +477,7 @@ class Worker:
         self._wake()
 
     def _wake_if_started(self) -> None:
-        if self.is_started:
+        if self.status.is_started:
             self._wake()
 
     def _set_slots(self, count: int) -> None:

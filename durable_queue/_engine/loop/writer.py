@@ -70,7 +70,6 @@ class Writer:
     """Runs the transactions of one queue.
 
     Attributes:
-        is_closing: whether `close` has been called.
         context: the context variables that transactions, and so handlers, start with.
         batch: the worker's part of the transaction under way, or None.
         transactions: how many have begun.
@@ -89,7 +88,6 @@ class Writer:
     ) -> None:
         self.lock = lock
         self.arrivals = arrivals
-        self.is_closing = False
         self.context = contextvars.copy_context()
         self.batch: Batch | None = None
         self.transactions = 0
@@ -163,7 +161,7 @@ class Writer:
         try:
             return await answer
         except StorageClosedError as error:
-            if not self.is_closing:
+            if not self._worker.status.is_closing:
                 raise
             raise QueueClosedError(_CLOSED) from error
 
@@ -203,7 +201,7 @@ class Writer:
                     if batch is not None and batch.claimed and worker.has_outcomes and not self._calls:
                         await worker.let_begin(batch.claimed)
                     has_yielded = is_refreshed = False
-                    if worker.is_started and self._clock.monotonic() >= worker.refresh_at:
+                    if worker.status.is_started and self._clock.monotonic() >= worker.refresh_at:
                         await worker.refresh()
                 elif self._exclusive:
                     continue
@@ -433,7 +431,7 @@ class Writer:
         """Fail a call; but one that needs a locked record waits aside for a while, so that other writes go on."""
 
         def try_again() -> None:
-            if self.is_closing:
+            if self._worker.status.is_closing:
                 self._fail(call.future, error)
             else:
                 self._calls.append(call)
@@ -462,7 +460,7 @@ class Writer:
             )
 
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
-        if self.is_closing and isinstance(error, StorageClosedError):
+        if self._worker.status.is_closing and isinstance(error, StorageClosedError):
             error = QueueClosedError(_CLOSED)
         if not future.done():
             future.set_exception(error)

@@ -1,0 +1,155 @@
+"""The state of a queue between its construction and its close.
+
+A queue is in one `Phase` at a time. `MOVES` lists every way from one phase to another. Only `Lifecycle` makes moves.
+The other parts of the engine read the status to learn whether they may work.
+
+The usual way is:
+
+    IDLE -> STARTING -> RUNNING <-> PAUSED -> STOPPING -> HALTED -> IDLE
+
+A stop has up to three phases. In STOPPING no task is claimed, and the handlers may finish. If the grace ends before
+they do, the queue passes through INTERRUPTING, where the handlers are cancelled and their outcomes are still written.
+In HALTED nothing more is written for any handler, and the queue only releases its runners and its lock.
+
+A queue in STANDBY waits for another queue to release the consumer lock. Each try to get the lock is TAKING_OVER.
+A queue stands by if its start was refused and it has ``standby=True``. It may also stand by after it has lost the lock.
+
+An application sees fewer states than there are phases: `RunState` has no value for a start that is under way, and one
+value for the whole of a stop.
+
+Closing is a separate, one-way matter. A queue is open, then closing, then closed, and it stops while it is closing.
+How the queue has the consumer lock is separate too; see `loop/consumer_lock.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from enum import Enum, auto
+
+from durable_queue._util.fork import Process
+from durable_queue.health import RecoveryReport, RunState
+
+
+class Phase(Enum):
+    """Where a queue is between a start and a stop."""
+
+    IDLE = auto()
+    STARTING = auto()
+    STANDBY = auto()
+    TAKING_OVER = auto()
+    RUNNING = auto()
+    PAUSED = auto()
+    STOPPING = auto()
+    INTERRUPTING = auto()
+    HALTED = auto()
+
+
+class Move(Enum):
+    """What can happen to a queue."""
+
+    BEGIN_START = "it begins to take the lock and to recover"
+    END_START = "that has failed or was cancelled"
+    RUN = "it has recovered, or is resumed"
+    PAUSE = "it has recovered and is to wait for a resume, or is paused"
+    STAND_BY = "another queue has the lock, and this one is to wait for it"
+    END_STANDBY = "a standby is stopped"
+    BEGIN_STOP = "a started queue is stopped"
+    INTERRUPT = "the grace of the stop is over"
+    HALT = "the worker writes no more: the stop has come that far, or the lock is lost"
+    END_STOP = "the runners and the lock are dealt with"
+    CRASH = "a test simulates the end of the process"
+
+
+IDLE, STARTING, STANDBY, TAKING_OVER, RUNNING, PAUSED, STOPPING, INTERRUPTING, HALTED = Phase
+
+MOVES: dict[Move, dict[Phase, Phase]] = {
+    Move.BEGIN_START: {IDLE: STARTING, STANDBY: TAKING_OVER},
+    Move.END_START: {STARTING: IDLE, TAKING_OVER: STANDBY},
+    Move.RUN: {STARTING: RUNNING, TAKING_OVER: RUNNING, PAUSED: RUNNING, RUNNING: RUNNING},
+    Move.PAUSE: {STARTING: PAUSED, TAKING_OVER: PAUSED, RUNNING: PAUSED, PAUSED: PAUSED},
+    Move.STAND_BY: {IDLE: STANDBY, RUNNING: STANDBY, PAUSED: STANDBY},
+    # A take-over is cancelled, but it has yet to release the lock. Until then it counts as a start.
+    Move.END_STANDBY: {STANDBY: IDLE, TAKING_OVER: STARTING},
+    Move.BEGIN_STOP: {RUNNING: STOPPING, PAUSED: STOPPING},
+    # A second caller may stop the queue with a shorter grace, however far the first stop has come.
+    Move.INTERRUPT: {STOPPING: INTERRUPTING, INTERRUPTING: INTERRUPTING, HALTED: HALTED, IDLE: IDLE},
+    # A stop that is under way has to end first. Without one, the queue is idle at once.
+    Move.HALT: {
+        STOPPING: HALTED,
+        INTERRUPTING: HALTED,
+        HALTED: HALTED,
+        RUNNING: IDLE,
+        PAUSED: IDLE,
+        IDLE: IDLE,
+    },
+    Move.END_STOP: {HALTED: IDLE, IDLE: IDLE},
+    # A crash does not end a stop that is under way. That is why the last three moves can find the queue idle.
+    Move.CRASH: {STARTING: STARTING}
+    | dict.fromkeys([IDLE, RUNNING, PAUSED, STOPPING, INTERRUPTING, HALTED], IDLE),
+}
+"""For each move, the phases in which it can happen and the phase that follows."""
+
+_SHOWN_AS = {
+    IDLE: RunState.IDLE,
+    STARTING: RunState.IDLE,
+    STANDBY: RunState.STANDBY,
+    TAKING_OVER: RunState.STANDBY,
+    RUNNING: RunState.RUNNING,
+    PAUSED: RunState.PAUSED,
+    STOPPING: RunState.STOPPING,
+    INTERRUPTING: RunState.STOPPING,
+    HALTED: RunState.STOPPING,
+}
+
+
+class RunStatus:
+    """The phase of one queue, and what follows from it.
+
+    Attributes:
+        phase: where the queue is.
+        state: the phase as an application sees it.
+        is_starting: whether a start or a take-over is under way.
+        is_started: whether the worker takes part in transactions.
+        may_claim: whether the worker may claim tasks.
+        may_call_handlers: whether a claim that has just been stored gets its handler called, and not requeued.
+        is_closing: whether `close` has been called. It stays true.
+        is_closed: whether `close` has ended.
+        loop: the event loop in which the worker was last started, or None.
+        process: the process in which the worker was last started.
+        recovery: what the last start has recovered, or None.
+    """
+
+    def __init__(self) -> None:
+        self.is_closing = self.is_closed = False
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.process = Process.current
+        self.recovery: RecoveryReport | None = None
+        self._enter(IDLE)
+
+    def move(self, move: Move) -> None:
+        """Go to the phase that follows a move."""
+        assert self.phase in MOVES[move], f"{move.name} cannot happen in the phase {self.phase.name}"
+        if self.is_starting and move in (Move.RUN, Move.PAUSE):
+            self.loop, self.process = asyncio.get_running_loop(), Process.current
+        self._enter(MOVES[move][self.phase])
+
+    def note_recovery(self, report: RecoveryReport) -> None:
+        """Keep the report of a start."""
+        self.recovery = report
+
+    def begin_close(self) -> None:
+        """Note that `close` has been called."""
+        self.is_closing = True
+
+    def end_close(self) -> None:
+        """Note that `close` has ended."""
+        self.is_closed = True
+
+    def _enter(self, phase: Phase) -> None:
+        # These are attributes instead of properties, because every transaction reads them several times.
+        self.phase = phase
+        self.state = _SHOWN_AS[phase]
+        self.is_starting = phase in (STARTING, TAKING_OVER)
+        self.is_started = phase in (RUNNING, PAUSED, STOPPING, INTERRUPTING)
+        self.may_claim = phase is RUNNING
+        self.may_call_handlers = phase in (RUNNING, PAUSED, STOPPING)
