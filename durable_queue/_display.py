@@ -18,7 +18,7 @@ from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import PayloadError
 from durable_queue.explanations import Explanation
 from durable_queue.health import Consumer
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
 ENCRYPTED = "(encrypted)"
@@ -94,7 +94,7 @@ def message_of(failure: TaskFailure) -> str:
 
 def why_undecrypted(queue: DurableQueue, task: StoredTask) -> str | None:
     """Return why the keys of a queue have left a record encrypted; None if they have not, or it has none."""
-    storage = queue._encrypting.layer  # noqa: SLF001 - hidden from applications
+    storage = engine_of(queue).encrypting.layer
     error = storage.error_of(task) if storage and task.is_encrypted else None
     return None if error is None else str(error)
 

@@ -10,7 +10,7 @@ import attrs
 from durable_queue._core.family import tops_of
 from durable_queue._engine.drafting import keyed_id
 from durable_queue.errors import CorruptRecordError
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 
 _SAMPLE = 50
@@ -33,7 +33,7 @@ class QueueRecords:
 
     async def get_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
         """Return the ids of the tasks that depend on any of these."""
-        return await self._queue._storage.get_dependent_ids(ids)  # noqa: SLF001 - one read for all
+        return await engine_of(self._queue).storage.get_dependent_ids(ids)
 
 
 async def find_by_key(queue: DurableQueue, text: str) -> list[StoredTask]:

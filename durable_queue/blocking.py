@@ -32,7 +32,7 @@ from durable_queue.clock import Duration, QueueClock, SystemQueueClock
 from durable_queue.errors import QueueClosedError
 from durable_queue.events import QueueEvent
 from durable_queue.health import ProgressReport
-from durable_queue.queue import DurableQueue, RunState
+from durable_queue.queue import DurableQueue, RunState, completions_of, engine_of
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
@@ -105,7 +105,7 @@ def _enqueueing_form(
         queue = self.asynchronous
         with without_our_frames:
             call = partial(self._open().call, lambda: method(queue, *args, **options))
-            return queue._hooks.capture_here(call)  # noqa: SLF001 - one package
+            return engine_of(queue).hooks.capture_here(call)
 
     return cast("Callable[..., T]", enqueueing)
 
@@ -183,7 +183,7 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         # The pauses are outside the lock, so that other calls get their own errors at once.
-        thread = queue._server_wait().retry_blocking(self._open)  # noqa: SLF001 - the two are one queue
+        thread = engine_of(queue).lifecycle.server_wait().retry_blocking(self._open)
         try:
             # Not the caller's: a web application starts its queue inside the request of its first visitor.
             self._variables.copy().run(thread.call, lambda: queue.start(paused=paused))
@@ -203,7 +203,8 @@ class BlockingQueue:
             The ids of tasks that were interrupted.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
-        self.asynchronous._lifecycle.notice_stop()  # noqa: SLF001 - only this thread sees its KeyboardInterrupt
+        # Only this thread sees its KeyboardInterrupt.
+        engine_of(self.asynchronous).lifecycle.notice_stop()
         queue, thread = self.asynchronous, self._thread
         if thread is None or not thread.is_open:
             return []
@@ -225,7 +226,7 @@ class BlockingQueue:
             Exception: the storage could not be closed.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
-        self.asynchronous._lifecycle.notice_stop()  # noqa: SLF001 - as in `stop`
+        engine_of(self.asynchronous).lifecycle.notice_stop()
         with self._lock:
             if self._thread is not None:
                 # Completes an opening that was interrupted. If it fails, there is nothing to close.
@@ -282,7 +283,7 @@ class BlockingQueue:
     def progress(self) -> dict[str, ProgressReport]:
         """Return the latest progress report of each running task, by id; see `DurableQueue.progress`."""
         queue, thread = self.asynchronous, self._open()
-        latest = None if self._asks_consumer else Fallback(queue._worker.progress.latest)  # noqa: SLF001 - one queue
+        latest = None if self._asks_consumer else Fallback(engine_of(queue).progress.latest)
         return cast("dict[str, ProgressReport]", thread.call(queue.progress, fallback=latest))
 
     def progress_of(self, task_id: str) -> ProgressReport | None:
@@ -297,7 +298,7 @@ class BlockingQueue:
     ) -> Generator[StoredTask, None, None]:
         """Iterate over the records of several tasks as they become terminal; see `DurableQueue.as_completed`."""
         with without_our_frames:
-            return each_of(self.asynchronous._completions(task_ids, timeout), self._open)  # noqa: SLF001 - one queue
+            return each_of(completions_of(engine_of(self.asynchronous), task_ids, timeout), self._open)
 
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
@@ -449,7 +450,7 @@ class BlockingQueue:
         if not isinstance(self._clock, SystemQueueClock):
             # A blocked caller can only watch a deadline in real time.
             return None
-        return InlineCalls(self._clock, self.asynchronous._lifecycle.can_block)  # noqa: SLF001 - the two are one queue
+        return InlineCalls(self._clock, engine_of(self.asynchronous).lifecycle.can_block)
 
     def _undo_open(self, thread: LoopThread) -> None:
         """End the thread after a failed start, unless another call has used it."""

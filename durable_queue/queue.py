@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import random
 from collections.abc import (
     AsyncGenerator,
     Awaitable,
@@ -21,19 +19,17 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack
 
 import cattrs
 
-from durable_queue._boundary import StorageBoundary, check_storage
+from durable_queue._boundary import check_storage
 from durable_queue._core import explaining, scheduling
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import failure_of
 from durable_queue._core.operations import purgeable
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.context import TaskContext
-from durable_queue._engine.attempts.local import calling_task
-from durable_queue._engine.attempts.middleware import Middleware, check_synchronous, checked_middleware
+from durable_queue._engine.attempts.middleware import Middleware, checked_middleware
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.calls import operations
 from durable_queue._engine.calls.completions import Completions
-from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.enqueue import (
     FIRST,
     chained_nodes,
@@ -43,8 +39,6 @@ from durable_queue._engine.calls.enqueue import (
     run_factory,
 )
 from durable_queue._engine.calls.failed import failed_error
-from durable_queue._engine.calls.handoffs import HandOffs
-from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.register import (
     RegisterOptions,
     handler_decorator,
@@ -52,24 +46,11 @@ from durable_queue._engine.calls.register import (
     with_declared_options,
 )
 from durable_queue._engine.calls.register import RunIn as RunIn
-from durable_queue._engine.calls.tree_counts import TreeCounts
-from durable_queue._engine.calls.waits import Waits
-from durable_queue._engine.drafting import Drafter, Node
-from durable_queue._engine.encrypting import Encrypting, encryption_layer
-from durable_queue._engine.faults import Faults
+from durable_queue._engine.drafting import Node
+from durable_queue._engine.engine import Engine
 from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.lifecycle import Lifecycle
-from durable_queue._engine.loop.arrivals import Arrivals
-from durable_queue._engine.loop.consumer_lock import ConsumerLock
-from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.migration import Migrate
-from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.retention import Retention
-from durable_queue._engine.run_status import RunStatus
-from durable_queue._engine.runner_host import EngineHost
-from durable_queue._engine.server_wait import ServerWait
+from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
 from durable_queue._options import EnqueueOptions, SharedOptions, label
@@ -87,14 +68,11 @@ from durable_queue._util.checks import (
 )
 from durable_queue._util.facts import facts_text
 from durable_queue._util.frames import public_coroutines_without_our_frames, without_our_frames
-from durable_queue._util.loops import call_in
 from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
-from durable_queue.capabilities import Capability
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, TimerHandle
 from durable_queue.errors import (
     HandOffError,
-    QueueClosedError,
     QueueInUseError,
     QueueStateError,
 )
@@ -227,76 +205,24 @@ class DurableQueue:
         check_kind(standby, bool, "standby", "a bool")
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
         retention = check_optional_delay(retention, "retention")
-        self._stop_grace = check_optional_delay(stop_grace, "stop_grace")
-        layer = encryption_layer(storage, encryption)
-        self._storage = storage = StorageBoundary(layer or storage)
-        self._encrypting = encrypting = Encrypting(storage, layer)
-        self._clock = clock = clock or SystemQueueClock()
-        self._registry = registry = Registry(
-            converter,
+        stop_grace = check_optional_delay(stop_grace, "stop_grace")
+        self._engine = Engine(
+            storage,
+            clock or SystemQueueClock(),
+            Hooks(checked_middleware(middleware), capture),
+            OutcomeSettings(failure_history, random_fraction),
+            encryption=encryption,
+            converter=converter,
+            id_generator=id_generator,
+            max_concurrent_tasks=max_concurrent_tasks,
             max_interruptions=max_interruptions,
             on_unknown_type=on_unknown_type,
             rerun_interrupted=rerun_interrupted,
-            why_encrypted=encrypting.error_of,
-        )
-        self._hooks = hooks = Hooks(checked_middleware(middleware), capture)
-        self._drafter = Drafter(registry, clock, id_generator, hooks)
-        self._notifier = notifier = Notifier(clock)
-        faults = Faults(clock, storage_retry_delay, notifier.emit, hooks)
-        self._status = status = RunStatus()
-        self._worker = worker = Worker(
-            storage,
-            clock,
-            self._drafter,
-            faults,
-            notifier,
-            status=status,
-            encrypting=encrypting,
-            slots=max_concurrent_tasks,
-            keep_failures=failure_history,
-            logs_tracebacks=log_tracebacks,
-            random_fraction=random_fraction or random.random,
-            wake=self._wake_writer,
-        )
-        arrivals = Arrivals(
-            storage, notifier, is_started=lambda: worker.status.is_started, on_requests=self._take_requests
-        )
-        lock = ConsumerLock(storage, faults, arrivals)
-        self._writer = writer = Writer(storage, clock, worker, faults, notifier, lock=lock, arrivals=arrivals)
-        self._queries = Queries(storage, clock, writer, worker, faults, status=status)
-        self._tree_counts = TreeCounts(storage)
-        self._hand_offs = HandOffs(writer, worker)
-        self._waits = Waits(storage, clock, writer, worker=worker, notifier=notifier, status=status)
-        engine = operations.Engine(clock, worker, self._queries, self._hand_offs, self._waits)
-        self._dispatcher = Dispatcher(storage, writer, faults, engine)
-        self._host = EngineHost(
-            storage,
-            clock,
-            faults=faults,
-            notifier=notifier,
-            status=status,
-            worker=worker,
-            hand_offs=self._hand_offs,
-        )
-        self._retention = Retention(
-            clock,
-            retention,
-            writer=writer,
-            notifier=notifier,
-            faults=faults,
-        )
-        self._lifecycle = Lifecycle(
-            storage,
-            clock,
-            writer=writer,
-            worker=worker,
-            notifier=notifier,
-            faults=faults,
-            retention=self._retention,
-            status=status,
-            waits=self._waits,
-            dispatcher=self._dispatcher,
+            storage_retry_delay=storage_retry_delay,
+            retention=retention,
+            stop_grace=stop_grace,
             standby=standby,
+            log_tracebacks=log_tracebacks,
         )
         check_kind(gates, Mapping, "gates", "a dict of gates by name")
         with without_our_frames:
@@ -306,8 +232,8 @@ class DurableQueue:
                 self.register(function)
 
     def __repr__(self) -> str:
-        state = "closed" if self._status.is_closed else self.run_state.value
-        return f"<DurableQueue {state}, {len(self._worker.attempts)} running>"
+        state = "closed" if self._engine.status.is_closed else self.run_state.value
+        return f"<DurableQueue {state}, {len(self._engine.slots.attempts)} running>"
 
     # Types and limits
 
@@ -383,8 +309,8 @@ class DurableQueue:
             ValueError: an option has an impossible value, there is no gate of that name, or a rate limit has the
                 name of the type already.
         """
-        self._check_open()
-        self._registry.register(
+        self._engine.check_open()
+        self._engine.registry.register(
             task_class,
             handler,
             type=type,
@@ -405,11 +331,7 @@ class DurableQueue:
             replace=replace,
             accept=partial(self._accept, run_in),
         )
-        if self._worker.status.is_started and self._worker.status.loop is not None:
-            call_in(self._worker.status.loop, self._start_runners)
-        # Parked tasks may be of this type.
-        self._worker.timers.needs_housekeeping = True
-        self._worker.claim_again()
+        self._engine.note_registered()
 
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
@@ -441,13 +363,13 @@ class DurableQueue:
             ValueError: the name is taken or invalid.
             TypeError: an argument has the wrong type.
         """
-        self._check_open()
+        self._engine.check_open()
         check_name(name, "name")
         if not isinstance(limit, RateLimit):
             raise TypeError(f"limit must be a RateLimit, not {type(limit).__name__}")
         check_plain(key_of, "key_of")
         names = None if types is None else self._type_names(types)
-        self._worker.limiter.add_rate(name, limit, names, key_of)
+        self._engine.limiter.add_rate(name, limit, names, key_of)
 
     def add_concurrency_limit(self, name: str, limit: int, *, types: Collection[_Kind]) -> None:
         """Limit how many tasks of several types run at once, for a resource that they share, such as a GPU.
@@ -461,9 +383,9 @@ class DurableQueue:
             ValueError: the name is taken or invalid, or `limit` is below 1.
             TypeError: an argument has the wrong type.
         """
-        self._check_open()
+        self._engine.check_open()
         check_count(limit, "limit", at_least=1)
-        self._worker.limiter.add_limit(check_name(name, "name"), limit, self._type_names(types))
+        self._engine.limiter.add_limit(check_name(name, "name"), limit, self._type_names(types))
 
     def add_gate(self, name: str, gate: ManualGate) -> None:
         """Add a gate: an external condition that types can require. Call this before registering those types.
@@ -476,11 +398,11 @@ class DurableQueue:
             ValueError: the name is taken or invalid.
             TypeError: `gate` has the wrong type.
         """
-        self._check_open()
+        self._engine.check_open()
         check_name(name, "name")
         if not isinstance(gate, ManualGate):
             raise TypeError(f"gate must be a ManualGate or a PollingGate, not {type(gate).__name__}")
-        self._worker.limiter.add_gate(name, gate)
+        self._engine.limiter.add_gate(name, gate)
 
     # Enqueue
 
@@ -641,7 +563,7 @@ class DurableQueue:
             ValueError: an argument has an impossible value, or not exactly one of `every` and `cron` is given.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        self._begin_call()
+        self._engine.begin_call()
         check_name(name, "name")
         check_kind(cron, str, "cron", "a string")
         check_kind(timezone, str, "timezone", "the name of a time zone")
@@ -650,20 +572,20 @@ class DurableQueue:
             raise ValueError("timezone= says how cron= is read; every= needs none")
         rule = ScheduleRule(name=name, every=every, cron=cron, timezone=timezone or "UTC")
         # Validate the rule now: `set_up` does not evaluate it when the stored time is kept.
-        rule.next_after(self._clock.now())
+        rule.next_after(self._engine.clock.now())
         options = {"retry_policy": retry_policy} | ({} if priority == 0 else {"priority": priority})
-        factory = run_factory(self._drafter, task, options)
+        factory = run_factory(self._engine.drafter, task, options)
         if isinstance(factory, StoredTask):
             return _schedule_of(await self._call(operations.SetSchedule(rule, factory, expires_in)), rule)
         try:
-            run = await self._dispatcher.with_contents.change(
+            run = await self._engine.dispatcher.with_contents.change(
                 lambda tx: scheduling.set_up(tx, rule, factory, expires_in),
-                lambda _: self._worker.housekeeping.factories.update({name: factory}),
+                lambda _: self._engine.housekeeping.set_factory(name, factory),
             )
         except QueueInUseError as error:
             if self.run_state is RunState.STANDBY:
                 # Or the schedule would repeat its last task after a take-over.
-                self._worker.housekeeping.factories[name] = factory
+                self._engine.housekeeping.set_factory(name, factory)
             raise QueueInUseError(f"{error}; a function cannot be sent there, so schedule a task") from None
         return _schedule_of(run, rule)
 
@@ -706,22 +628,18 @@ class DurableQueue:
             EncryptionError: this queue lacks a key that stored tasks may have.
             Exception: what the storage raised; the queue stays idle and can be started again.
         """
-        self._begin_call()
-        await self._lifecycle.start(paused=paused)
-
-    def _server_wait(self) -> ServerWait:
-        """Return the wait of the next `start`, for a caller that has to open the storage first."""
-        return self._lifecycle.server_wait()
+        self._engine.begin_call()
+        await self._engine.lifecycle.start(paused=paused)
 
     async def pause(self) -> None:
         """Stop starting tasks, and return once no start can follow. Running handlers and expiry continue."""
-        self._begin_call()
-        await self._lifecycle.pause()
+        self._engine.begin_call()
+        await self._engine.lifecycle.pause()
 
     async def resume(self) -> None:
         """Start tasks again after `pause`."""
-        self._begin_call()
-        self._lifecycle.resume()
+        self._engine.begin_call()
+        self._engine.lifecycle.resume()
 
     async def stop(self, *, grace: Duration | None = None) -> list[str]:
         """Wait for running handlers and return to idle; in any state, any number of times.
@@ -737,8 +655,8 @@ class DurableQueue:
         Raises:
             QueueStateError: called from inside a handler of this queue.
         """
-        self._check_can_wait("stop")
-        return await self._lifecycle.stop(check_optional_delay(grace, "grace"))
+        self._engine.check_can_wait("stop")
+        return await self._engine.lifecycle.stop(check_optional_delay(grace, "grace"))
 
     async def close(self, *, grace: Duration | None = None) -> None:
         """Stop, then end the event streams; the storage stays open.
@@ -752,8 +670,8 @@ class DurableQueue:
         Raises:
             QueueStateError: called from inside a handler of this queue.
         """
-        self._check_can_wait("close")
-        await self._lifecycle.close(check_optional_delay(grace, "grace"))
+        self._engine.check_can_wait("close")
+        await self._engine.lifecycle.close(check_optional_delay(grace, "grace"))
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -762,8 +680,8 @@ class DurableQueue:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if not self._lifecycle.is_forked:
-            await self.close(grace=self._stop_grace)
+        if not self._engine.binding.is_forked:
+            await self.close(grace=self._engine.stop_grace)
 
     # Wait
 
@@ -785,11 +703,11 @@ class DurableQueue:
             QueueStateError: the queue is not running, was paused or stopped meanwhile, or the call comes from inside
                 a handler of this queue.
         """
-        self._check_can_wait("drain")
+        self._engine.check_can_wait("drain")
         within = check_delay(within, "within")
         timeout = check_optional_delay(timeout, "timeout")
-        self._begin_call()
-        return await self._waits.drain(within, timeout, retries=retries)
+        self._engine.begin_call()
+        return await self._engine.waits.drain(within, timeout, retries=retries)
 
     async def wait(self, task_id: str, *, timeout: Duration | None = None) -> StoredTask:
         """Wait until a task is terminal; a stop does not end the wait, `close` does.
@@ -808,11 +726,11 @@ class DurableQueue:
                 is idle and, on a SQLite file, no process has consumed it for 10 seconds.
             QueueClosedError: the queue was closed meanwhile.
         """
-        self._check_can_wait("wait")
+        self._engine.check_can_wait("wait")
         check_name(task_id, "task_id")
         timeout = check_optional_delay(timeout, "timeout")
-        self._begin_call()
-        return (await self._writer.read(self._waits.wait_for_caller([task_id], timeout)))[0]
+        self._engine.begin_call()
+        return (await self._engine.writer.read(self._engine.waits.wait_for_caller([task_id], timeout)))[0]
 
     async def wait_all(
         self,
@@ -835,16 +753,16 @@ class DurableQueue:
             TypeError: neither or both of ids and group are given.
             Exception: as for `wait`.
         """
-        self._check_can_wait("wait_all")
+        self._engine.check_can_wait("wait_all")
         if (task_ids is None) is (group is None):
             raise TypeError("give the ids of tasks or group=, one of them")
         _check_many(task_ids)
         timeout = check_optional_delay(timeout, "timeout")
-        self._begin_call()
+        self._engine.begin_call()
         if task_ids is None:
             task_ids = [task.id for task in await self.get_tasks(group=group)]
         ids = [check_name(task_id, "task_id") for task_id in task_ids]
-        return await self._writer.read(self._waits.wait_for_caller(ids, timeout))
+        return await self._engine.writer.read(self._engine.waits.wait_for_caller(ids, timeout))
 
     def as_completed(
         self, task_ids: Iterable[str], *, timeout: Duration | None = None
@@ -865,19 +783,7 @@ class DurableQueue:
             Exception: as for `wait`, from the iterator.
         """
         with without_our_frames:
-            return self._completions(task_ids, timeout).each()
-
-    def _completions(self, task_ids: Iterable[str], timeout: Duration | None) -> Completions:
-        def check() -> None:
-            self._check_can_wait("as_completed")
-            self._begin_call()
-
-        _check_many(task_ids)
-        timeout = check_optional_delay(timeout, "timeout")
-        ids = [check_name(task_id, "task_id") for task_id in task_ids]
-        return Completions(
-            ids, timeout, clock=self._clock, waits=self._waits, writer=self._writer, check=check
-        )
+            return completions_of(self._engine, task_ids, timeout).each()
 
     async def wait_group(self, group: str, *, timeout: Duration | None = None) -> dict[TaskStatus, int]:
         """Wait until no member of a group is active, including those that join it meanwhile.
@@ -892,11 +798,11 @@ class DurableQueue:
         Raises:
             Exception: as for `wait`.
         """
-        self._check_can_wait("wait_group")
+        self._engine.check_can_wait("wait_group")
         check_name(group, "group")
         timeout = check_optional_delay(timeout, "timeout")
-        self._begin_call()
-        return await self._writer.read(self._waits.wait_group(group, timeout))
+        self._engine.begin_call()
+        return await self._engine.writer.read(self._engine.waits.wait_group(group, timeout))
 
     @overload
     async def result(self, task_id: str, *, as_type: type[_T], timeout: Duration | None = None) -> _T: ...
@@ -920,15 +826,15 @@ class DurableQueue:
             DecryptionError: the task does not decrypt.
             Exception: as for `wait`.
         """
-        self._check_can_wait("result")
-        began = self._clock.monotonic()
+        self._engine.check_can_wait("result")
+        began = self._engine.clock.monotonic()
         task = await self.wait(task_id, timeout=timeout)
         if task.status is not TaskStatus.COMPLETED:
-            cause = await self._waits.cause_of(task, check_optional_delay(timeout, "timeout"), began)
-            raise failed_error(task, cause, is_confidential=self._encrypting.layer is not None)
+            cause = await self._engine.waits.cause_of(task, check_optional_delay(timeout, "timeout"), began)
+            raise failed_error(task, cause, is_confidential=self._engine.encrypting.layer is not None)
         if task.is_encrypted:
-            raise self._encrypting.error_of(task)
-        return self._registry.result_of(task, as_type)
+            raise self._engine.encrypting.error_of(task)
+        return self._engine.registry.result_of(task, as_type)
 
     @overload
     def subscribe(self, *, buffer: int = 1024) -> Subscription[QueueEvent]: ...
@@ -944,7 +850,7 @@ class DurableQueue:
         Returns:
             A context manager and asynchronous iterator of events.
         """
-        return self._notifier.subscribe(event_types, buffer)
+        return self._engine.notifier.subscribe(event_types, buffer)
 
     # Change stored tasks
 
@@ -1046,10 +952,10 @@ class DurableQueue:
                 handler of this queue.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        self._check_can_wait("retry_group")
+        self._engine.check_can_wait("retry_group")
         check_name(group, "group")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
-        since = instant_before(self._clock.now(), newer_than, "newer_than")
+        since = instant_before(self._engine.clock.now(), newer_than, "newer_than")
         return await self._call(operations.RetryGroup(group, since, retry_policy))
 
     async def replay(
@@ -1159,7 +1065,7 @@ class DurableQueue:
             ValueError: a status is not terminal.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        not_after = instant_before(self._clock.now(), older_than, "older_than")
+        not_after = instant_before(self._engine.clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
         return await self._call(operations.Purge(statuses, not_after)) if statuses else 0
 
@@ -1178,13 +1084,13 @@ class DurableQueue:
             DecryptionError: some texts could not be rewritten; all others are, and the older keys are still needed.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        if self._encrypting.layer is None:
+        if self._engine.encrypting.layer is None:
             raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
-        return await self._call(operations.Reencrypt(self._encrypting.layer.cipher.key_ids[0]))
+        return await self._call(operations.Reencrypt(self._engine.encrypting.layer.cipher.key_ids[0]))
 
     def preview(self) -> Preview:
         """Return a dry run: its `cancel`, `retry`, `purge` and the like tell what they would change."""
-        return Preview(self._storage, self._clock.now())
+        return Preview(self._engine.storage, self._engine.clock.now())
 
     # Hand-offs
 
@@ -1206,10 +1112,10 @@ class DurableQueue:
                 read it. The hand-off goes on.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        self._begin_call()
+        self._engine.begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
-        text, facts = write_result(self._registry.converter, result)
+        text, facts = write_result(self._engine.registry.converter, result)
         report = operations.CompleteHandOff(task_id, reference, text, facts_text(facts))
         report.given = annotation_for(result)
         return await self._call(report)
@@ -1230,13 +1136,13 @@ class DurableQueue:
             HandOffError: the task is not handed off, or under another reference.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
-        self._begin_call()
+        self._engine.begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
         cause = HandOffError(error) if isinstance(error, str) else error
         if not isinstance(cause, BaseException):
             raise TypeError(f"error must be an exception or a string, not {type(error).__name__}")
-        trace = failure_of(cause, at=self._clock.now(), attempt=0).stack_trace
+        trace = failure_of(cause, at=self._engine.clock.now(), attempt=0).stack_trace
         return await self._call(operations.FailHandOff(task_id, reference, cause, trace))
 
     async def hand_offs(self) -> list[StoredTask]:
@@ -1265,12 +1171,12 @@ class DurableQueue:
             TypeError: an argument has the wrong type.
             ValueError: `fraction` is not from 0 to 1.
         """
-        self._begin_call()
+        self._engine.begin_call()
         if self.run_state in (RunState.IDLE, RunState.STANDBY):
             raise QueueStateError(
                 f"the queue is {self.run_state.value}; report progress to the one that runs the tasks"
             )
-        await self._hand_offs.progress(task_id, fraction, message, reference)
+        await self._engine.hand_offs.progress(task_id, fraction, message, reference)
 
     # Read
 
@@ -1281,8 +1187,8 @@ class DurableQueue:
             CorruptRecordError: the record cannot be read.
         """
         check_name(task_id, "task_id")
-        self._lifecycle.bind()
-        return await self._writer.read(self._storage.get(task_id))
+        self._engine.binding.bind()
+        return await self._engine.writer.read(self._engine.storage.get(task_id))
 
     async def get_tasks(
         self,
@@ -1315,7 +1221,7 @@ class DurableQueue:
         check_limit(limit)
         check_kind(after, StoredTask, "after", "a StoredTask")
         if type is not None:
-            type = check_name(type, "type") if isinstance(type, str) else self._registry.name_of(type)  # noqa: A001
+            type = check_name(type, "type") if isinstance(type, str) else self._engine.registry.name_of(type)  # noqa: A001
         wanted = TaskFilter(
             _statuses(status),
             type,
@@ -1323,8 +1229,10 @@ class DurableQueue:
             label(name) or name,
             only_held,
         )
-        self._lifecycle.bind()
-        return await self._queries.get_tasks(wanted, newest_first=newest_first, limit=limit, after=after)
+        self._engine.binding.bind()
+        return await self._engine.queries.get_tasks(
+            wanted, newest_first=newest_first, limit=limit, after=after
+        )
 
     async def find_tasks(self, text: str, *, limit: int = 10) -> list[StoredTask]:
         """Return the tasks that a person may mean by a string, newest first.
@@ -1337,14 +1245,16 @@ class DurableQueue:
             return [task]
         if named := await self.get_tasks(name=text, newest_first=True, limit=limit):
             return named
-        return (await self._queries.records_of(self._storage.get_ids_ending(text, limit), limit))[::-1]
+        return (
+            await self._engine.queries.records_of(self._engine.storage.get_ids_ending(text, limit), limit)
+        )[::-1]
 
     async def dependents(self, task_id: str, *, limit: int | None = None) -> list[StoredTask]:
         """Return the tasks that depend directly on a task, oldest first; with `limit`, any so many of them."""
         check_name(task_id, "task_id")
         check_limit(limit)
-        self._lifecycle.bind()
-        return await self._queries.records_of(self._storage.get_dependent_ids([task_id]), limit)
+        self._engine.binding.bind()
+        return await self._engine.queries.records_of(self._engine.storage.get_dependent_ids([task_id]), limit)
 
     async def counts(self, *, group: str | None = None, tree: str | None = None) -> dict[TaskStatus, int]:
         """Return how many tasks there are of each status; every status is a key.
@@ -1360,19 +1270,19 @@ class DurableQueue:
         """
         if group is not None and tree is not None:
             raise TypeError("give group= or tree=, not both")
-        self._lifecycle.bind()
+        self._engine.binding.bind()
         if tree is not None:
-            return await self._writer.read(self._tree_counts.of(check_name(tree, "tree")))
+            return await self._engine.writer.read(self._engine.tree_counts.of(check_name(tree, "tree")))
         if group is None:
-            return await self._writer.read(self._storage.count_by_status())
-        return await self._writer.read(self._storage.count_group(check_name(group, "group")))
+            return await self._engine.writer.read(self._engine.storage.count_by_status())
+        return await self._engine.writer.read(self._engine.storage.count_group(check_name(group, "group")))
 
     async def groups(self, *, limit: int = 100, after: str | None = None) -> list[str]:
         """Return the sorted names of the groups that have a stored task; `after` is the last of the previous page."""
         check_count(limit, "limit", at_least=1)
-        self._lifecycle.bind()
+        self._engine.binding.bind()
         start = None if after is None else check_name(after, "after")
-        return await self._writer.read(self._storage.get_groups(limit, start))
+        return await self._engine.writer.read(self._engine.storage.get_groups(limit, start))
 
     async def dead_letters(
         self, *, limit: int = 100, after: DeadLetter | None = None, reason: DeadReason | None = None
@@ -1394,13 +1304,13 @@ class DurableQueue:
         check_count(limit, "limit", at_least=1)
         check_kind(after, DeadLetter, "after", "a DeadLetter")
         check_kind(reason, DeadReason, "reason", "a DeadReason")
-        self._lifecycle.bind()
-        return await self._queries.dead_letters(limit, after, reason)
+        self._engine.binding.bind()
+        return await self._engine.queries.dead_letters(limit, after, reason)
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest progress report of each running task that has made one, by id, from any process."""
-        self._lifecycle.bind()
-        return await self._dispatcher.progress()
+        self._engine.binding.bind()
+        return await self._engine.dispatcher.progress()
 
     def progress_of(self, task_id: str) -> ProgressReport | None:
         """Return the latest progress report of a task's current attempt, or None.
@@ -1409,15 +1319,15 @@ class DurableQueue:
         `progress` waits for a fresh one.
         """
         check_name(task_id, "task_id")
-        if self._worker.status.is_started or self._storage.consumer_mailbox is None or self.is_closed:
-            return self._worker.progress.find(task_id)
-        return self._dispatcher.progress_of(task_id)
+        if self._engine.status.is_started or self._engine.storage.consumer_mailbox is None or self.is_closed:
+            return self._engine.progress.find(task_id)
+        return self._engine.dispatcher.progress_of(task_id)
 
     async def consumer(self) -> Consumer | None:
         """Return the process that consumes the storage, this one included; None without one, or without a mailbox."""
-        self._lifecycle.bind()
-        mailbox = self._storage.consumer_mailbox
-        return None if mailbox is None else await self._writer.read(mailbox.consumer())
+        self._engine.binding.bind()
+        mailbox = self._engine.storage.consumer_mailbox
+        return None if mailbox is None else await self._engine.writer.read(mailbox.consumer())
 
     async def health(self) -> QueueHealth:
         """Return a snapshot of the queue's state and load.
@@ -1425,8 +1335,8 @@ class DurableQueue:
         It also works while the storage fails; the task counts are then None. SQLite takes about 0.2 s to count a
         million unfinished tasks, and other calls wait meanwhile.
         """
-        self._lifecycle.bind()
-        return await self._queries.whole_health(await self._dispatcher.ask(operations.Health()))
+        self._engine.binding.bind()
+        return await self._engine.queries.whole_health(await self._engine.dispatcher.ask(operations.Health()))
 
     async def explain(self, task_id: str) -> Explanation:
         """Return why a task is not running, or how it ended.
@@ -1463,81 +1373,29 @@ class DurableQueue:
     @property
     def run_state(self) -> RunState:
         """What the queue is doing."""
-        return self._status.state
+        return self._engine.status.state
 
     @property
     def is_closed(self) -> bool:
         """Whether `close` has ended the queue."""
-        return self._status.is_closed
+        return self._engine.status.is_closed
 
     @property
     def background_timers(self) -> list[TimerHandle]:
         """The armed housekeeping timers, for tools that move a clock from one timer to the next."""
-        polls = (self._worker.timers.poll_timer, self._lifecycle.standby.timer)
-        return [*self._retention.timers, *filter(None, polls)]
+        polls = (self._engine.timers.poll_timer, self._engine.standby.timer)
+        return [*self._engine.retention.timers, *filter(None, polls)]
 
     @property
     def concurrency_decisions(self) -> list[ConcurrencyDecision]:
         """How an `AdaptiveConcurrency` has changed the number of slots: the last 100 changes, oldest first."""
-        tuner = self._worker.tuner
+        tuner = self._engine.slots.tuner
         return [] if tuner is None else list(tuner.decisions)
 
     # Shared by the methods
 
-    def _begin_call(self) -> None:
-        """Raise unless the queue is open and belongs to the caller's event loop."""
-        lifecycle = self._lifecycle
-        if (
-            self._status.is_closed
-            or lifecycle.process.in_forked_child
-            or lifecycle.loop is not asyncio.get_running_loop()
-        ):
-            self._check_open()
-            lifecycle.bind()
-
-    def _check_open(self) -> None:
-        if self._status.is_closed:
-            raise QueueClosedError("the queue is closed; make a new DurableQueue over the same storage")
-
-    def _check_can_wait(self, method: str) -> None:
-        """Raise where a wait would never end: in a forked child, and in a handler of this queue (S7.7)."""
-        if self._lifecycle.process.in_forked_child and self._lifecycle.is_forked:
-            self._lifecycle.process.check()
-        if calling_task(self._worker.progress) is not None:
-            raise QueueStateError(
-                f"{method} was called from inside a handler of the same queue, which it would wait for; "
-                "enqueue a task that depends on the other one, or call it from outside"
-            )
-
-    def _log_tracebacks(self) -> None:
-        """Do from now on what `log_tracebacks=True` does; for the command, which does not make the queue."""
-        self._worker.logs_tracebacks = True
-
-    def _wake_writer(self) -> None:
-        self._writer.wake()
-
-    def _take_requests(self) -> None:
-        self._worker.timers.hurry()
-        self._dispatcher.notice_requests()
-
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
-        runner = None if task_type.handler is None else self._runner_for(run_in)
-        if task_type.cache and Capability.CACHE not in self._storage.capabilities:
-            raise TypeError(
-                f"{task_type.name!r} has cache=True, and this storage does not declare Capability.CACHE; "
-                "use a built-in storage, or register the function with cache=False"
-            )
-        if task_type.is_plain:
-            check_synchronous(self._hooks.middleware, task_type.name)
-        if runner is not None:
-            if not task_type.is_plain:
-                raise TypeError(
-                    "run_in is for plain functions; a coroutine function runs in the queue's event loop"
-                )
-            runner.check(self._host, task_type)
-        self._worker.limiter.add_type(task_type)
-        self._worker.runners.assign(task_type.name, runner, self._host)
-        self._worker.result_cache.is_used |= task_type.cache
+        self._engine.accept_type(task_type, None if task_type.handler is None else self._runner_for(run_in))
 
     def _runner_for(self, run_in: RunIn) -> Runner | None:
         if isinstance(run_in, Runner):
@@ -1547,28 +1405,21 @@ class DurableQueue:
         if run_in == "process":
             from durable_queue._runners.process.pool import ProcessRunner  # noqa: PLC0415 - slow to load
 
-            pools = (runner for runner in self._worker.runners.all if isinstance(runner, ProcessRunner))
+            pools = (runner for runner in self._engine.runners.all if isinstance(runner, ProcessRunner))
             return next(pools, None) or ProcessRunner()
         raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
-
-    def _start_runners(self) -> None:
-        if self._worker.status.is_started:
-            self._worker.runners.start()
 
     def _type_names(self, types: Collection[_Kind]) -> list[str]:
         check_kind(types, Collection, "types", "a list of classes or type names")
         if isinstance(types, str):
             raise TypeError("types must be a list of classes or type names, not one string")
-        return [self._registry.name_of(kind) for kind in types]
-
-    def _end_waits(self) -> None:
-        self._notifier.close()
+        return [self._engine.registry.name_of(kind) for kind in types]
 
     def _enqueue(self, nodes: Sequence[Node]) -> Awaitable[dict[str, str]]:
-        return enqueue(nodes, self._drafter, self._writer, self._begin_call)
+        return enqueue(nodes, self._engine.drafter, self._engine.writer, self._engine.begin_call)
 
     async def _call(self, operation: operations.Operation[_T]) -> _T:
-        return await self._dispatcher.call(operation, self._begin_call)
+        return await self._engine.dispatcher.call(operation, self._engine.begin_call)
 
     async def _explain(
         self,
@@ -1576,17 +1427,37 @@ class DurableQueue:
         rule: Callable[[Transaction, str, Situation], Awaitable[_Explained]],
         subject: str,
     ) -> _Explained:
-        self._lifecycle.bind()
-        reply = await self._dispatcher.ask(query(subject))
+        self._engine.binding.bind()
+        reply = await self._engine.dispatcher.ask(query(subject))
         if reply.answer is not None:
             return reply.answer
         # A program that knows no type at all only looks at the file.
-        only_reads = self._storage.consumer_mailbox is not None and not (
-            self._registry.types or self._worker.status.is_started
+        only_reads = self._engine.storage.consumer_mailbox is not None and not (
+            self._engine.registry.types or self._engine.status.is_started
         )
         why = reply.why_unanswered
-        found = await self._queries.explain(rule, subject, is_elsewhere=why is not None or only_reads)
+        found = await self._engine.queries.explain(rule, subject, is_elsewhere=why is not None or only_reads)
         return found if why is None else explaining.unanswered(found, why, reply.fault)
+
+
+def engine_of(queue: DurableQueue) -> Engine:
+    """Return the parts of a queue. This is for the library's own modules, and their only way into a queue."""
+    return queue._engine  # noqa: SLF001 - the purpose of this function
+
+
+def completions_of(engine: Engine, task_ids: Iterable[str], timeout: Duration | None) -> Completions:
+    """Check the arguments of `as_completed`, and return the wait that serves it in either kind of queue."""
+
+    def check() -> None:
+        engine.check_can_wait("as_completed")
+        engine.begin_call()
+
+    _check_many(task_ids)
+    timeout = check_optional_delay(timeout, "timeout")
+    ids = [check_name(task_id, "task_id") for task_id in task_ids]
+    return Completions(
+        ids, timeout, clock=engine.clock, waits=engine.waits, writer=engine.writer, check=check
+    )
 
 
 def _check_many(task_ids: object) -> None:

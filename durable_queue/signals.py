@@ -20,7 +20,7 @@ from durable_queue._util.fork import Process
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, within
 from durable_queue.errors import QueueClosedError, QueueStateError
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 
 _ALWAYS_HANDLED = (signal.SIGINT, signal.SIGTERM)
 _HANDLED_IF_FREE = tuple(getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name))
@@ -209,12 +209,12 @@ class _Stopping:
 
     def __init__(self, queue: DurableQueue, grace: Duration | None) -> None:
         self._queue = queue
-        self._clock = queue._clock  # noqa: SLF001
+        self._clock = engine_of(queue).clock
         self._receiver = SignalReceiver(
             check_optional_delay(grace, "grace"),
             clock=self._clock,
             # At once, because a handler whose subprocess got the same signal may fail before the stop has begun.
-            on_signal=queue._worker.interruptions.notice_signal,  # noqa: SLF001
+            on_signal=engine_of(queue).interruptions.notice_signal,
         )
         self._stopping: asyncio.Task[None] | None = None
 
@@ -254,7 +254,7 @@ class _Stopping:
         # Calls that wait for a task or an event must end too, or the program could not exit.
         if self._receiver.was_forwarded:
             # A server finishes its requests first, and they may enqueue.
-            self._queue._end_waits()  # noqa: SLF001
+            engine_of(self._queue).notifier.close()
         else:
             await self._queue.close()
 

@@ -33,7 +33,7 @@ from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.functions import TaskFunction
 from durable_queue.graph import TaskGraph, graph_nodes
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.serialization import Task
 from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, QueueStorage
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
@@ -214,7 +214,7 @@ class Submitter:
 
     def __init__(self, queue: DurableQueue | None = None, *, encryption: Keys | None = None) -> None:
         check_kind(queue, DurableQueue, "queue", "a DurableQueue")
-        encrypted = queue and queue._encrypting.layer  # noqa: SLF001 - one package
+        encrypted = queue and engine_of(queue).encrypting.layer
         self._cipher = encrypted.cipher if encrypted else None
         if encryption is not None:
             if queue is not None:
@@ -223,12 +223,12 @@ class Submitter:
 
             self._cipher = cipher_of(encryption)
         self._queue = queue
-        self._drafter = queue._drafter if queue else Drafter(Registry(), SystemQueueClock())  # noqa: SLF001 - one package
+        self._drafter = engine_of(queue).drafter if queue else Drafter(Registry(), SystemQueueClock())
 
     @property
     def storage(self) -> QueueStorage | None:
         """The storage of the queue that was given, without any `ForwardingStorage` around it; or None."""
-        storage: QueueStorage | None = self._queue._storage if self._queue else None  # noqa: SLF001 - one package
+        storage: QueueStorage | None = engine_of(self._queue).storage if self._queue else None
         while isinstance(storage, ForwardingStorage):
             storage = storage.inner
         return storage

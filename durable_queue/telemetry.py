@@ -15,7 +15,7 @@ from durable_queue._telemetry.observer import Telemetry
 from durable_queue._util.checks import check_kind
 from durable_queue.blocking import BlockingQueue
 from durable_queue.errors import QueueStateError
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 
 __all__ = ["instrument"]
 
@@ -46,13 +46,12 @@ def instrument(
         raise TypeError(f"instrument takes a DurableQueue or a BlockingQueue, not {type(queue).__name__}")
     check_kind(tracer_provider, TracerProvider, "tracer_provider", "a TracerProvider of OpenTelemetry")
     check_kind(meter_provider, MeterProvider, "meter_provider", "a MeterProvider of OpenTelemetry")
-    hooks, clock = queue._hooks, queue._clock  # noqa: SLF001 - one package
-    if hooks.observer is not None:
+    engine = engine_of(queue)
+    if engine.hooks.observer is not None:
         raise QueueStateError("the queue is instrumented already; call instrument once for each queue")
-    if not queue._storage.keeps_metadata:  # noqa: SLF001 - one package
+    if not engine.storage.keeps_metadata:
         raise NotImplementedError(
             "this storage does not declare Capability.METADATA, so it would drop the trace context of a task; "
             "use SQLite or memory, or leave out instrument"
         )
-    load = Load(queue._worker, queue._lifecycle, queue._queries, clock)  # noqa: SLF001 - one package
-    hooks.observer = Telemetry(clock, load, tracer_provider, meter_provider)
+    engine.hooks.set_observer(Telemetry(engine.clock, Load(engine), tracer_provider, meter_provider))

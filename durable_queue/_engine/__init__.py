@@ -1,5 +1,9 @@
 """Runs the rules of `_core` with an event loop, a clock, a storage and handlers.
 
-The way of a task: `drafts` checks it, `writer` stores it, `worker` claims it, `attempt` calls its handler, and `worker`
-hands the outcome back to `writer`.
+Where to begin:
+
+- `engine.py` names the parts and shows which uses which.
+- `lifecycle.py` tells how a queue starts, stops and loses its lock. `run_status.py` has its states.
+- `loop/writer.py` tells how a transaction is written, and what happens when that fails.
+- `attempts/attempt.py` tells how a handler is called, timed out and cancelled.
 """

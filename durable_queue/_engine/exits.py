@@ -8,50 +8,52 @@ from contextlib import suppress
 from functools import partial
 
 from durable_queue._core.recovery import note_stopped
-from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
-from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
+from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
 from durable_queue.clock import QueueClock, SystemQueueClock, within
 
 
-async def excuse(attempts: Iterable[Attempt], writer: Writer, clock: QueueClock) -> None:
-    """Store, if that is possible within a second, that the queue itself leaves these attempts running (S7.12)."""
+async def note_left_running(attempts: Iterable[Attempt], writer: Writer, clock: QueueClock) -> None:
+    """Store that the queue itself leaves these attempts running, so that recovery does not count a crash against them.
+
+    It gives up after a second, or if the storage fails.
+    """
     # An attempt past its timeout may hang each time, so it has to count towards `max_interruptions`.
     if ids := [attempt.task.id for attempt in attempts if not attempt.is_late]:
         with suppress(Exception):
             await within(clock, CLEANUP_GRACE, writer.submit(partial(note_stopped, ids=ids)), "")
 
 
-async def prepare_exit(worker: Worker, writer: Writer, notifier: Notifier, exiting: Attempt) -> bool:
+async def prepare_exit(slots: Slots, writer: Writer, notifier: Notifier, exiting: Attempt) -> bool:
     """Stop the other attempts as the end of a grace does, before a handler's SystemExit leaves the event loop.
 
     Returns:
         Whether to raise it. A second one is not raised, because it would cut short the cleanup after the first.
     """
-    if worker.is_exiting:
+    if slots.is_exiting:
         return False
-    if worker.attempts.get(exiting.task.id) is not exiting:
+    if slots.attempts.get(exiting.task.id) is not exiting:
         # A stop has given it up, and has dealt with the others.
         return True
 
     def is_alone() -> bool:
-        return worker.attempts.keys() <= {exiting.task.id} and writer.batch is None
+        return slots.attempts.keys() <= {exiting.task.id} and writer.batch is None
 
     # Real time, because nobody would advance a fake clock for this.
-    worker.is_exiting, clock = True, SystemQueueClock()
+    clock = SystemQueueClock()
+    slots.begin_exit()
     try:
-        for attempt in worker.running:
-            attempt.stop(Stopped.GRACE)
+        slots.interrupt_all()
         if not is_alone():
             with suppress(TimeoutError):
                 await within(clock, CLEANUP_GRACE, notifier.until(is_alone), "")
             # A handler that has raised SystemExit is not among the running ones, so two cannot excuse each other.
-            await excuse(worker.running, writer, clock)
+            await note_left_running(slots.running, writer, clock)
     except asyncio.CancelledError:
         # The exit must not be lost.
         pass
     finally:
-        worker.is_exiting = False
-        worker.suspend_claims()
+        slots.end_exit()
     return True

@@ -23,7 +23,6 @@ from durable_queue.errors import (
 )
 from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
-from durable_queue.tasks import StoredTask
 
 logger = logging.getLogger("durable_queue")
 
@@ -66,7 +65,6 @@ class Faults:
         self._logged_faults: set[str] = set()
         self._failed_at = -math.inf
         self._has_warned = False
-        self._parked_types: set[str] = set()
         self._unreadable: set[str | None] = set()
 
     def report(
@@ -202,18 +200,6 @@ class Faults:
                 self._unreadable.add(error.task_id)
                 self.announce("read a record", error)
         return errors
-
-    def log_parked(self, task: StoredTask) -> None:
-        """Log the first parked task of each type."""
-        if task.last_failure is not None and task.type not in self._parked_types:
-            self._parked_types.add(task.type)
-            logger.warning(
-                "task %r of type %r does not start, nor will others like it: %s",
-                task.id,
-                task.type,
-                task.last_failure.error,
-                extra={"task_id": task.id, "task_type": task.type},
-            )
 
 
 def is_locked(error: BaseException) -> bool:

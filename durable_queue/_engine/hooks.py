@@ -69,6 +69,10 @@ class Hooks:
         self.observer: Observer | None = None
         self._capture = capture
 
+    def set_observer(self, observer: Observer) -> None:
+        """Have an observer follow the queue from now on."""
+        self.observer = observer
+
     def middleware_for(self, task: StoredTask) -> Sequence[AnyMiddleware]:
         """Return what is entered around the attempt of a running task."""
         if self.observer is None:

@@ -1,149 +1,165 @@
-"""The run states of a queue: start with recovery, standby, pause, stop, close; and its event loop."""
+"""Starts, pauses, stops and closes a queue. This is the only module that makes the moves of `run_status.py`.
+
+**A start** takes the consumer lock, recovers the tasks that the last consumer has left running, and starts the worker.
+If another queue has the lock, the start raises, or the queue becomes a standby that tries again twice a second.
+
+**A stop** claims nothing more, and waits until the running handlers have ended and their outcomes are stored. If its
+grace ends first, it goes on in three steps:
+
+1. It cancels the handlers. A coroutine gets a CancelledError, and a thread gets only a request to stop. A handler that
+   ends because of this is *requeued*: its task is pending again, and the attempt does not count.
+2. It waits one more second for those outcomes to be written.
+3. It *abandons* the handlers that still run, and drops whatever they return later. Their tasks stay running in the
+   storage, with a note that tells the next recovery that the task did not crash the program.
+
+The stop then releases the lock. But while an abandoned handler runs, the queue keeps the lock and cannot be started,
+because another consumer would run the same task beside that handler.
+
+**A lost lock** means that another queue may already run the same tasks, so nothing more may be written for them. The
+queue drops its unwritten outcomes and cancels its handlers at once. Their tasks stay running in the storage, and the
+next consumer recovers them. The queue then becomes a standby if the storage is still open or the queue has
+``standby=True``. Otherwise it is idle.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
+import attrs
+
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
-from durable_queue._engine.attempts.runner import RemoteProcess
+from durable_queue._engine.attempts.local import Services
+from durable_queue._engine.attempts.runner import Runners
+from durable_queue._engine.binding import Binding
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.waits import Waits
-from durable_queue._engine.exits import excuse, prepare_exit
+from durable_queue._engine.encrypting import Encrypting
+from durable_queue._engine.exits import note_left_running
 from durable_queue._engine.faults import Faults
-from durable_queue._engine.listener import ConsumerListener
-from durable_queue._engine.loop.consumer_lock import LockState
+from durable_queue._engine.loop.arrivals import Arrivals
+from durable_queue._engine.loop.consumer_lock import ConsumerLock, LockState
+from durable_queue._engine.loop.outages import Outages
+from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.recovering import recover_all
+from durable_queue._engine.recovering import Recovery
 from durable_queue._engine.retention import Retention
-from durable_queue._engine.run_status import Move, RunStatus
+from durable_queue._engine.run_status import Move, Phase, RunStatus
 from durable_queue._engine.server_wait import ServerWait
 from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
-from durable_queue._util.fork import Process
-from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.storage_faults import name_with_cause
+from durable_queue.capabilities import StorageListener
 from durable_queue.clock import QueueClock, TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
-from durable_queue.health import RecoveryReport, RunState
-from durable_queue.tasks import TaskStatus
+from durable_queue.health import RunState
 
 logger = logging.getLogger("durable_queue")
 
 
-class Lifecycle:
-    """Moves one queue between its run states.
+@attrs.define(eq=False, repr=False)
+class _Stop:
+    """A stop that is under way. All callers of `stop` share it.
 
     Attributes:
-        standby: waits for the lock.
-        loop: the event loop that the queue belongs to; None before its first use and after a stop.
-        process: the process of that loop.
+        task: carries it out, and returns the ids of the interrupted tasks.
+        grace_timers: one for each caller that has given a grace. The earliest ends the grace.
+        is_grace_over: whether one of them has fired.
+        given_up: the ids of the tasks whose outcomes will not be written.
     """
 
-    def __init__(
-        self,
-        storage: StorageBoundary,
-        clock: QueueClock,
-        *,
-        writer: Writer,
-        worker: Worker,
-        notifier: Notifier,
-        faults: Faults,
-        retention: Retention,
-        status: RunStatus,
-        waits: Waits,
-        dispatcher: Dispatcher,
-        standby: bool,
-    ) -> None:
-        self._status = status
-        self._waits = waits
-        self._dispatcher = dispatcher
-        self.standby = Standby(clock, faults)
-        self._starts_as_standby = standby
-        self._server_wait = ServerWait(is_standby=standby)
-        self.loop: asyncio.AbstractEventLoop | None = None
-        self.process = Process.current
-        self._storage = storage
-        self._clock = clock
-        self._writer = writer
-        self._worker = worker
-        self._notifier = notifier
-        self._faults = faults
-        self._retention = retention
-        self._is_stop_asked = False
-        self._lock = writer.lock
-        self._stopping: asyncio.Task[list[str]] | None = None
-        self._closing: asyncio.Task[None] | None = None
-        self._grace_timers: list[TimerHandle] = []
-        self._is_grace_over = False
-        # Handlers that a stop could not end. While one runs, the consumer lock is kept (S7.12).
-        self._abandoned: list[Attempt] = []
-        worker.prepare_exit = partial(prepare_exit, worker, writer, notifier)
-        self._listener = ConsumerListener(
-            writer,
-            worker,
-            on_requests=self._take_requests_if_stopped,
-            on_lock_lost=self._lose_lock,
-            on_reconnected=waits.look_again,
-        )
+    task: asyncio.Task[list[str]] = attrs.field(init=False)
+    grace_timers: list[TimerHandle] = attrs.Factory(list)
+    is_grace_over: bool = False
+    given_up: list[str] = attrs.Factory(list)
 
-    @property
-    def is_forked(self) -> bool:
-        """Whether this is a forked child's copy of a queue that its parent uses."""
-        return self.loop is not None and self.process.in_forked_child
+
+@attrs.define(kw_only=True, eq=False, repr=False)
+class Lifecycle:
+    """Moves one queue between its phases."""
+
+    _storage: StorageBoundary
+    _clock: QueueClock
+    _status: RunStatus
+    _binding: Binding
+    _lock: ConsumerLock
+    _listener: StorageListener
+    _standby: Standby
+    _starts_as_standby: bool
+    _encrypting: Encrypting
+    _recovery: Recovery
+    _writer: Writer
+    _worker: Worker
+    _slots: Slots
+    _timers: Timers
+    _services: Services
+    _runners: Runners
+    _outages: Outages
+    _arrivals: Arrivals
+    _dispatcher: Dispatcher
+    _waits: Waits
+    _retention: Retention
+    _notifier: Notifier
+    _faults: Faults
+    _server_wait: ServerWait = attrs.field(init=False)
+    _is_stop_asked: bool = attrs.field(init=False, default=False)
+    _stop: _Stop | None = attrs.field(init=False, default=None)
+    _closing: asyncio.Task[None] | None = attrs.field(init=False, default=None)
+    # The attempts whose handlers a stop or a lost lock could not end. Some of them may have ended since.
+    _abandoned: list[Attempt] = attrs.field(init=False, factory=list)
+
+    def __attrs_post_init__(self) -> None:
+        self._server_wait = ServerWait(is_standby=self._starts_as_standby)
 
     def can_block(self) -> bool:
-        """Whether no handler and no grace needs the event loop."""
-        attempts = (*self._worker.attempts.values(), *self._abandoned)
-        return self._stopping is None and not any(attempt.is_running for attempt in attempts)
+        """Whether the event loop may be blocked for a moment, because no handler and no stop needs it."""
+        return self._stop is None and not _any_runs((*self._slots.attempts.values(), *self._abandoned))
 
-    def bind(self) -> None:
-        """Bind the queue to the running event loop; QueueStateError if it belongs to another loop or process (S2.8)."""
-        if self.is_forked:
-            self.process.check()
-        loop = asyncio.get_running_loop()
-        if self.loop is None:
-            RemoteProcess.check_first_use(loop)
-            separate_greenlets()
-            self.loop, self.process = loop, Process.current
-            self._writer.leave_loop()
-        elif self.loop is not loop:
-            raise QueueStateError(
-                "the queue belongs to another event loop; from another thread use "
-                "asyncio.run_coroutine_threadsafe(..., that_loop), or stop it there before using it here"
-            )
+    def _move(self, move: Move) -> None:
+        self._status.move(move)
+        self._tell_waiters()
+
+    def _tell_waiters(self) -> None:
+        self._waits.poll_if_needed()
+        self._notifier.check_conditions()
+
+    # Start
 
     async def start(self, *, paused: bool) -> None:
         """Become the consumer, or a standby."""
-        if self._status.is_closing:
+        self._check_can_start()
+        self._writer.adopt_context()
+        self._slots.interruptions.forget_signal()
+        wait = self.server_wait()
+        try:
+            await wait.retry(partial(self._consume_or_stand_by, paused=paused), self._sleep_between_tries)
+        except Exception as error:
+            # It has the attributes of the lines about tasks, so that one filter serves for both.
+            logger.warning(
+                "the queue was not started: %s", _refusal(error), extra={"task_id": None, "task_type": None}
+            )
+            raise
+        wait.end()
+
+    def _check_can_start(self) -> None:
+        status = self._status
+        if status.is_closing:
             raise QueueClosedError("the queue is being closed; make a new DurableQueue over the same storage")
         self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
         if self._abandoned:
             names = ", ".join(repr(attempt.task.id) for attempt in self._abandoned)
             raise QueueStateError(f"handlers that ignored the last stop are still running: tasks {names}")
-        if self._status.state is not RunState.IDLE or self._status.is_starting:
-            state = "being started already" if self._status.is_starting else self._status.state.value
+        if status.phase is not Phase.IDLE:
+            state = "being started already" if status.is_starting else status.state.value
             raise QueueStateError(f"the queue is {state}; only an idle queue can be started")
-        self._writer.context = contextvars.copy_context()
-        self._worker.interruptions.is_signalled = False
-        wait = self.server_wait()
-        try:
-            await wait.retry(partial(self._consume_or_stand_by, paused=paused), self._pause_start)
-        except Exception as error:
-            # With the attributes of the lines about tasks, so that one filter serves for both.
-            logger.warning(
-                "the queue was not started: %s", _refusal(error), extra={"task_id": None, "task_type": None}
-            )
-            raise
-        wait.is_over = True
 
     def server_wait(self) -> ServerWait:
         """Return the wait of the start that is under way, or of the next one; for any thread."""
@@ -151,8 +167,8 @@ class Lifecycle:
             self._server_wait = ServerWait(is_standby=self._starts_as_standby)
         return self._server_wait
 
-    async def _pause_start(self, seconds: float) -> None:
-        # A stop has to wait for this start, and a second start must be refused.
+    async def _sleep_between_tries(self, seconds: float) -> None:
+        # The queue counts as starting, so that a stop waits for this start and a second start is refused.
         self._status.move(Move.BEGIN_START)
         try:
             await asyncio.sleep(seconds)
@@ -166,53 +182,20 @@ class Lifecycle:
         except QueueInUseError:
             if not self._starts_as_standby:
                 raise
-            self._status.move(Move.STAND_BY)
-            self._stand_by(paused=paused)
-
-    def _stand_by(self, *, paused: bool, aborted: Collection[Attempt] = ()) -> None:
-        standby = self.standby
-
-        async def take_over() -> None:
-            if any(attempt.is_running for attempt in (*self._abandoned, *aborted)):
-                raise QueueInUseError("handlers from before the lock was lost are still running")
-            try:
-                await self._consume(paused=True)
-            except QueueInUseError:
-                # The storage has answered, and a standby makes no write that would end an earlier fault.
-                self._faults.clear(wrote=True, quiet=False)
-                raise
-            if not standby.is_paused:
-                self.resume()
-
-        self._announce()
-        standby.is_paused = paused
-        standby.start(take_over)
-
-    def _gives_up_waiting(self, seconds: float) -> bool:
-        return self._is_stop_asked or (self._starts_as_standby and seconds >= 1)
+            self._move(Move.STAND_BY)
+            self._standby.start(self._take_over, paused=paused)
 
     async def _consume(self, *, paused: bool) -> None:
-        """Take the consumer lock, recover, then start the worker (S7.1)."""
+        """Take the consumer lock, recover, then start the worker."""
         self._status.move(Move.BEGIN_START)
         self._is_stop_asked = False
-        mailbox = self._storage.consumer_mailbox
         try:
-            if self._starts_as_standby and self._status.state is RunState.IDLE:
-                # Or the keys would turn out to be wrong only when this queue is needed.
-                await self._worker.encrypting.check_can_consume()
-            acquire = partial(self._writer.exclusive, partial(self._lock.acquire, self._listener))
-            if mailbox is None:
-                await acquire()
-            elif self._status.state is RunState.STANDBY:
-                await acquire_after_calls(acquire, mailbox)
-            else:
-                await acquire_with_retry(acquire, mailbox, self._gives_up_waiting)
-            await self._worker.encrypting.agree(as_consumer=True)
-            await self._recover()
-            # Another process may have inserted waiting tasks while there was no consumer to evaluate them.
-            self._worker.housekeeping.to_review += await self._storage.changes_elsewhere() or ()
-            if self._writer.arrivals.has_requests:
-                # Before the first claim: a request that was left behind may be to cancel or hold a task.
+            await self._acquire_lock()
+            await self._encrypting.agree(as_consumer=True)
+            self._status.note_recovery(await self._recovery.run(self._check_lock))
+            await self._recovery.review_arrivals()
+            if self._arrivals.has_requests:
+                # They go before the first claim, because one of them may be to cancel or hold a task.
                 await self._dispatcher.serve()
             self._check_lock()
         except BaseException:
@@ -227,157 +210,214 @@ class Lifecycle:
                 self._status.move(Move.END_START)
             self._notifier.check_conditions()
 
-    async def _recover(self) -> None:
-        at, began = self._clock.now(), self._clock.monotonic()
-        statuses = await recover_all(self._worker, self._writer, self._check_lock)
-        await self._faults.report_unreadable(self._storage)
-        self._status.note_recovery(
-            RecoveryReport(
-                at=at,
-                duration=timedelta(seconds=self._clock.monotonic() - began),
-                retried=statuses[TaskStatus.PENDING] + statuses[TaskStatus.RETRY_SCHEDULED],
-                failed=statuses[TaskStatus.FAILED],
-                cancelled=statuses[TaskStatus.CANCELLED],
+    async def _acquire_lock(self) -> None:
+        if self._starts_as_standby and self._status.phase is Phase.STARTING:
+            # Otherwise wrong keys would be noticed only when this standby is needed.
+            await self._encrypting.check_can_consume()
+        acquire = partial(self._writer.exclusive, partial(self._lock.acquire, self._listener))
+        if (mailbox := self._storage.consumer_mailbox) is None:
+            await acquire()
+        elif self._status.phase is Phase.TAKING_OVER:
+            await acquire_after_calls(acquire, mailbox)
+        else:
+            await acquire_with_retry(acquire, mailbox, self._gives_up_waiting)
+
+    def _gives_up_waiting(self, seconds: float) -> bool:
+        return self._is_stop_asked or (self._starts_as_standby and seconds >= 1)
+
+    def _check_lock(self) -> None:
+        # A call may have borrowed the lock since it was lost, which is not enough for a consumer.
+        if self._lock.state is not LockState.HELD:
+            raise QueueInUseError(
+                "the queue has lost the consumer lock while it was starting; start it again"
             )
-        )
+
+    async def _take_over(self, cancelled: Collection[Attempt] = ()) -> None:
+        """Make one try of a standby.
+
+        Args:
+            cancelled: the attempts that ran when this queue lost the lock. A coroutine may take a while to end.
+        """
+        if _any_runs((*self._abandoned, *cancelled)):
+            raise QueueInUseError("handlers from before the lock was lost are still running")
+        try:
+            await self._consume(paused=True)
+        except QueueInUseError:
+            # The storage has answered, and a standby makes no write that would end an earlier fault.
+            self._faults.clear(wrote=True, quiet=False)
+            raise
+        if not self._standby.is_paused:
+            self.resume()
+
+    def _end_standby(self) -> None:
+        if self._status.state is RunState.STANDBY:
+            self._standby.stop()
+            self._move(Move.END_STANDBY)
+
+    # Pause
 
     async def pause(self) -> None:
-        """Return once no claim can follow (S7.4)."""
-        self._require(RunState.RUNNING, RunState.PAUSED, participle="paused")
-        self._enter(Move.PAUSE)
+        """Return once no claim can follow."""
+        self._check_is_started(to_be="paused")
+        self._move(Move.PAUSE)
+        # The write under way may have claims.
         await self._writer.exclusive(checkpoint)
 
     def resume(self) -> None:
-        """Claim again; for a standby that was started paused, once it takes over."""
-        if self._status.state is RunState.STANDBY and self.standby.is_paused:
-            self.standby.is_paused = False
+        """Claim again. A standby that was started paused does so once it takes over."""
+        if self._status.state is RunState.STANDBY and self._standby.is_paused:
+            self._standby.resume()
             return
-        self._require(RunState.RUNNING, RunState.PAUSED, participle="resumed")
-        self._enter(Move.RUN)
-        self._worker.claim_again()
+        self._check_is_started(to_be="resumed")
+        self._move(Move.RUN)
+        self._timers.claim_again()
+
+    def _check_is_started(self, *, to_be: str) -> None:
+        state = self._status.state
+        if state is RunState.STANDBY:
+            raise QueueStateError(f"a standby cannot be {to_be}; hold and release work from every process")
+        if state not in (RunState.RUNNING, RunState.PAUSED):
+            raise QueueStateError(f"the queue is {state.value}; only a started one can be {to_be}")
+
+    # Stop
 
     async def stop(self, grace: timedelta | None) -> list[str]:
-        """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks (S7.5)."""
+        """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks."""
         interrupted, self._is_stop_asked = [], True
         self.notice_stop()
         if self._is_in_use:
-            self.bind()
+            self._binding.bind()
             self._end_standby()
             await self._notifier.until(lambda: not self._status.is_starting)
-            # A start that was under way may have made it one.
+            # A start that was under way may have made the queue a standby.
             self._end_standby()
         self._retention.stop()
-        if self._status.state is not RunState.IDLE:
-            if self._stopping is None:
-                self._is_grace_over = False
-                self._stopping = asyncio.Task(self._stop(), name="durable_queue stop")
-                self._enter(Move.BEGIN_STOP)
+        if self._status.phase is not Phase.IDLE:
+            stop = self._stop or self._begin_stop()
             if grace is not None:
-                self._grace_timers.append(self._clock.call_later(grace, self._end_grace))
-                self._tell_runners(grace)
-                # At once, because a claim may be published before the timer fires.
-                if not grace:
-                    self._status.move(Move.INTERRUPT)
-            # Shielded: the stop goes on when a caller is cancelled.
-            interrupted = list(await asyncio.shield(self._stopping))
+                self._limit_grace(stop, grace)
+            # The shield lets the stop go on when a caller is cancelled.
+            interrupted = list(await asyncio.shield(stop.task))
         # Another caller of the same stop may have started the queue again by now.
         if self._status.state is RunState.IDLE:
             self._dispatcher.stop()
-            self.loop = None
+            self._binding.unbind()
         return interrupted
 
     def notice_stop(self) -> None:
         """Note that the caller, in any thread, is about to stop the queue, and whether Ctrl+C is the reason."""
-        self._server_wait.is_over = True
-        self._worker.interruptions.notice_ctrl_c()
+        self._server_wait.end()
+        self._slots.interruptions.notice_ctrl_c()
 
-    def _end_standby(self) -> None:
-        if self._status.state is RunState.STANDBY:
-            self.standby.stop()
-            self._enter(Move.END_STANDBY)
+    @property
+    def _is_in_use(self) -> bool:
+        return self._status.phase is not Phase.IDLE or not self._writer.is_idle
 
-    def _tell_runners(self, grace: timedelta) -> None:
-        for runner in self._worker.runners.all:
-            runner.set_grace(grace)
+    def _begin_stop(self) -> _Stop:
+        stop = self._stop = _Stop()
+        stop.task = asyncio.Task(self._carry_out(stop), name="durable_queue stop")
+        self._move(Move.BEGIN_STOP)
+        return stop
 
-    def _end_grace(self) -> None:
-        # They count real time, which a fake clock may have overtaken.
-        self._tell_runners(timedelta(0))
-        self._is_grace_over = True
-        self._notifier.check_conditions()
+    def _limit_grace(self, stop: _Stop, grace: timedelta) -> None:
+        def end_grace() -> None:
+            # The runners count real time, which a fake clock may have overtaken.
+            self._runners.set_grace(timedelta(0))
+            stop.is_grace_over = True
+            self._notifier.check_conditions()
 
-    async def _stop(self) -> list[str]:
-        worker = self._worker
+        stop.grace_timers.append(self._clock.call_later(grace, end_grace))
+        self._runners.set_grace(grace)
+        if not grace:
+            # A claim may be stored before even this timer fires, and its handler must not be called.
+            self._status.move(Move.INTERRUPT)
+
+    async def _carry_out(self, stop: _Stop) -> list[str]:
         try:
-            try:
-                self._writer.wake()
-                await self._notifier.until(lambda: self._is_grace_over or self._is_all_written())
-                left = [] if self._is_all_written() else await self._interrupt()
-                interrupted = list(dict.fromkeys([*worker.requeued, *left]))
-            finally:
-                self._status.move(Move.HALT)
-                worker.stop()
-                self._dispatcher.stop()
-            for runner in list(worker.runners.all):
-                await runner.wait_stopped()
-            if self._abandoned:
-                with suppress(TimeoutError):
-                    await within(self._clock, CLEANUP_GRACE, worker.outages.publish(is_stopped=True), "")
-            if any(attempt.is_running for attempt in self._abandoned):
-                for attempt in self._abandoned:
-                    attempt.when_done(partial(self._writer.exclusive, self._release_unused_lock))
-            elif self._writer.is_changing:
-                # That call has read under the lock, and must write under it.
-                released = self._writer.exclusive(self._lock.release)
-                released.add_done_callback(lambda _: self._notifier.check_conditions())
-                await self._notifier.until(lambda: self._is_grace_over or released.done())
-            else:
-                await self._lock.release()
+            interrupted = await self._end_handlers(stop)
+            await self._runners.wait_stopped()
+            await self._release_lock_after(stop)
             return interrupted
         finally:
-            while self._grace_timers:
-                self._grace_timers.pop().cancel()
-            self._stopping = None
-            self._enter(Move.END_STOP)
+            for timer in stop.grace_timers:
+                timer.cancel()
+            self._stop = None
+            self._move(Move.END_STOP)
 
-    async def _interrupt(self) -> list[str]:
-        """Cancel the handlers, give them a last second, and return what could not be ended or written (S7.12)."""
-        worker = self._worker
-        self._status.move(Move.INTERRUPT)
-        for attempt in worker.running:
-            attempt.stop(Stopped.GRACE)
-        await self._notifier.holds_within(self._is_all_written, CLEANUP_GRACE)
-        if any(attempt.is_spared for attempt in worker.attempts.values()):
-            # They were cancelled again just now; those that end at once are still requeued.
-            await checkpoint()
-            await self._notifier.holds_within(
-                lambda: len(worker.running) == len(worker.attempts), CLEANUP_GRACE
-            )
-        self._abandoned = worker.running
-        self._status.move(Move.HALT)
-        left = self._abandon_work()
-        await excuse(self._abandoned, self._writer, self._clock)
-        return left
+    async def _end_handlers(self, stop: _Stop) -> list[str]:
+        """Let the handlers finish or interrupt them, halt the worker, and return the ids of the interrupted tasks."""
+        try:
+            self._writer.wake()
+            await self._notifier.until(lambda: stop.is_grace_over or self._is_all_written())
+            if not self._is_all_written():
+                await self._interrupt_handlers()
+                await self._abandon_handlers(stop)
+            return list(dict.fromkeys([*self._slots.requeued, *stop.given_up]))
+        finally:
+            self._status.move(Move.HALT)
+            self._worker.stop()
+            self._dispatcher.stop()
 
     def _is_all_written(self) -> bool:
-        return not self._worker.attempts and self._writer.batch is None
+        return not self._slots.attempts and self._writer.batch is None
 
-    def _abandon_work(self) -> list[str]:
-        """Stop the worker without writing, and return the ids of the tasks that may be left running."""
-        worker = self._worker
+    async def _interrupt_handlers(self) -> None:
+        """Cancel the handlers, and give them a last second to end and to have their outcomes written."""
+        slots = self._slots
+        self._status.move(Move.INTERRUPT)
+        slots.interrupt_all()
+        await self._notifier.holds_within(self._is_all_written, CLEANUP_GRACE)
+        if any(attempt.is_spared for attempt in slots.attempts.values()):
+            # These handlers were cleaning up after an earlier cancellation, so ours has reached them only now. Those
+            # that end at once are still requeued.
+            await checkpoint()
+            await self._notifier.holds_within(
+                lambda: len(slots.running) == len(slots.attempts), CLEANUP_GRACE
+            )
+
+    async def _abandon_handlers(self, stop: _Stop) -> None:
+        self._abandoned = self._slots.running
+        self._status.move(Move.HALT)
+        stop.given_up += self._drop_unwritten_work()
+        # The worker has halted, but the writer still takes calls, and this is one.
+        await note_left_running(self._abandoned, self._writer, self._clock)
+
+    def _drop_unwritten_work(self) -> list[str]:
+        """Stop the worker without waiting for its writes, and return the ids of the tasks that may be left running."""
         self._dispatcher.stop()
-        left = [*worker.attempts, *self._writer.abandon()]
-        for attempt in worker.attempts.values():
-            attempt.answer_early_report(written=False)
-        worker.attempts.clear()
-        worker.stop()
-        return left
+        claimed = self._writer.cancel_batch()
+        given_up = self._slots.give_up_all()
+        self._worker.stop()
+        return [*given_up, *claimed]
+
+    async def _release_lock_after(self, stop: _Stop) -> None:
+        if self._abandoned:
+            # Other programs can then tell why nothing runs although the lock is taken.
+            with suppress(TimeoutError):
+                await within(self._clock, CLEANUP_GRACE, self._outages.publish(is_stopped=True), "")
+        if _any_runs(self._abandoned):
+            for attempt in self._abandoned:
+                attempt.when_done(partial(self._writer.exclusive, self._release_lock_if_unused))
+        elif self._writer.is_changing:
+            # A call has read under the lock, so it must write under the lock too.
+            released = self._writer.exclusive(self._lock.release)
+            released.add_done_callback(lambda _: self._notifier.check_conditions())
+            await self._notifier.until(lambda: stop.is_grace_over or released.done())
+        else:
+            await self._lock.release()
+
+    async def _release_lock_if_unused(self) -> None:
+        self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
+        if self._status.phase is Phase.IDLE and not self._abandoned:
+            await self._lock.release()
+
+    # Close
 
     async def close(self, grace: timedelta | None) -> None:
-        """Stop, then end the event streams and the waits (S7.6)."""
+        """Stop, then end the event streams and the waits."""
         self.notice_stop()
         if self._is_in_use:
-            self.bind()
+            self._binding.bind()
         if self._closing is None:
             self._status.begin_close()
             self._closing = asyncio.Task(self._close(grace), name="durable_queue close")
@@ -394,107 +434,72 @@ class Lifecycle:
             self._status.end_close()
             self._notifier.close()
 
-    async def crash(self) -> None:
-        """Leave everything as the end of the process would, for tests."""
-        self._end_standby()
-        self._status.move(Move.CRASH)
-        self._abort()
-        self._announce()
-        await self._lock.release()
+    # A lost lock, and a simulated crash
 
-    def _abort(self) -> list[str]:
-        attempts, left = self._worker.running, self._abandon_work()
-        self._retention.stop()
-        for attempt in attempts:
-            if attempt in self._abandoned:
-                attempt.stop(Stopped.GRACE)
-            else:
-                attempt.abort()
-        return left
+    def lock_lost(self, *, stays_open: bool) -> Callable[[], bool]:
+        """Stop consuming at once. `QueueStorage.notify_lock_lost` arrives here.
 
-    # The consumer lock
+        Args:
+            stays_open: whether the storage can still be used.
 
-    def _check_lock(self) -> None:
-        if self._lock.state is not LockState.HELD:
-            raise QueueInUseError(
-                "the queue has lost the consumer lock while it was starting; start it again"
-            )
-
-    async def _release_unused_lock(self) -> None:
-        self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
-        if self._status.state is RunState.IDLE and not self._status.is_starting and not self._abandoned:
-            await self._lock.release()
-
-    def _lose_lock(self, stays_open: bool) -> Callable[[], bool]:
-        """Stop consuming at once; see `QueueStorage.notify_lock_lost` (S7.9)."""
-        self._stop_consuming(stands_by=stays_open or self._starts_as_standby)
-        threads, loop, abandoned = self._worker.threads, self._worker.status.loop, self._abandoned
+        Returns:
+            A function for any thread that says whether a handler that could not be cancelled still runs.
+        """
+        self._lock.lose()
+        # Otherwise no worker runs. The lock was kept for abandoned handlers, was left over from an event loop that has
+        # ended, or belongs to a start, which notices the loss itself.
+        is_consuming = self._status.state not in (RunState.IDLE, RunState.STANDBY)
+        if is_consuming and self._status.loop is asyncio.get_running_loop():
+            self._stop_consuming(stands_by=(stays_open or self._starts_as_standby) and self._stop is None)
+        threads, loop, abandoned = self._services.threads, self._status.loop, self._abandoned
 
         def is_working() -> bool:
             # A coroutine ends with its event loop, and a thread does not.
             has_loop = loop is not None and not loop.is_closed()
-            return threads.is_busy or (has_loop and any(attempt.is_running for attempt in abandoned))
+            return threads.is_busy or (has_loop and _any_runs(abandoned))
 
         return is_working
 
     def _stop_consuming(self, *, stands_by: bool) -> None:
-        self._lock.lose()
-        if (
-            self._status.state in (RunState.IDLE, RunState.STANDBY)
-            or self._worker.status.loop is not asyncio.get_running_loop()
-        ):
-            # The lock was left over from a stop with abandoned handlers, or from an event loop that has ended.
-            return
+        running, is_expected = self._slots.running, self._slots.seems_to_exit
+        was_paused = self._status.phase is Phase.PAUSED
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
-        running, is_expected = self._worker.running, self._worker.seems_to_exit
         self._abandoned = [attempt for attempt in running if attempt.has_threads]
-        was_paused = self._status.state is RunState.PAUSED
-        stands_by = stands_by and self._stopping is None
         self._status.move(Move.STAND_BY if stands_by else Move.HALT)
-        # For the answer of a stop that is under way.
-        self._worker.requeued += self._abort()
-        if not stands_by:
-            self._announce()
-        else:
-            # A cancelled coroutine may take its time too.
-            self._stand_by(paused=was_paused, aborted=running)
-        is_final = self.standby.timer is None
-        self._faults.report_end(
-            QueueStateError(
-                "the queue has lost its lock on the storage, which was closed, out of reach or is consumed by "
-                "another queue; "
-                + ("start the queue again to go on" if is_final else "it stands by until the lock is free")
-            ),
-            is_final=is_final,
-            is_expected=is_expected,
+        given_up = self._drop_unwritten_work()
+        if self._stop is not None:
+            self._stop.given_up.extend(given_up)
+        self._retention.stop()
+        for attempt in running:
+            if attempt in self._abandoned:
+                attempt.stop(Stopped.GRACE)
+            else:
+                attempt.abort()
+        self._tell_waiters()
+        if stands_by:
+            self._standby.start(partial(self._take_over, running), paused=was_paused)
+        error = QueueStateError(
+            "the queue has lost its lock on the storage, which was closed, out of reach or is consumed by "
+            "another queue; "
+            + ("it stands by until the lock is free" if stands_by else "start the queue again to go on")
         )
+        self._faults.report_end(error, is_final=not stands_by, is_expected=is_expected)
 
-    def _take_requests_if_stopped(self) -> None:
-        # It has kept the lock for abandoned handlers. A start takes the requests itself, after its recovery.
-        if self._lock.is_ours and not self._status.is_starting:
-            self._dispatcher.notice_requests()
+    async def crash(self) -> None:
+        """Leave everything as the end of the process would, for tests."""
+        self._end_standby()
+        self._status.move(Move.CRASH)
+        running = self._slots.running
+        self._drop_unwritten_work()
+        self._retention.stop()
+        for attempt in running:
+            attempt.abort()
+        self._tell_waiters()
+        await self._lock.release()
 
-    @property
-    def _is_in_use(self) -> bool:
-        return self._status.state is not RunState.IDLE or self._status.is_starting or not self._writer.is_idle
 
-    def _enter(self, move: Move) -> None:
-        self._status.move(move)
-        self._announce()
-
-    def _announce(self) -> None:
-        self._waits.poll_if_needed()
-        self._notifier.check_conditions()
-
-    def _require(self, *states: RunState, participle: str) -> None:
-        if self._status.state is RunState.STANDBY:
-            raise QueueStateError(
-                f"a standby cannot be {participle}; hold and release work from every process"
-            )
-        if self._status.state not in states:
-            raise QueueStateError(
-                f"the queue is {self._status.state.value}; only a started one can be {participle}"
-            )
+def _any_runs(attempts: Collection[Attempt]) -> bool:
+    return any(attempt.is_running for attempt in attempts)
 
 
 def _refusal(error: Exception) -> str:

@@ -76,7 +76,6 @@ class Notifier:
         conditions: what the callers of `until` wait for.
         waits: who waits for a task, by its id.
         is_closed: whether the streams have ended.
-        on_stored: called with each stored transaction, if it is set.
     """
 
     def __init__(self, clock: QueueClock) -> None:
@@ -85,16 +84,32 @@ class Notifier:
         # Weak, so that a subscriber that never leaves its `with` block can be collected with its buffer.
         self._subscriptions: set[weakref.ref[Subscription]] = set()
         self.waits: dict[str, set[Waiter]] = {}
-        self.on_stored: Callable[[Transaction], None] | None = None
+        self._on_stored: Callable[[Transaction], None] | None = None
         self.is_closed = False
+
+    def watch_writes(self, on_stored: Callable[[Transaction], None]) -> None:
+        """Have a function called with each stored transaction. There can be one such function."""
+        self._on_stored = on_stored
+
+    def add_waiter(self, waiter: Waiter, ids: Iterable[str]) -> None:
+        """Give a waiter the records of its tasks as they end."""
+        for task_id in ids:
+            self.waits.setdefault(task_id, set()).add(waiter)
+
+    def remove_waiter(self, waiter: Waiter) -> None:
+        """Undo `add_waiter`; a second call does nothing."""
+        while waiter.left:
+            self.waits[task_id := waiter.left.pop()].discard(waiter)
+            if not self.waits[task_id]:
+                del self.waits[task_id]
 
     def publish(self, tx: Transaction) -> None:
         """Deliver the events of a stored transaction, and end the waits for the tasks that it has ended."""
         if self._subscriptions:
             for event in tx.events():
                 self.emit(event)
-        if self.on_stored is not None:
-            self.on_stored(tx)
+        if self._on_stored is not None:
+            self._on_stored(tx)
         if self.waits:
             for task_id, task, _, _ in tx.journal:
                 if task is None or task.status in TERMINAL_STATUSES:

@@ -44,7 +44,6 @@ class Registry:
         types: the types by their stored names.
         registrations: how many there have been; each may let parked tasks run.
         refusals: by the name of its declaration, the error to raise for a call of a function that is not registered.
-        why_foreign: says why a task is not this program's to run, whatever its type; None if all tasks are.
     """
 
     def __init__(
@@ -62,13 +61,21 @@ class Registry:
         self.types: dict[str, TaskType] = {}
         self.registrations = 0
         self.refusals: dict[str, Exception] = {}
-        self.why_foreign: Callable[[StoredTask], str | None] | None = None
+        self._why_foreign: Callable[[StoredTask], str | None] | None = None
         # A call from another process has only the name of its declaration.
         self._by_source: dict[type | Declaration | str, TaskType] = {}
         self._ambiguous: set[str] = set()
         self._max_interruptions = max_interruptions
         self._on_unknown_type = on_unknown_type
         self._rerun_interrupted = rerun_interrupted
+
+    def leave_to_others(self, why_foreign: Callable[[StoredTask], str | None]) -> None:
+        """Park every task, whatever its type, for which a function says why it is not this program's to run."""
+        self._why_foreign = why_foreign
+
+    def note_refusal(self, declaration: str, error: Exception) -> None:
+        """Have calls of a function that could not be registered raise this error."""
+        self.refusals[declaration] = error
 
     def register(
         self,
@@ -187,7 +194,7 @@ class Registry:
         """Return why a task has to wait for another program; None if it can run here, or is to fail (S16.5)."""
         if task.is_encrypted:
             return str(self._why_encrypted(task))
-        if self.why_foreign is not None and (reason := self.why_foreign(task)):
+        if self._why_foreign is not None and (reason := self._why_foreign(task)):
             return reason
         found = self.types.get(task.type)
         if found is None or found.handler is None:

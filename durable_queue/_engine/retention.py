@@ -43,7 +43,7 @@ class Retention:
         self._writer = writer
         self._sweep = Sweep()
         if keep is not None:
-            notifier.on_stored = self._sweep.observe
+            notifier.watch_writes(self._sweep.observe)
         self._faults = faults
         self._epoch = self._read_epoch()
         self._timer: TimerHandle | None = None

@@ -1,4 +1,4 @@
-"""How the start of a standby waits for the storage's server (S19.1)."""
+"""How the start of a standby waits for the storage's server."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class ServerWait:
         is_standby: whether the queue has ``standby=True``; no other one waits.
 
     Attributes:
-        is_over: whether the start has ended or a stop was asked for, so that no try follows; any thread may set it.
+        is_over: whether the start has ended or a stop was asked for, so that no try follows.
     """
 
     def __init__(self, *, is_standby: bool) -> None:
@@ -39,6 +39,10 @@ class ServerWait:
         self._clock = SystemQueueClock()
         self._began = 0.0
         self._pauses = 0
+
+    def end(self) -> None:
+        """Let no further try follow; safe to call from any thread."""
+        self.is_over = True
 
     async def retry(
         self, step: Callable[[], Awaitable[_T]], sleep: Callable[[float], Awaitable[None]] = asyncio.sleep

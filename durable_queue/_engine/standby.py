@@ -66,7 +66,7 @@ async def acquire_after_calls(acquire: Callable[[], Awaitable[None]], mailbox: M
 
 
 class Standby:
-    """Tries to take over until that succeeds (S19.1).
+    """Tries to take over until that succeeds.
 
     Attributes:
         timer: the timer for the next try, if one is armed.
@@ -80,9 +80,21 @@ class Standby:
         self._faults = faults
         self._trying: asyncio.Task[None] | None = None
 
-    def start(self, take_over: Callable[[], Awaitable[None]]) -> None:
+    def start(self, take_over: Callable[[], Awaitable[None]], *, paused: bool) -> None:
         """Call `take_over` at intervals until it does not raise."""
+        self.is_paused = paused
+        self._try_later(take_over)
 
+    def resume(self) -> None:
+        """Note that the queue is to claim tasks once it has taken over."""
+        self.is_paused = False
+
+    async def wait_for_try(self) -> None:
+        """Return when the try that is under way has ended, if there is one."""
+        if self._trying is not None:
+            await asyncio.wait([self._trying])
+
+    def _try_later(self, take_over: Callable[[], Awaitable[None]]) -> None:
         def fire() -> None:
             self.timer, self._trying = None, asyncio.Task(self._try(take_over), name="durable_queue standby")
 
@@ -105,6 +117,6 @@ class Standby:
             if not isinstance(error, QueueInUseError | StorageClosedError):
                 self._faults.report("start", error)
             if self._trying is asyncio.current_task():
-                self.start(take_over)
+                self._try_later(take_over)
         else:
             logger.info("the consumer has gone, and this standby has taken over")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._engine.registry import Registry
@@ -11,30 +13,88 @@ from durable_queue.tasks import StoredTask, kind_of
 logger = logging.getLogger("durable_queue")
 
 
-def log_failed(task: StoredTask, raised_at: str | None, registry: Registry, *, is_confidential: bool) -> None:
-    """Log a task's final failure, without the error's text, which may contain application data (S1.8).
-
-    The log record has the attributes `task_id` and `task_type` for filtering.
+class TaskLog:
+    """Logs what happens to the tasks of one queue. Each record has the attributes `task_id` and `task_type`.
 
     Args:
-        task: its record.
-        raised_at: the file and line of the error, where they are known.
-        registry: knows how an interruption counts for it.
+        registry: knows how an interruption counts for a task.
         is_confidential: whether the queue encrypts. The path in a PayloadError, which has keys of dicts, is left out.
+        shows_tracebacks: whether each failed attempt is logged with its text and traceback.
+
+    Attributes:
+        raised_elsewhere: by task id, the file and line of an error whose outcome a runner is storing.
     """
-    # The failure of a leaf ends every task above it; the leaf and the root say all.
-    is_between = task.parent_id is not None and kind_of(task.last_failure) == "dependency"
-    # A retried parent fails again without an attempt of its own.
-    attempt = f" (attempt {task.attempts} of {task.retry_policy.max_attempts})" if task.attempts else ""
-    logger.log(
-        logging.DEBUG if is_between else logging.WARNING,
-        "task %r of type %r failed%s: %s",
-        task.id,
-        task.type,
-        attempt,
-        _failure_summary(task, raised_at, registry, is_confidential=is_confidential),
-        extra={"task_id": task.id, "task_type": task.type},
-    )
+
+    def __init__(self, registry: Registry, *, is_confidential: bool, shows_tracebacks: bool) -> None:
+        self.raised_elsewhere: dict[str, str | None] = {}
+        self._registry = registry
+        self._is_confidential = is_confidential
+        self._shows_tracebacks = shows_tracebacks
+        self._parked_types: set[str] = set()
+
+    def show_tracebacks(self) -> None:
+        """Log the text and the traceback of each failed attempt from now on."""
+        self._shows_tracebacks = True
+
+    @contextmanager
+    def expecting_failure(self, task_id: str, raised_at: str | None) -> Iterator[None]:
+        """Remember where a task has raised an error in another process, while its outcome is stored."""
+        self.raised_elsewhere[task_id] = raised_at
+        try:
+            yield
+        finally:
+            self.raised_elsewhere.pop(task_id, None)
+
+    def attempt_failed(self, task: StoredTask) -> None:
+        """Log the text and the traceback of an attempt that has just failed, if the application has asked for that."""
+        failure = task.last_failure
+        if (
+            self._shows_tracebacks
+            and failure is not None
+            and has_contents(failure)
+            and not failure.is_encrypted
+        ):
+            logger.warning(
+                "attempt %d of task %r of type %r raised:\n%s",
+                failure.attempt,
+                task.id,
+                task.type,
+                traceback_of(failure),
+                extra={"task_id": task.id, "task_type": task.type},
+            )
+
+    def task_failed(self, task: StoredTask, raised_at: str | None) -> None:
+        """Log a task's final failure, without the error's text, which may contain the application's data.
+
+        Args:
+            task: its record.
+            raised_at: the file and line of the error, where they are known.
+        """
+        # The failure of a leaf ends every task above it. The lines about the leaf and the root say all.
+        is_between = task.parent_id is not None and kind_of(task.last_failure) == "dependency"
+        # A retried parent fails again without an attempt of its own.
+        attempt = f" (attempt {task.attempts} of {task.retry_policy.max_attempts})" if task.attempts else ""
+        logger.log(
+            logging.DEBUG if is_between else logging.WARNING,
+            "task %r of type %r failed%s: %s",
+            task.id,
+            task.type,
+            attempt,
+            _failure_summary(task, raised_at, self._registry, is_confidential=self._is_confidential),
+            extra={"task_id": task.id, "task_type": task.type},
+        )
+
+    def parked(self, task: StoredTask) -> None:
+        """Log the first parked task of each type."""
+        if task.last_failure is not None and task.type not in self._parked_types:
+            self._parked_types.add(task.type)
+            logger.warning(
+                "task %r of type %r does not start, nor will others like it: %s",
+                task.id,
+                task.type,
+                task.last_failure.error,
+                extra={"task_id": task.id, "task_type": task.type},
+            )
 
 
 def log_not_interrupted(task: StoredTask) -> None:
@@ -45,20 +105,6 @@ def log_not_interrupted(task: StoredTask) -> None:
         task.type,
         extra={"task_id": task.id, "task_type": task.type},
     )
-
-
-def log_traceback(task: StoredTask) -> None:
-    """Log the text and the traceback of the attempt of a task that has just failed, for `log_tracebacks`."""
-    failure = task.last_failure
-    if failure is not None and has_contents(failure) and not failure.is_encrypted:
-        logger.warning(
-            "attempt %d of task %r of type %r raised:\n%s",
-            failure.attempt,
-            task.id,
-            task.type,
-            traceback_of(failure),
-            extra={"task_id": task.id, "task_type": task.type},
-        )
 
 
 def _failure_summary(

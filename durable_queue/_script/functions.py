@@ -37,7 +37,7 @@ def register_functions(queue: BlockingQueue, registry: Registry, call: Call[Any]
                 )
             queue.register(functions[0] if functions else cast(Any, declaration.decorated))
         except (DurableQueueError, TypeError, ValueError) as error:
-            registry.refusals[str(declaration)] = error
+            registry.note_refusal(str(declaration), error)
 
 
 def declarations_in(call: Call[Any]) -> Iterator[Declaration]:

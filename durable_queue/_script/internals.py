@@ -3,8 +3,6 @@
 An application has no use for these: it neither forgets active tasks nor disowns stored ones.
 """
 
-# ruff: noqa: SLF001 - the purpose of this module
-
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -15,6 +13,7 @@ from durable_queue._core.outputs import argument_results
 from durable_queue._core.reopening import reopen_together
 from durable_queue._core.transaction import Transaction
 from durable_queue.blocking import BlockingQueue
+from durable_queue.queue import engine_of
 from durable_queue.tasks import StoredTask
 
 T = TypeVar("T")
@@ -29,12 +28,12 @@ class Internals:
     """
 
     def __init__(self, queue: BlockingQueue) -> None:
-        self._queue, self._inner = queue, queue.asynchronous
-        self.registry, self.clock = self._inner._registry, self._inner._clock
+        self._queue, self._engine = queue, engine_of(queue.asynchronous)
+        self.registry, self.clock = self._engine.registry, self._engine.clock
 
     def write(self, rule: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run a rule in one transaction, and return its answer."""
-        return self._queue.call(self._inner._writer.change(rule))
+        return self._queue.call(self._engine.writer.change(rule))
 
     def forget(self, ids: Iterable[str]) -> None:
         """Delete tasks of any status in one write."""
@@ -62,11 +61,11 @@ class Internals:
 
     def find_outdated(self, tasks: Sequence[StoredTask]) -> list[StoredTask]:
         """Return those of some completed, cached tasks whose files or code have changed."""
-        worker = self._inner._worker
+        engine = self._engine
         return self._queue.call(
-            worker.result_cache.find_outdated(tasks, partial(argument_results, worker.storage))
+            engine.services.cache.find_outdated(tasks, partial(argument_results, engine.storage))
         )
 
     def notice_ctrl_c(self) -> None:
         """Tell the queue of a KeyboardInterrupt, which only the caller's thread sees."""
-        self._inner._lifecycle.notice_stop()
+        self._engine.lifecycle.notice_stop()

@@ -102,7 +102,7 @@ class Session:
     def __init__(self, queue: BlockingQueue, file: str, options: Mapping[str, Any]) -> None:
         self._internals = Internals(queue)
         self._registry, self._clock = self._internals.registry, self._internals.clock
-        self._registry.why_foreign = marks.why_foreign
+        self._registry.leave_to_others(marks.why_foreign)
         self._queue = queue
         self._stop_grace = options.get("stop_grace")
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)

@@ -13,11 +13,8 @@ from typing import NamedTuple
 
 from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observation, get_meter_provider
 
-from durable_queue._engine.calls.queries import Queries
-from durable_queue._engine.lifecycle import Lifecycle
-from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.engine import Engine
 from durable_queue._util.loops import call_in, running_loop
-from durable_queue.clock import QueueClock
 
 SURVEY_SECONDS = 0.5
 """How long a thread waits for the storage. SQLite counts two million unfinished tasks in that time."""
@@ -40,12 +37,9 @@ class Load:
         writes: how many transactions the queue has stored.
     """
 
-    def __init__(self, worker: Worker, lifecycle: Lifecycle, queries: Queries, clock: QueueClock) -> None:
+    def __init__(self, engine: Engine) -> None:
         self.writes = 0
-        self._worker = worker
-        self._lifecycle = lifecycle
-        self._queries = queries
-        self._clock = clock
+        self._engine = engine
         self._counts: _Counts | None = None
         self._counting: asyncio.Task[None] | None = None
         self._counted: threading.Event | None = None
@@ -54,21 +48,21 @@ class Load:
     @property
     def is_consuming(self) -> bool:
         """Whether the queue consumes, in this process."""
-        loop = self._worker.status.loop
+        loop = self._engine.status.loop
         return (
-            self._worker.status.is_started
+            self._engine.status.is_started
             and loop is not None
             and loop.is_running()
-            and not self._lifecycle.is_forked
+            and not self._engine.binding.is_forked
         )
 
     def running(self) -> int:
         """Return how many attempts hold a slot."""
-        return len(self._worker.attempts)
+        return len(self._engine.slots.attempts)
 
     def ready(self) -> int | None:
         """Have the storage count, and return the latest number of ready tasks; an event loop cannot wait for it."""
-        counted, loop = self._counted, self._worker.status.loop
+        counted, loop = self._counted, self._engine.status.loop
         if loop is not None and (counted is None or counted.is_set()):
             counted = self._counted = threading.Event()
             call_in(loop, self._begin_count, counted)
@@ -86,7 +80,7 @@ class Load:
         if self.writes != counts.writes:
             # That task may have begun.
             return counts.oldest_age.total_seconds()
-        return (counts.oldest_age + max(timedelta(0), self._clock.now() - counts.at)).total_seconds()
+        return (counts.oldest_age + max(timedelta(0), self._engine.clock.now() - counts.at)).total_seconds()
 
     def stop(self) -> None:
         """Forget the counts, and leave nothing behind in the event loop."""
@@ -95,7 +89,7 @@ class Load:
         self._counts = self._counting = self._counted = None
 
     def _begin_count(self, counted: threading.Event) -> None:
-        if counted is not self._counted or not self._worker.status.is_started:
+        if counted is not self._counted or not self._engine.status.is_started:
             counted.set()
             return
         # Not in the context of the collection, which may be a traced request.
@@ -105,8 +99,8 @@ class Load:
         self._counting.add_done_callback(lambda _: counted.set())
 
     async def _count(self) -> None:
-        at, writes = self._clock.now(), self.writes
-        found, _ = await self._queries.survey()
+        at, writes = self._engine.clock.now(), self.writes
+        found, _ = await self._engine.queries.survey()
         self._counts = _Counts(found["ready"], found["oldest_ready_age"], at, writes) if found else None
 
 

@@ -1,10 +1,7 @@
 """Let a queue work, let its time pass, and crash it: awaited for a `DurableQueue`, not for a `BlockingQueue`."""
 
-# ruff: noqa: SLF001 - the helpers need more of a queue than its public interface
-
 from __future__ import annotations
 
-import asyncio
 import contextvars
 from collections.abc import Coroutine
 from contextlib import suppress
@@ -15,7 +12,7 @@ from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock, as_timedelta
 from durable_queue.errors import QueueClosedError
 from durable_queue.health import RunState
-from durable_queue.queue import DrainResult, DurableQueue
+from durable_queue.queue import DrainResult, DurableQueue, engine_of
 
 
 @overload
@@ -55,8 +52,9 @@ def crash(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, None] | No
 
 
 async def _crash(queue: DurableQueue) -> None:
-    in_threads = [attempt for attempt in queue._worker.running if attempt.has_threads]
-    await queue._lifecycle.crash()
+    engine = engine_of(queue)
+    in_threads = [attempt for attempt in engine.slots.running if attempt.has_threads]
+    await engine.lifecycle.crash()
     for attempt in in_threads:
         attempt.request_cancellation()
 
@@ -87,14 +85,14 @@ def advance(
 
 async def _advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta) -> None:
     await _settle(queue)
-    left, standby = delta, queue._lifecycle.standby
+    left, standby = delta, engine_of(queue).standby
     has_tried = False
     while True:
         # The polls for other processes fire twice a second; stopping for each would make long spans slow.
         # A standby's poll counts once after every other timer, so that it takes over on time.
         polls = queue.background_timers
         other = clock.next_timer_at(ignoring=polls)
-        attempt = None if standby is None or has_tried else standby.timer
+        attempt = None if has_tried else standby.timer
         when = clock.next_timer_at(ignoring=[poll for poll in polls if poll is not attempt])
         if when is None or (tx := when - clock.now()) > left:
             break
@@ -108,12 +106,11 @@ async def _advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta)
 
 async def _settle(queue: DurableQueue) -> None:
     """Wait until a started queue has done all that its run state allows."""
-    queue._check_can_wait("advance")
-    standby, worker, writer = queue._lifecycle.standby, queue._worker, queue._writer
-    if standby is not None and standby._trying is not None:
-        await asyncio.wait([standby._trying])
+    engine = engine_of(queue)
+    engine.check_can_wait("advance")
+    await engine.standby.wait_for_try()
     if queue.run_state is RunState.PAUSED:
-        writer.wake()
-        await queue._notifier.until(lambda: not worker.attempts and writer.is_idle)
+        engine.writer.wake()
+        await engine.notifier.until(lambda: not engine.slots.attempts and engine.writer.is_idle)
     if queue.run_state not in (RunState.PAUSED, RunState.STANDBY):
         await queue.drain()

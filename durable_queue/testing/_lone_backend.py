@@ -21,7 +21,7 @@ from durable_queue._util.loops import running_loop
 from durable_queue.clock import QueueClock
 from durable_queue.health import ProgressReport
 from durable_queue.memory import MemoryQueueStorage
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask
 from durable_queue.testing._threads import SingleUseThreads, uncancellable_future
@@ -66,7 +66,8 @@ class LoneBackend(LocalBackend):
         # Not that of `LocalBackend`, which needs an event loop.
         Backend.__init__(self, task)
         queue = DurableQueue(_OneTaskStorage(step_results), clock=clock, converter=converter)
-        self.services = queue._worker._services  # noqa: SLF001 - the queue is only there to assemble them
+        # The queue is only there to assemble them.
+        self.services = engine_of(queue).services
         self.services.is_started, self.services.threads = lambda: True, SingleUseThreads()
         self.new_steps = {}
         self.step_results = step_results

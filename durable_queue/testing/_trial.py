@@ -1,11 +1,8 @@
 """One run of `each_crash`: a task in a storage of its own, and the queues that work on it one after the other."""
 
-# ruff: noqa: SLF001 - the helpers need more of a queue than its public interface
-
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from functools import partial
@@ -17,7 +14,7 @@ from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import QueueStateError
 from durable_queue.health import RunState
 from durable_queue.memory import MemoryQueueStorage
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.serialization import Task
 from durable_queue.storage import Change, StoredStep
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask
@@ -83,9 +80,9 @@ class Trial:
 
     async def _run(self, queue: DurableQueue, crash_at: int | None, after_commit: bool) -> bool:
         self._check(queue)
-        threads = _make_repeatable(queue)
+        engine, threads = engine_of(queue), _make_repeatable(queue)
         if not self._is_enqueued:
-            [self.record] = (await queue._storage.get_many([await queue.enqueue(self._task)])).values()
+            [self.record] = (await engine.storage.get_many([await queue.enqueue(self._task)])).values()
             self._is_enqueued = True
         has_crashed, is_down = asyncio.Event(), asyncio.Event()
 
@@ -95,7 +92,7 @@ class Trial:
                 is_last = self.writes == crash_at or self.writes > MAX_WRITES
                 if after_commit or not is_last:
                     await write()
-                    self.record = await queue._storage.get(self.record.id) or self.record
+                    self.record = await engine.storage.get(self.record.id) or self.record
                 if not is_last:
                     return
                 has_crashed.set()
@@ -108,7 +105,7 @@ class Trial:
         try:
             await asyncio.wait([work, crashing], return_when=asyncio.FIRST_COMPLETED)
         finally:
-            left = [work, crashing, *(attempt._main_task for attempt in queue._worker.running)]
+            left = [work, crashing, *(attempt.main_task for attempt in engine.slots.running)]
             work.cancel()
             crashing.cancel()
             await crash(queue)
@@ -125,10 +122,8 @@ class Trial:
         return has_crashed.is_set()
 
     def _check(self, queue: DurableQueue) -> None:
-        if (
-            queue._clock is not self._clock
-            or getattr(queue._storage, "identity", None) != self._storage.identity
-        ):
+        engine = engine_of(queue)
+        if engine.clock is not self._clock or engine.storage.identity != self._storage.identity:
             raise ValueError(
                 "make_queue must pass on the storage and the clock: DurableQueue(storage, clock=clock)"
             )
@@ -139,14 +134,14 @@ class Trial:
         """Start a queue, and move its clock from timer to timer until the task has ended."""
         await queue.start()
         await queue.drain()
-        worker, idle_timers = queue._worker, 0
+        engine, idle_timers = engine_of(queue), 0
         while self.record.status not in TERMINAL_STATUSES:
             when, writes = self._clock.next_timer_at(ignoring=queue.background_timers), self.writes
             if when is None or idle_timers >= MAX_IDLE_TIMERS:
                 raise QueueStateError(
                     f"the task cannot end, however far the clock is advanced. {await queue.explain(self.record.id)}"
                 )
-            has_time_ahead = worker.timers._timer is not None or worker.limiter.seconds_left() is not None
+            has_time_ahead = engine.timers.is_armed or engine.limiter.seconds_left() is not None
             self._clock.advance(when - self._clock.now())
             await queue.drain()
             idle_timers = 0 if has_time_ahead or self.writes > writes else idle_timers + 1
@@ -154,11 +149,10 @@ class Trial:
 
 def _make_repeatable(queue: DurableQueue) -> SingleUseThreads:
     """Take chance out of the order of a queue's writes, and return its threads."""
-    worker, threads = queue._worker, SingleUseThreads()
-    worker.slots, worker.tuner = 1, None
-    if worker._random_fraction == random.random:
-        worker._random_fraction = lambda: 0.5
-    worker.threads = worker._services.threads = threads
+    engine, threads = engine_of(queue), SingleUseThreads()
+    engine.slots.fix_count(1)
+    engine.settings.fix_jitter()
+    engine.services.use_threads(threads)
     return threads
 
 
@@ -168,7 +162,7 @@ async def _wait_for_remains(
     """Wait until nothing of a crashed queue is left that could have an effect in the next run, and close it."""
     await asyncio.wait(tasks)
     await threads.join()
-    for runner in list(queue._worker.runners.all):
+    for runner in list(engine_of(queue).runners.all):
         runner.set_grace(timedelta(0))
         await runner.wait_stopped()
     await queue.close()

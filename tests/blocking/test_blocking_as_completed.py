@@ -3,6 +3,7 @@
 import pytest
 
 from durable_queue import QueueClosedError
+from durable_queue.queue import engine_of
 from tests.support import Work
 from tests.waiting import until
 
@@ -21,7 +22,7 @@ def test_it_is_a_plain_iterator(make_queue, storage, clock):
 def test_leaving_early_leaves_no_wait(queue):
     """S7.17."""
     queue.start()
-    waits = queue.asynchronous._notifier.waits
+    waits = engine_of(queue.asynchronous).notifier.waits
     for _ in queue.as_completed([queue.enqueue(Work(), delay=9), queue.enqueue(Work())]):
         assert waits
         break

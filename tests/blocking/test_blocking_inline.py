@@ -21,6 +21,7 @@ from durable_queue import (
     TaskStatus,
     stop_on_signals,
 )
+from durable_queue.queue import engine_of
 from durable_queue.storage import run_inline
 from durable_queue_sqlite import SqliteQueueStorage, _connection
 from durable_queue_sqlite._operations.writing import SHORT_CHANGES, SHORT_TEXT
@@ -244,7 +245,7 @@ def test_after_a_slow_commit_the_thread_takes_over_until_the_disk_is_fast_again(
 def test_a_lock_is_waited_for_in_the_thread(queue, disk, file):
     """S13.13: the loop goes on meanwhile, and the enqueue succeeds once the lock is free."""
     assert disk.is_inline(lambda: queue.enqueue(Work()))
-    storage = queue.asynchronous._storage
+    storage = engine_of(queue.asynchronous).storage.inner
     with closing(sqlite3.connect(file)) as other, ThreadPoolExecutor() as pool:
         other.execute("BEGIN IMMEDIATE")
         enqueueing = pool.submit(queue.enqueue, Work())

@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from durable_queue import DurableQueue, EncryptionError, TaskContext, TaskNotFoundError, task
+from durable_queue.queue import engine_of
 from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
 from tests.encryption import support
@@ -81,11 +82,11 @@ async def test_a_holder_of_the_lock_without_a_key_leaves_a_request_to_the_next(p
     task_id = await consumer.enqueue(support.hand_off.bind("a"))
     await run_until_idle(consumer)
     caller, keyless = await open_with(both), await open_with(None)
-    caller._dispatcher._serve_if_possible = lambda: asyncio.sleep(0)
+    engine_of(caller).dispatcher._serve_if_possible = lambda: asyncio.sleep(0)
     calling = await programs.post(caller.complete_hand_off(task_id, reference="reference", result=SECRET))
     await consumer.stop()
 
-    await keyless._dispatcher.serve()
+    await engine_of(keyless).dispatcher.serve()
 
     assert programs.requests() == [("complete_hand_off", 1)]
     await consumer.start()

@@ -22,6 +22,7 @@ from durable_queue import (
     StoredTask,
     TaskContext,
 )
+from durable_queue.queue import engine_of
 from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, CollectedEvents, FlakyStorage, collect_events, crash
 from tests.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, Oracle, RefusedError
@@ -463,8 +464,8 @@ class Side:
     async def _until_idle(self) -> None:
         while True:
             await settle()
-            purging = self.queue._retention._purging
-            if self.queue._writer.is_idle and (purging is None or purging.done()):
+            purging = engine_of(self.queue).retention._purging
+            if engine_of(self.queue).writer.is_idle and (purging is None or purging.done()):
                 break
             # Comes behind the step that is under way.
             await self.queue.get_tasks(limit=1)

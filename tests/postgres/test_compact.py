@@ -6,6 +6,7 @@ import pytest
 
 from durable_queue import StorageError, TaskStatus
 from durable_queue.postgres import _compacting
+from durable_queue.queue import engine_of
 from tests.encryption.support import SECRET, echo, new
 from tests.support import Work
 from tests.waiting import eventually
@@ -18,7 +19,7 @@ async def test_compact_returns_the_space_of_deleted_tasks(program):
     await queue.purge(statuses=[TaskStatus.CANCELLED], older_than=0)
     await queue.start()
 
-    assert await queue._storage.compact() > 100_000
+    assert await engine_of(queue).storage.inner.compact() > 100_000
     await queue.result(await queue.enqueue(Work()))
 
 
@@ -47,14 +48,14 @@ async def test_an_older_transaction_keeps_the_plain_texts_until_it_ends(
 
     monkeypatch.setattr(_compacting, "PATIENCE", 0)
     with pytest.raises(StorageError, match="an open transaction may still read"):
-        await plain._storage.compact()
+        await engine_of(plain).storage.inner.compact()
     assert file_has_secret()
 
     monkeypatch.setattr(_compacting, "PATIENCE", 90)
-    reports, asked = plain._storage._opened.reports, []
+    reports, asked = engine_of(plain).storage.inner._opened.reports, []
     fetch = reports.fetch
     monkeypatch.setattr(reports, "fetch", lambda text, values: asked.append(text) or fetch(text, values))
-    compact = asyncio.ensure_future(plain._storage.compact())
+    compact = asyncio.ensure_future(engine_of(plain).storage.inner.compact())
     await eventually(lambda: asked.count(_compacting._OLDER_READERS) > 1)
     await db.rollback()
     await compact

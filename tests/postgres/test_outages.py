@@ -19,6 +19,7 @@ from durable_queue import (
     StorageError,
 )
 from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _link, _listener
+from durable_queue.queue import engine_of
 from durable_queue.storage import Delete, Preconditions, WriteConflictError
 from tests.postgres.held import Held, running
 from tests.postgres.server import Server
@@ -145,7 +146,7 @@ async def test_a_consumer_comes_back_before_a_standby_whatever_its_retry_delay(
     is_away = True
     relay.cut()
     await anext(failures)
-    lock = standby._storage._opened.lock
+    lock = engine_of(standby).storage.inner._opened.lock
     await eventually(lambda: lock._connection.sessions > 1 and (lock._is_acquiring or lock.tenure))
     is_away = False
 
@@ -169,7 +170,7 @@ async def test_a_consumer_keeps_its_lock_when_a_server_turns_read_only_and_ends_
     login, program, postgres, schema
 ):
     queue = await program(held := Held(), dsn=login)
-    task_id, lock = await running(queue, held), queue._storage._opened.lock
+    task_id, lock = await running(queue, held), engine_of(queue).storage.inner._opened.lock
     first = lock._listener
 
     postgres.execute(f"ALTER ROLE {schema} SET default_transaction_read_only = on")
@@ -265,7 +266,7 @@ async def test_a_write_whose_answer_is_lost_counts_once(relay, program):
     """S10.3: and the arrivals in that answer come again."""
     queue, producer = await program(held := Held(), via=relay), await program()
     task_id = await running(queue, held)
-    queue._worker.timers.mark_poll_due = lambda: None
+    engine_of(queue).timers.mark_poll_due = lambda: None
     dependent = await producer.enqueue(Work(), depends_on=[task_id])
 
     relay.lose_answers()

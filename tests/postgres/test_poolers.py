@@ -15,6 +15,7 @@ from sqlalchemy import NullPool, create_engine
 from contract_tests import make_task
 from durable_queue import BlockingQueue, FakeQueueClock, StorageError
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage
+from durable_queue.queue import engine_of
 from tests.command.operate.conftest import cli, folder  # noqa: F401
 from tests.postgres.pooler import Pooler
 from tests.queue.common import assert_task
@@ -109,7 +110,7 @@ async def test_a_queue_enqueues_steers_and_waits_through_a_pool_of_transactions(
         assert await web.result(await web.enqueue(Work(3)), timeout=60) == 3
         assert await web.result(early, timeout=60) == 1
         assert_task(await web.get_task(later), "cancelled")
-        await web._storage.compact()
+        await engine_of(web).storage.inner.compact()
 
 
 async def test_an_enqueue_through_a_pool_of_transactions_needs_no_consumer(pooler, program):
@@ -130,7 +131,7 @@ async def test_an_enqueue_through_a_pool_of_transactions_needs_no_consumer(poole
 async def test_nothing_listens_if_the_address_has_come_to_lead_to_a_pooler(postgres, program):
     with Pooler(postgres) as pooler:
         addresses = [postgres.dsn]
-        storage = (await program(dsn=lambda: addresses[-1]))._storage
+        storage = engine_of(await program(dsn=lambda: addresses[-1])).storage.inner
         addresses.append(pooler.dsn("transaction"))
         is_woken = threading.Event()
 

@@ -7,6 +7,7 @@ import pytest
 from contract_tests import make_task
 from durable_queue import StorageError
 from durable_queue.postgres import PostgresQueueStorage, _link
+from durable_queue.queue import engine_of
 from tests.postgres.held import Held, running
 from tests.queue.common import assert_task
 from tests.support import Work
@@ -151,7 +152,7 @@ async def test_a_function_gives_the_password_for_each_connection(login, program,
     held.go_on.set()
 
     assert_task(await queue.wait(task_id, timeout=60), "completed", interruptions=0)
-    assert "rotated" not in repr(queue._storage)
+    assert "rotated" not in repr(engine_of(queue).storage.inner)
 
 
 async def test_a_standby_says_that_its_password_is_refused(login, program, postgres, schema, caplog):

@@ -19,6 +19,7 @@ import pytest
 
 from durable_queue import TaskStatus
 from durable_queue._util.pause import BURST, SHORTEST, Pause
+from durable_queue.queue import engine_of
 from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteEnqueuer, SqliteQueueStorage
 from durable_queue_sqlite._wake import channels
@@ -121,14 +122,14 @@ async def test_a_reader_wakes_the_consumer_for_its_query(no_polls, consumer, fil
 
 async def test_the_commit_of_an_application_is_looked_for(consumer, file, notes, monkeypatch):
     """S19.12, S17.7: the queue does not see that commit, so it looks several times."""
-    looks, look = [], consumer._storage.changes_elsewhere
+    looks, look = [], engine_of(consumer).storage.inner.changes_elsewhere
 
     async def count():
         looks.append(await look())
         return looks[-1]
 
     await run_until_idle(consumer)
-    monkeypatch.setattr(consumer._storage, "changes_elsewhere", count)
+    monkeypatch.setattr(engine_of(consumer).storage.inner, "changes_elsewhere", count)
     monkeypatch.setattr(channels, "LAST_LOOK", DEADLINE)
     with closing(sqlite3.connect(file)) as database, database:
         task_id = SqliteEnqueuer(database, consumer).enqueue(Work(3))
@@ -166,7 +167,7 @@ async def test_waiters_beyond_the_names_poll(consumer, open_queue):
 async def test_a_consumer_whose_name_was_taken_polls_and_tries_again(no_polls, open_queue, notes, clock):
     """S19.12: a process that is being killed may give up its lock before its name."""
     consumer, other = await open_queue(notes), await open_queue()
-    with closing(Receiver(consumer._storage._connection.wake_ups._name)):
+    with closing(Receiver(engine_of(consumer).storage.inner._connection.wake_ups._name)):
         await consumer.start()
         task_id = await other.enqueue(Work(1))
         await run_until_idle(consumer)
@@ -210,7 +211,9 @@ async def test_without_sockets_the_poll_remains(open_queue, notes, clock, file, 
 async def test_an_idle_queue_is_not_woken(consumer, open_queue, monkeypatch):
     """S19.12, S3.4: not by its own commits, nor by a caller that only waits."""
     other, wake_ups = await open_queue(), []
-    monkeypatch.setattr(consumer._storage.consumer_listener, "wake", lambda: wake_ups.append(1))
+    monkeypatch.setattr(
+        engine_of(consumer).storage.inner.consumer_listener, "wake", lambda: wake_ups.append(1)
+    )
 
     await other.wait(await consumer.enqueue(Work()))
     assert wake_ups == []

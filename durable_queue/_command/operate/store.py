@@ -22,6 +22,7 @@ from durable_queue._command.operate.shell_jobs import given_name, is_job
 from durable_queue._command.terminal import can_be_pasted, command_line
 from durable_queue._display import describe_time, quoted, short_id, visible
 from durable_queue._finding import find_by_key
+from durable_queue.queue import engine_of
 from durable_queue.storage import QueueStorage, TaskFilter
 
 _T = TypeVar("_T")
@@ -79,7 +80,7 @@ class Store(ABC):
     @property
     def records(self) -> StorageBoundary:
         """The storage as `queue` reads it: decrypted, as far as the keys allow."""
-        return self.queue._storage  # noqa: SLF001 - hidden from applications
+        return engine_of(self.queue).storage
 
     # Access
 

@@ -26,6 +26,7 @@ from durable_queue._command.work.loading import ApplicationError, TargetError, l
 from durable_queue._command.work.log import logger
 from durable_queue._display import describe_duration
 from durable_queue._engine.faults import is_locked
+from durable_queue.queue import engine_of
 from durable_queue.signals import BlockingStopping, Stopping
 
 _BUFFER = 100_000
@@ -63,9 +64,9 @@ class _Service:
             log.configure(self._log_level)
             inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
             if self._tracebacks:
-                inner._log_tracebacks()  # noqa: SLF001
+                engine_of(inner).log.show_tracebacks()
             if self._grace is None:
-                self._grace = inner._stop_grace  # noqa: SLF001
+                self._grace = engine_of(inner).stop_grace
             try:
                 await (self._run_blocking(queue) if isinstance(queue, BlockingQueue) else self._run(queue))
             except Exception as error:  # noqa: BLE001 - it is printed before the cleanup, which may fail too
@@ -90,10 +91,11 @@ class _Service:
         return 1 if self._has_started else 3 if is_in_use else 2
 
     async def _run(self, queue: DurableQueue) -> None:
-        storage = queue._storage.inner  # noqa: SLF001
+        engine = engine_of(queue)
+        storage = engine.storage.inner
         async with AsyncExitStack() as stack:
             if isinstance(storage, AbstractAsyncContextManager):
-                await queue._server_wait().retry(lambda: stack.enter_async_context(storage))  # noqa: SLF001
+                await engine.lifecycle.server_wait().retry(lambda: stack.enter_async_context(storage))
             else:
                 stack.push_async_callback(storage.close)
             stack.push_async_callback(queue.close, grace=self._grace)
@@ -105,7 +107,7 @@ class _Service:
             queue._open()  # noqa: SLF001
 
         try:
-            await queue.asynchronous._server_wait().retry(open_storage)  # noqa: SLF001
+            await engine_of(queue.asynchronous).lifecycle.server_wait().retry(open_storage)
             with stop_on_signals(queue, grace=self._grace) as stopping:
                 consuming = asyncio.wrap_future(queue.begin(self._consume(queue.asynchronous, stopping)))
                 while not consuming.done():

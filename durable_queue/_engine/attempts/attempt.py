@@ -1,4 +1,45 @@
-"""One attempt: call the handler and turn its result or error into an outcome (S5)."""
+"""One attempt at a task: call its handler, and turn what that returns or raises into an outcome.
+
+The worker makes an `Attempt` when a claim has been stored, and drops it when the outcome has been stored. In between
+the attempt runs as one asyncio task, and goes through these phases:
+
+    preparing       It reads and decodes the arguments, and asks the cache.
+    calling         The handler runs: as a coroutine, in a thread, or elsewhere through a runner.
+    returned        It encodes the handler's value, and drafts the children that the handler has asked for.
+    awaiting_steps  It has an outcome, but waits for the calls of `context.step` that the handler has left running.
+    ended           The outcome waits for a write.
+    writing         The outcome is part of a write under way. If that write fails, the phase is "ended" again.
+
+An attempt may skip phases, for example when the cache has its result. An error leaves the phase as it is until the
+attempt ends, and so the phase says whose error it is. In "calling" and "awaiting_steps" it is the handler's, and the
+rules of the task's type apply to it. In "preparing" and "returned" it is the queue's own, such as a bad payload.
+An attempt waits for its steps after an error too, so that none of them runs beside the next attempt.
+
+Only the attempt assigns to its attributes. It moves itself as far as "ended", and then tells its owner. The owner
+moves it between the last two phases, by calling `conclusion` and `on_unwritten`.
+
+Being stopped is not a phase, because a stop only asks the handler to end. `Attempt.stop` does two things. It sets the
+flag that the handler sees in its context, and it cancels the handler's coroutine. A runner is cancelled like a
+coroutine, and passes that on in its own way. A thread cannot be cancelled, so only its steps are, and it keeps its slot
+until it returns.
+
+A handler that returns in spite of a stop completes its task. The exception is a task function or a plain handler that
+has noticed the stop and returns None: it has given up, which counts as raising `TaskCancelledError`. If a stopped
+handler raises, the reason for the stop decides what follows:
+
+    TIMEOUT  The attempt fails with `TaskTimeoutError` in place of the handler's error. It may be retried.
+    FORCE    The error stays as it is. The task's record says that it is to be cancelled, so the write cancels it.
+             A cancellation without `force` ends the same way, but it only sets the flag.
+    GRACE    The task is requeued, and the attempt does not count. The stopping queue waits `CLEANUP_GRACE` for that.
+             Then it abandons the attempt: the handler runs on, its outcome is dropped, and the next start recovers it.
+    HOLD     The task is requeued, and the attempt does not count.
+
+Of several reasons the first one decides, except that GRACE overrides the others. A task that is to be cancelled is
+never retried or requeued, whichever reason decides.
+
+When the program exits, the attempt ends without an outcome. Nothing is written, and the next start recovers the task.
+The signs of an exit are `SystemExit`, `KeyboardInterrupt`, and a cancellation that does not come from `Attempt.stop`.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +51,7 @@ from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
 from enum import Enum
 from functools import partial
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Literal, Protocol, TypeAlias
 
 from durable_queue._caching.files import paths_in
 from durable_queue._caching.watch import Watch
@@ -39,6 +80,7 @@ from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
 from durable_queue._util.json_text import SCALARS
 from durable_queue._util.subprocesses import usage_of_ended_subprocesses
+from durable_queue._util.templates import Results
 from durable_queue.clock import TimerHandle
 from durable_queue.errors import (
     HandOffError,
@@ -47,18 +89,28 @@ from durable_queue.errors import (
     TaskTimeoutError,
     UnknownTaskTypeError,
 )
-from durable_queue.outcomes import Completed, Failed, HandedOff, Outcome, Postponed, Requeued
+from durable_queue.outcomes import Completed, Failed, HandedOff, Outcome, Parked, Postponed, Requeued
 from durable_queue.tasks import StoredTask
 
 Report: TypeAlias = Callable[[Transaction], Outcome]
 """Makes the outcome that outside work has reported early, for the transaction that stores it."""
+
+_Phase: TypeAlias = Literal["preparing", "calling", "returned", "awaiting_steps", "ended", "writing"]
+"""Strings, because every task passes through them, and the member of an enum is slow to look up on Python 3.11."""
 
 CLEANUP_GRACE = timedelta(seconds=1)
 """How long a cancelled handler may clean up before it is cancelled again or abandoned."""
 
 
 class Stopped(Enum):
-    """Why the queue itself cancelled a handler."""
+    """Why the queue itself cancelled a handler.
+
+    Attributes:
+        TIMEOUT: it has run for longer than the `timeout` of its type.
+        FORCE: its task was cancelled with `force`.
+        GRACE: the grace period of a stop is over, or another handler is ending the program.
+        HOLD: a hold interrupts it.
+    """
 
     TIMEOUT = "timeout"
     FORCE = "force"
@@ -69,11 +121,15 @@ class Stopped(Enum):
 class Owner(Protocol):
     """What an attempt needs of its worker."""
 
-    interruptions: Interruptions
-    prepare_exit: Callable[[Attempt], Awaitable[bool]]
+    @property
+    def interruptions(self) -> Interruptions:
+        """Tells the failures that a signal may have caused from the others."""
 
-    def attempt_ended(self, attempt: Attempt) -> None:
-        """Take the outcome of an attempt."""
+    def prepare_exit(self, attempt: Attempt, /) -> Awaitable[bool]:
+        """Stop the other attempts because this one has raised SystemExit, and return whether to raise that on."""
+
+    def attempt_ended(self, attempt: Attempt, /) -> None:
+        """Take an attempt that has ended; it has no outcome if the program is exiting."""
 
 
 class _CancelMessage(str):  # noqa: SLOT000 - it has to take weak references
@@ -84,32 +140,40 @@ class _CancelMessage(str):  # noqa: SLOT000 - it has to take weak references
 
 
 class Attempt:
-    """A claimed task and its handler.
+    """A claimed task and its handler. It begins to run in the next turn of the event loop.
 
     Attributes:
-        task: the record as it is stored; kept current by the writer, so that an outcome needs no read-back.
+        task: the record as it is stored; `update` keeps it current, so that an outcome needs no read-back.
+        main_task: the asyncio task that runs it.
         outcome: how it ended; None while it runs, and if the program exits meanwhile.
         new_tasks: the tasks to store with that outcome, or None.
-        is_being_written: whether the outcome is part of a write under way, so that it cannot change any more.
-        early_report: a hand-off report that came before the handler returned, and the future of its answer.
-        is_late: whether it has taken longer than the `timeout` of its type.
         raised_at: the file and line where the handler's error was raised; None without one.
+        early_report: a hand-off report that came before the hand-off was stored, and the future of its answer.
         is_in_thread: whether the handler runs or is about to run in a thread, which cannot be cancelled.
+        is_late: whether it has taken longer than the `timeout` of its type.
         is_spared: whether a second cancellation is delayed by `CLEANUP_GRACE`.
     """
 
+    # These defaults are on the class, because most attempts change few of them.
+    _phase: _Phase = "preparing"
+
+    # Where the handler is. While its thread waits for a coroutine, `_awaiting` is the asyncio task that runs that.
+    is_in_thread = False
+    _awaiting: asyncio.Task[Any] | None = None
+
+    # How it was stopped: every reason so far, and the one that decides what an error means.
+    is_late = is_spared = False
+    _stop_reasons: tuple[Stopped, ...] = ()
+    _stopped_by: Stopped | None = None
+    _cancellation: weakref.ref[_CancelMessage] | None = None
+    _timers: tuple[TimerHandle, ...] = ()
+
+    # What is to be written.
     outcome: Outcome | None = None
     new_tasks: NewTasks | None = None
-    early_report: tuple[Report, asyncio.Future[bool]] | None = None
     raised_at: str | None = None
-    is_being_written = is_late = is_in_thread = is_spared = _in_handler = False
-    _stopped: Stopped | None = None
-    _stop_reasons: tuple[Stopped, ...] = ()
-    _timers: tuple[TimerHandle, ...] = ()
-    _ended_at: datetime | None = None
-    _jitter = 0.5
-    _cancellation: weakref.ref[_CancelMessage] | None = None
-    _awaiting: asyncio.Task[Any] | None = None
+    early_report: tuple[Report, asyncio.Future[bool]] | None = None
+    _time_and_jitter: tuple[datetime, float] | None = None
 
     def __init__(
         self,
@@ -119,24 +183,28 @@ class Attempt:
         services: Services,
         owner: Owner,
     ) -> None:
-        self._owner = owner
         self.task = task
-        self._backend = LocalBackend(task, services)
         self._type = task_type
         self._runner = runner
         self._services = services
-        self._clock = services.clock
+        self._owner = owner
+        self._backend = LocalBackend(task, services)
         self._start = (
             services.limiter.expect(task) if services.limiter.is_limited or task.expires_at else None
         )
-        self._began = self._clock.monotonic()
-        self._main_task = asyncio.Task(self._main(), name=f"durable_queue {task.type} {task.id}")
-        self._main_task.add_done_callback(self._on_main_done)
+        self._began = services.clock.monotonic()
+        self.main_task = asyncio.Task(self._main(), name=f"durable_queue {task.type} {task.id}")
+        self.main_task.add_done_callback(self._on_main_done)
 
     @property
     def is_running(self) -> bool:
         """Whether the handler has not ended yet."""
-        return not (self._backend.has_ended or self._main_task.done())
+        return not (self._backend.has_ended or self.main_task.done())
+
+    @property
+    def is_being_written(self) -> bool:
+        """Whether the outcome is part of a write under way, so that a report can no longer join it."""
+        return self._phase == "writing"
 
     @property
     def has_threads(self) -> bool:
@@ -165,19 +233,33 @@ class Attempt:
             isinstance(outcome, Requeued) and outcome.has_started and Stopped.HOLD not in self._stop_reasons
         )
 
+    def update(self, task: StoredTask) -> None:
+        """Take a newer record of the task."""
+        self.task = task
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        """Call a function once the handler has ended."""
+        self.main_task.add_done_callback(lambda _: callback())
+
+    # From the claim to the outcome
+
     async def _main(self) -> None:
-        """Run the attempt and end it in the same turn; `_on_main_done` ends one that is cancelled or exits."""
+        """Run the attempt, wait for its steps, and end it in the same turn of the event loop.
+
+        A cancellation and an exit pass through, as asyncio expects. `_on_main_done` ends the attempt after those.
+        """
         backend, process = self._backend, Process.current
         current_backend.set(backend)
         try:
-            outcome = None
             try:
                 outcome = await self._run()
+                self._phase = "awaiting_steps"
             finally:
                 if (backend.steps is not None or backend.new_steps) and not process.in_forked_child:
-                    await self._finish_steps(has_returned=outcome is not None)
+                    await self._finish_steps()
             self.outcome = outcome
         except BaseException as error:
+            # If the handler has forked, the child process must not go on as a second queue.
             process.exit_child(error)
             if isinstance(error, SystemExit):
                 backend.has_ended = True
@@ -192,44 +274,63 @@ class Attempt:
             self._end(None)
 
     async def _run(self) -> Outcome:
-        backend, task_type = self._backend, self._type
-        if self._services.storage.has_markers:
-            await self._services.raise_if_marked(self.task)
+        """Prepare the call, make it, and return the outcome of its value; a failure is raised.
+
+        Every task comes through here, so each part that most tasks do not need is skipped before it is awaited.
+        """
+        services, task_type = self._services, self._type
+        if services.storage.has_markers:
+            await services.raise_if_marked(self.task)
         if task_type is None or task_type.handler is None:
             raise UnknownTaskTypeError(no_handler(self.task.type))
         task = self.task
-        results = (
-            await self._services.argument_results(task)
-            if task_type.signature and task.takes_outputs
-            else None
-        )
+        takes_outputs = task_type.signature and task.takes_outputs
+        results = await services.argument_results(task) if takes_outputs else None
         instance = task_type.decode(task, results)
         miss = None
         if task_type.cache:
-            found = await self._services.cache.look_up(task, task_type, instance, results)
+            found = await self._ask_cache(task, task_type, instance, results)
             if isinstance(found, Completed):
                 return found
             miss = found
-            if miss is not None and not self._has_own_thread(task_type):
-                await self._services.cache.look_before(miss)
         if self._start is not None and self._start.is_late:
+            # A gate has closed since the claim, or the task has expired.
             return Requeued(has_started=False)
-        self._in_handler = True
+
+        self._phase = "calling"
         subprocesses = usage_of_ended_subprocesses() if task_type.cache else None
-        value = await self._invoke(task_type, task_type.handler, instance, miss)
-        backend.has_returned = True
-        self._check_finished(value)
-        self._in_handler = False
+        value = await self._call_handler(task_type, task_type.handler, instance, miss)
+        self._backend.has_returned = True
+        self._raise_if_given_up(value)
+
+        self._phase = "returned"
         if task_type.cache and self._owner.interruptions.may_have_spoiled(task, subprocesses):
             return Requeued()
-        is_plain_value = (
-            not (backend.requested or backend.spawned or backend.taken) and type(value) in SCALARS
-        )
-        if is_plain_value and miss is None:
+        if miss is None and self._is_simple_result(value):
             return task_type.completed(value, self._elapsed())
-        returned = value if type(value) is HandlerReturn else backend.returned(value)
+        return await self._outcome_of_value(task, task_type, value, miss)
+
+    async def _ask_cache(
+        self, task: StoredTask, task_type: TaskType, instance: object, results: Results | None
+    ) -> Completed | Miss | None:
+        """Return the cached outcome, or the miss that the result is to fill; None if the call is not cached."""
+        found = await self._services.cache.look_up(task, task_type, instance, results)
+        if isinstance(found, Miss) and not self._has_own_thread(task_type):
+            await self._services.cache.look_before(found)
+        return found
+
+    def _is_simple_result(self, value: object) -> bool:
+        """Return whether a value is a scalar, and the handler has asked for nothing else, such as children."""
+        backend = self._backend
+        return not (backend.requested or backend.spawned or backend.taken) and type(value) in SCALARS
+
+    async def _outcome_of_value(
+        self, task: StoredTask, task_type: TaskType, value: Any, miss: Miss | None
+    ) -> Outcome:
+        """Return the outcome of a handler that has returned, draft its children, and tell the cache."""
+        returned = value if type(value) is HandlerReturn else self._backend.returned(value)
         outcome: Outcome
-        if is_plain_value:
+        if self._is_simple_result(value):
             outcome = task_type.completed(value, self._elapsed())
         else:
             outcome, self.new_tasks = await ending_of(
@@ -237,38 +338,85 @@ class Attempt:
                 task_type,
                 returned,
                 self._services.drafter,
-                requested=backend.requested,
+                requested=self._backend.requested,
                 duration=self._elapsed(),
             )
         if miss is not None:
             await self._remember(miss, returned, outcome)
         return outcome
 
-    def _has_own_thread(self, task_type: TaskType) -> bool:
-        """Whether one of our threads calls the function directly, and so can look at its files too."""
-        hooks = self._services.drafter.hooks
-        return task_type.is_plain and self._runner is None and not hooks.middleware and hooks.observer is None
-
-    def _call_watched(self, call: Callable[[], Any], watch: Watch) -> Any:
-        watch.look_before()
-        value = call()
-        # The value of a parent is not remembered, and an awaitable is not the result yet.
-        if not (self._backend.taken or inspect.isawaitable(value)):
-            watch.look_after(paths_in(value))
-        return value
-
     async def _remember(self, miss: Miss, returned: HandlerReturn, outcome: Outcome) -> None:
         cache = self._services.cache
         if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
-            cache.handed_off[self.task.id] = miss
+            cache.keep_for_hand_off(self.task.id, miss)
         # A function that was stopped may have returned a part of its result.
         elif self.new_tasks is None and not self._stop_reasons:
             await cache.remember(miss, returned, outcome)
 
-    async def _invoke(
+    async def _finish_steps(self) -> None:
+        """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
+        backend, stopped_by = self._backend, self._stopped_by
+        self.is_in_thread = False
+        if (steps := backend.steps) is not None:
+            # A plain handler that has returned after a stop has dealt with the steps that it cut short.
+            steps.is_cut_short = False
+            if stopped_by is not None:
+                steps.stop()
+            await steps.finish()
+        unawaited = backend.drop_new_steps()
+        if steps is not None and steps.unstorable is not None:
+            # Another attempt would call the step again and fail the same way, so no stop may requeue the task.
+            self._stopped_by = None
+            raise steps.unstorable
+        if self._phase != "awaiting_steps":
+            # An error is on its way already. A stop that has come during this wait must not change its meaning.
+            self._stopped_by = stopped_by
+            return
+        if steps is not None and steps.is_cut_short:
+            raise asyncio.CancelledError
+        # A postponed task will come back to the step.
+        if unawaited and not isinstance(backend.requested, Postponed):
+            raise TaskStateError(
+                f"the step {unawaited[0]!r} was never awaited, so it has not run; "
+                "write await context.step(...), or in a plain function context.call(context.step(...))"
+            )
+
+    def _on_main_done(self, main: asyncio.Task[None]) -> None:
+        """End an attempt that `_main` has not ended: it was cancelled, perhaps before its first line, or it exits."""
+        if main.cancelled():
+            # Somebody else has cancelled it, as `asyncio.run` does with every task when the program ends.
+            is_exiting = self._stopped_by is None and main.cancelling() > 0
+            self._end(None if is_exiting else _cancellation_of(main))
+        else:
+            error = main.exception()
+            self._end(None if isinstance(error, (KeyboardInterrupt, SystemExit)) else error)
+
+    def _end(self, error: BaseException | None) -> None:
+        """Release what the attempt holds, turn an error into its outcome, and tell the owner."""
+        self.main_task.remove_done_callback(self._on_main_done)
+        self._backend.has_ended = True
+        if self._start is not None:
+            self._start.end()
+        for timer in self._timers:
+            timer.cancel()
+        try:
+            if error is not None:
+                self.new_tasks = None
+                self.outcome = self._outcome_of_error(error)
+        finally:
+            # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
+            self._phase = "ended"
+            self._owner.attempt_ended(self)
+
+    def _elapsed(self) -> timedelta:
+        return timedelta(0, max(0.0, self._services.clock.monotonic() - self._began))
+
+    # Calling the handler
+
+    async def _call_handler(
         self, task_type: TaskType, handler: Callable[..., Any], instance: object, miss: Miss | None
     ) -> Any:
-        """Call the handler where it runs, and return its value."""
+        """Call the handler through its runner, in a thread or as a coroutine, and return its value."""
         if self._runner is not None:
             return await self._runner.run(
                 task_type, self.task, instance, self._backend, self._on_handler_start
@@ -281,7 +429,7 @@ class Attempt:
                 call = partial(call_inside, middleware, self._backend, partial(self._call_to_end, call))
             elif miss is not None:
                 call = partial(self._call_watched, call, miss.watch)
-            # Being told costs a switch to the loop's thread and back.
+            # To hear of the start costs a switch to the loop's thread and back, so ask only if something depends on it.
             is_timed = self._start is not None or task_type.timeout is not None
             value = await self._services.threads.run(call, self._on_handler_start if is_timed else None)
             self.is_in_thread = False
@@ -292,145 +440,74 @@ class Attempt:
             value = await call()
         return await self._resolve(value) if value is not None and inspect.isawaitable(value) else value
 
-    async def _resolve(self, value: Any) -> Any:
-        """Await what a handler has returned, as long as that is possible: it may wrap a coroutine function."""
-        while inspect.isawaitable(value):
-            value = await self._await_unless_stopped(value)
+    def _on_handler_start(self) -> None:
+        """Count the start for the rates, and arm the timeout; a thread may get here a while after the claim."""
+        if self._start is not None:
+            self._start.called()
+        if self._type is not None and self._type.timeout is not None and self.is_running:
+            self._timers += (self._services.clock.call_later(self._type.timeout, self._on_timeout),)
+
+    def _has_own_thread(self, task_type: TaskType) -> bool:
+        """Return whether one of our threads calls the function directly, and so can look at its files too."""
+        hooks = self._services.drafter.hooks
+        return task_type.is_plain and self._runner is None and not hooks.middleware and hooks.observer is None
+
+    def _call_watched(self, call: Callable[[], Any], watch: Watch) -> Any:
+        """Call a cached function in its thread, and look at its files before and after."""
+        watch.look_before()
+        value = call()
+        # The value of a parent is not remembered, and an awaitable is not the result yet.
+        if not (self._backend.taken or inspect.isawaitable(value)):
+            watch.look_after(paths_in(value))
         return value
 
     async def _await_to_end(self, call: Callable[[], Awaitable[Any]]) -> Any:
-        return self._check_finished(await self._resolve(await call()))
-
-    def _check_finished(self, value: Any) -> Any:
-        """Return a handler's value, or raise if it has given up (S5.10); the coroutine of a class never has (S5.11)."""
-        is_checked = self._type is not None and (self._type.is_plain or self._type.signature is not None)
-        if value is None and is_checked and self._backend.requested is None:
-            self._backend.check_finished()
+        """Call a coroutine handler, and stay inside its middleware until its value is known."""
+        value = await self._resolve(await call())
+        self._raise_if_given_up(value)
         return value
 
     def _call_to_end(self, call: Callable[[], Any]) -> Any:
         """Call a plain handler, and stay in its thread, and so inside its middleware, until its value is known."""
-        value, backend = call(), self._backend
+        value = call()
         if inspect.isawaitable(value):
+            loop = self.main_task.get_loop()
             try:
-                value = (
-                    backend.submit(self._resolve_for_thread(value), self._main_task.get_loop()).result().value
-                )
+                value = self._backend.submit(self._resolve_for_thread(value), loop).result().value
             except concurrent.futures.CancelledError:
                 raise asyncio.CancelledError from None
-        return self._check_finished(value)
+        self._raise_if_given_up(value)
+        return value
 
     async def _resolve_for_thread(self, value: Awaitable[Any]) -> Any:
+        # For now the handler is a coroutine, which a stop can cancel.
         self.is_in_thread, self._awaiting = False, asyncio.current_task()
         try:
             return await self._resolve(value)
         finally:
             self.is_in_thread, self._awaiting = True, None
 
-    async def _finish_steps(self, *, has_returned: bool) -> None:
-        """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
-        backend, stopped = self._backend, self._stopped
-        self.is_in_thread = False
-        if (steps := backend.steps) is not None:
-            # A plain handler that has returned after a stop has dealt with the steps that it cut short.
-            steps.is_cut_short = False
-            if stopped is not None:
-                steps.stop()
-            await steps.finish()
-        unawaited = backend.drop_new_steps()
-        if steps is not None and steps.unstorable is not None:
-            self._in_handler, self._stopped = False, None
-            raise steps.unstorable
-        if not has_returned:
-            # The handler's own error counts, not a time-out during this wait.
-            self._stopped = stopped
-            return
-        self._in_handler = True
-        if steps is not None and steps.is_cut_short:
-            raise asyncio.CancelledError
-        # A postponed task comes back to it.
-        if unawaited and not isinstance(backend.requested, Postponed):
-            raise TaskStateError(
-                f"the step {unawaited[0]!r} was never awaited, so it has not run; "
-                "write await context.step(...), or in a plain function context.call(context.step(...))"
-            )
+    async def _resolve(self, value: Any) -> Any:
+        """Await what a handler has returned, as long as that is possible: it may wrap a coroutine function."""
+        while inspect.isawaitable(value):
+            if self._stopped_by is not None:
+                # The stop came while the wrapper ran and could not be cancelled. Do not start the coroutine.
+                if inspect.iscoroutine(value):
+                    value.close()
+                raise asyncio.CancelledError
+            value = await value
+        return value
 
-    def _on_main_done(self, main: asyncio.Task[None]) -> None:
-        if main.cancelled():
-            # A cancellation from outside the queue means that the program is exiting (S5.12).
-            is_exiting = self._stopped is None and main.cancelling() > 0
-            self._end(None if is_exiting else _cancellation_of(main))
-        else:
-            error = main.exception()
-            self._end(None if isinstance(error, (KeyboardInterrupt, SystemExit)) else error)
+    def _raise_if_given_up(self, value: object) -> None:
+        """Raise TaskCancelledError if the handler has seen a request to stop, and then returned None.
 
-    def _end(self, error: BaseException | None) -> None:
-        self._main_task.remove_done_callback(self._on_main_done)
-        self._backend.has_ended = True
-        if self._start is not None:
-            self._start.end()
-        for timer in self._timers:
-            timer.cancel()
-        try:
-            if error is not None:
-                self.new_tasks = None
-                self.outcome = self._outcome_of(error)
-        finally:
-            # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
-            self._owner.attempt_ended(self)
+        The coroutine handler of a task class is exempt: it is promised that any return completes its task.
+        """
+        can_give_up = self._type is not None and (self._type.is_plain or self._type.signature is not None)
+        if value is None and can_give_up and self._backend.requested is None:
+            self._backend.check_finished()
 
-    async def _await_unless_stopped(self, value: Awaitable[Any]) -> Any:
-        if self._stopped is not None:
-            # Stopped while the wrapper ran in its thread: do not start the coroutine.
-            if inspect.iscoroutine(value):
-                value.close()
-            raise asyncio.CancelledError
-        return await value
-
-    def _on_handler_start(self) -> None:
-        if self._start is not None:
-            self._start.called()
-        # Counted from the first line of the handler, which for a thread may be a while after the claim.
-        if self._type is not None and self._type.timeout is not None and self.is_running:
-            self._timers += (self._clock.call_later(self._type.timeout, self._time_out),)
-
-    def _time_out(self) -> None:
-        if self._backend.has_returned and self._backend.steps is None:
-            # Drafting many children takes a while, which is not the handler's time.
-            return
-        self.is_late = self.is_running
-        if self.is_running and self._stopped is None:
-            self._backend.exceeded = None if self._type is None else self._type.timeout
-            self.stop(Stopped.TIMEOUT)
-
-    def _elapsed(self) -> timedelta:
-        return timedelta(0, max(0.0, self._clock.monotonic() - self._began))
-
-    def _outcome_of(self, error: BaseException) -> Outcome:
-        task_type = self._type
-        if isinstance(error, RaisedElsewhere):
-            self.raised_at = error.place
-        elif self._in_handler and task_type is not None and self._runner is None:
-            self.raised_at = place_of(error, task_type.handler)
-        if other := outcome_without_failure(self.task, error):
-            return other
-        if self._stopped in (Stopped.GRACE, Stopped.HOLD):
-            return Requeued()
-        if self._stopped is Stopped.TIMEOUT and self._in_handler and not isinstance(error, TaskTimeoutError):
-            timeout = timeout_error(self._backend.exceeded).with_traceback(error.__traceback__)
-            if not isinstance(error, asyncio.CancelledError):
-                timeout.__cause__ = original_of(error)
-            error = timeout
-        at, duration = self._clock.now(), self._elapsed()
-        if self._in_handler and task_type is not None:
-            limiter = self._services.limiter
-            outcome = handler_outcome(self.task, task_type, error, limiter, at=at, duration=duration)
-            return self._owner.interruptions.judge(self.task, outcome, original_of(error))
-        kind = own_kind(error)
-        # A bad payload, an unencodable result or a missing handler: a retry would fail the same way.
-        return failed_outcome(
-            self.task, task_type, error, at=at, kind=kind, may_retry=kind == "error", duration=duration
-        )
+    # Stopping the handler
 
     def request_cancellation(self, *, force: bool = False) -> None:
         """Ask the handler to stop; with `force` also cancel its coroutine."""
@@ -439,12 +516,21 @@ class Attempt:
             self.stop(Stopped.FORCE)
 
     def interrupt(self) -> None:
-        """Stop the handler for a hold, unless its work is done or is somebody else's by now."""
+        """Stop the handler for a hold, unless it has returned or has handed its work off."""
         if self.is_running and not (self._backend.has_returned or self.hands_off):
             self.stop(Stopped.HOLD)
 
+    def _on_timeout(self) -> None:
+        if self._backend.has_returned and self._backend.steps is None:
+            # Drafting many children takes a while, which is not the handler's time.
+            return
+        self.is_late = self.is_running
+        if self.is_running and self._stopped_by is None:
+            self._backend.exceeded = None if self._type is None else self._type.timeout
+            self.stop(Stopped.TIMEOUT)
+
     def stop(self, why: Stopped) -> None:
-        """Cancel the handler's coroutine, once for each reason; a thread cannot be stopped and sees the flag (S5.7).
+        """Set the handler's flag, and cancel its coroutine, once for each reason.
 
         While the handler cleans up after an earlier cancellation, a further one waits for `CLEANUP_GRACE`.
         """
@@ -452,28 +538,26 @@ class Attempt:
         if why in self._stop_reasons:
             return
         self._stop_reasons += (why,)
-        if self._stopped is None or why is Stopped.GRACE:
-            self._stopped = why
-        if self._cancellation is None or self._cancellation() is None:
+        if self._stopped_by is None or why is Stopped.GRACE:
+            self._stopped_by = why
+        is_cleaning_up = self._cancellation is not None and self._cancellation() is not None
+        if not is_cleaning_up:
             self._cancel()
         elif self.is_running and not self.is_in_thread:
             self.is_spared = True
-            self._timers += (self._clock.call_later(CLEANUP_GRACE, self._cancel),)
+            self._timers += (self._services.clock.call_later(CLEANUP_GRACE, self._cancel),)
 
     def _cancel(self) -> None:
+        """Cancel the handler's coroutine, or the steps of a handler in a thread."""
         if self.is_in_thread:
             self._backend.stop_steps()
-        else:
-            if self._runner is None and self._type is not None and self._type.signature is not None:
-                # A task function that returns after this has swallowed the CancelledError.
-                self._backend.has_seen_request = True
-            message = _CancelMessage()
-            self._cancellation = weakref.ref(message)
-            (self._awaiting or self._main_task).cancel(message)
-
-    def when_done(self, callback: Callable[[], object]) -> None:
-        """Call a function once the handler has ended."""
-        self._main_task.add_done_callback(lambda _: callback())
+            return
+        if self._runner is None and self._type is not None and self._type.signature is not None:
+            # A task function that swallows the CancelledError and returns None has given up.
+            self._backend.has_seen_request = True
+        message = _CancelMessage()
+        self._cancellation = weakref.ref(message)
+        (self._awaiting or self.main_task).cancel(message)
 
     def abort(self) -> None:
         """Cancel the handler unconditionally, as the exit of the program would."""
@@ -481,7 +565,47 @@ class Attempt:
             self._backend.steps.abort()
         if self._awaiting is not None:
             self._awaiting.cancel()
-        self._main_task.cancel()
+        self.main_task.cancel()
+
+    # What an error means
+
+    def _outcome_of_error(self, error: BaseException) -> Outcome:
+        """Return the outcome of an attempt that has raised, and note where the handler raised."""
+        task_type, is_from_handler = self._type, self._is_from_handler(error)
+        if isinstance(error, RaisedElsewhere):
+            self.raised_at = error.place
+        elif is_from_handler and task_type is not None and self._runner is None:
+            self.raised_at = place_of(error, task_type.handler)
+        if other := outcome_without_failure(self.task, error):
+            return other
+        if self._stopped_by in (Stopped.GRACE, Stopped.HOLD):
+            return Requeued()
+        if is_from_handler and task_type is not None:
+            return self._outcome_of_handler_error(task_type, error)
+        at, duration, kind = self._services.clock.now(), self._elapsed(), own_kind(error)
+        # After a bad payload, an unencodable result or a missing handler, a retry would fail the same way.
+        return failed_outcome(
+            self.task, task_type, error, at=at, kind=kind, may_retry=kind == "error", duration=duration
+        )
+
+    def _is_from_handler(self, error: BaseException) -> bool:
+        # A step's result that cannot be encoded is the queue's error, like a handler's result that cannot.
+        steps = self._backend.steps
+        is_unstorable = steps is not None and error is steps.unstorable
+        return self._phase in ("calling", "awaiting_steps") and not is_unstorable
+
+    def _outcome_of_handler_error(self, task_type: TaskType, error: BaseException) -> Outcome:
+        if self._stopped_by is Stopped.TIMEOUT and not isinstance(error, TaskTimeoutError):
+            # The traceback shows where the handler was when its time ran out.
+            timeout = timeout_error(self._backend.exceeded).with_traceback(error.__traceback__)
+            if not isinstance(error, asyncio.CancelledError):
+                timeout.__cause__ = original_of(error)
+            error = timeout
+        at, duration, limiter = self._services.clock.now(), self._elapsed(), self._services.limiter
+        outcome = handler_outcome(self.task, task_type, error, limiter, at=at, duration=duration)
+        return self._owner.interruptions.judge(self.task, outcome, original_of(error))
+
+    # Writing the outcome
 
     def conclusion(
         self, tx: Transaction, draw_jitter: Callable[[], float]
@@ -492,16 +616,16 @@ class Attempt:
         """
         task, outcome = self.task, self.outcome
         assert outcome is not None
-        self.is_being_written = True
-        if self._ended_at is None:
-            self._ended_at = tx.now
-            if not isinstance(outcome, Completed):
-                self._jitter = draw_jitter()
+        self._phase = "writing"
+        if self._time_and_jitter is None:
+            # A completed task is not retried, so it needs no random number.
+            self._time_and_jitter = tx.now, 0.5 if isinstance(outcome, Completed) else draw_jitter()
+        at, jitter = self._time_and_jitter
         if self.early_report is not None and isinstance(outcome, HandedOff) and not task.cancel_requested:
             # The reference stays on the record, so that a repeated report is recognised.
             task = changed(task, hand_off_reference=outcome.reference, hand_off_deadline=outcome.deadline)
             outcome = self.early_report[0](tx)
-        return task, outcome, self._ended_at, self._jitter
+        return task, outcome, at, jitter
 
     def on_written(self) -> None:
         """Do what has waited for the write of the outcome."""
@@ -509,6 +633,19 @@ class Attempt:
             self.answer_early_report(written=True)
         if self._backend.steps is not None:
             self._backend.steps.save_refused()
+
+    def on_unwritten(self) -> None:
+        """Note that the write of the outcome has failed, so that the outcome waits for another."""
+        self._phase = "ended"
+
+    def park_children(self, reason: str) -> None:
+        """Drop the children, which cannot be stored, and park the task instead; without children do nothing."""
+        if self.new_tasks is not None:
+            self.outcome, self.new_tasks = Parked(reason=reason), None
+
+    def keep_early_report(self, report: Report, answer: asyncio.Future[bool]) -> None:
+        """Keep a report about a hand-off that is not stored yet, so that one write stores both."""
+        self.early_report = (report, answer)
 
     def answer_early_report(self, *, written: bool) -> None:
         """Resolve the future of an early report; `written` is false if the outcome was abandoned."""

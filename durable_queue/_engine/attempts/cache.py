@@ -57,7 +57,6 @@ class Cache:
 
     Attributes:
         is_used: whether any registered function is cached.
-        handed_off: by task id, the misses whose function runs on a cluster.
     """
 
     def __init__(
@@ -71,7 +70,7 @@ class Cache:
         is_started: Callable[[], bool],
     ) -> None:
         self.is_used = self._is_disk_slow = False
-        self.handed_off: dict[str, Miss] = {}
+        self._handed_off: dict[str, Miss] = {}
         self._storage, self._registry, self._clock = storage, registry, clock
         self._faults, self._threads, self._is_started = faults, threads, is_started
         self._functions = CachedFunctions()
@@ -83,7 +82,19 @@ class Cache:
         self._is_disk_slow = False
         self._functions = CachedFunctions()
         self._prefetched.clear()
-        self.handed_off.clear()
+        self._handed_off.clear()
+
+    def note_type(self, task_type: TaskType) -> None:
+        """Note that a type has been registered."""
+        self.is_used |= task_type.cache
+
+    def keep_for_hand_off(self, task_id: str, miss: Miss) -> None:
+        """Keep the miss of a call that goes to a cluster, until its result comes back."""
+        self._handed_off[task_id] = miss
+
+    def take_for_hand_off(self, task_id: str) -> Miss | None:
+        """Return and forget what `keep_for_hand_off` has kept."""
+        return self._handed_off.pop(task_id, None)
 
     # One attempt
 

@@ -39,6 +39,10 @@ class Interruptions:
         """Note that a signal is about to stop the queue."""
         self.is_signalled = True
 
+    def forget_signal(self) -> None:
+        """Note that the queue is started again."""
+        self.is_signalled = False
+
     def notice_ctrl_c(self) -> None:
         """Note whether the caller, who stops the queue, is reacting to Ctrl+C."""
         handled = _linked(sys.exception(), "__context__")

@@ -94,6 +94,10 @@ class Services:
             is_started=self.is_started,
         )
 
+    def use_threads(self, threads: HandlerThreads) -> None:
+        """Run plain handlers in other threads from now on, for a test that has to wait for them."""
+        self.threads = threads
+
     def steps_of(self, task: StoredTask, cancel_requested: asyncio.Event) -> Steps:
         """Return the steps of a new attempt."""
         from durable_queue._engine.attempts.step_store import StepStore  # noqa: PLC0415 - as above

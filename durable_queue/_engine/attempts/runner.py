@@ -204,3 +204,13 @@ class Runners:
         """Start them all; one that is started already takes on its new types."""
         for runner, host in list(self.all.items()):
             runner.start(host)
+
+    def set_grace(self, grace: timedelta) -> None:
+        """Tell them all how long the stop that is under way may take from now."""
+        for runner in self.all:
+            runner.set_grace(grace)
+
+    async def wait_stopped(self) -> None:
+        """Wait a bounded time for what their stop has ended."""
+        for runner in list(self.all):
+            await runner.wait_stopped()

@@ -12,11 +12,12 @@ from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
 from durable_queue._engine.calls.bodies import Bodies
-from durable_queue._engine.calls.operations import OPERATIONS, Engine, Operation, Progress, Query
+from durable_queue._engine.calls.operations import OPERATIONS, Operation, Parts, Progress, Query
 from durable_queue._engine.calls.replies import Reply
+from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.faults import Faults, is_locked
-from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Caller, Writer
+from durable_queue._engine.run_status import RunStatus
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.errors import (
@@ -43,15 +44,17 @@ class Dispatcher:
         with_contents: the caller of a local change that stores a payload, a result or an error.
     """
 
-    def __init__(self, storage: StorageBoundary, writer: Writer, faults: Faults, engine: Engine) -> None:
+    def __init__(
+        self, storage: StorageBoundary, *, status: RunStatus, writer: Writer, faults: Faults, parts: Parts
+    ) -> None:
         self._storage = storage
+        self._status = status
         self._writer = writer
         self._faults = faults
-        self._engine = engine
-        self._worker = engine.worker
-        self._encrypting = engine.worker.encrypting
+        self._parts = parts
+        self._encrypting = parts.encrypting
         self._local = Caller(writer)
-        self.with_contents = _CallerWithContents(writer, engine.worker)
+        self.with_contents = _CallerWithContents(writer, status, parts.encrypting)
         self._jobs: dict[str, asyncio.Task[None]] = {}
         self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
@@ -64,7 +67,7 @@ class Dispatcher:
         """Return the answer of an operation that changes stored tasks."""
         check_open()
         ended = asyncio.get_running_loop().create_future()
-        if self._storage.consumer_mailbox is not None and not self._worker.status.is_started:
+        if self._storage.consumer_mailbox is not None and not self._status.is_started:
             self._calls.add(ended)
         try:
             return await self._call(operation, check_open)
@@ -75,7 +78,7 @@ class Dispatcher:
     async def _call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
         caller = self.with_contents if operation.has_contents else self._local
         try:
-            while isinstance(answer := await operation.run(self._engine, caller), Operation):
+            while isinstance(answer := await operation.run(self._parts, caller), Operation):
                 operation = answer
                 check_open()
         except QueueInUseError:
@@ -83,7 +86,7 @@ class Dispatcher:
                 raise
         else:
             return answer
-        await operation.prepare_request(self._engine, self._storage)
+        await operation.prepare_request(self._parts, self._storage)
         return await self._send(operation, self._serve_if_possible)
 
     async def close(self) -> None:
@@ -97,9 +100,9 @@ class Dispatcher:
     async def ask(self, query: Query[T]) -> Reply[T]:
         """Return who else consumes the store, and its answer if that comes in time."""
         mailbox, consumer = self._storage.consumer_mailbox, None
-        if mailbox is None or self._writer.lock.is_ours:
+        if mailbox is None or self._writer.has_lock:
             return Reply()
-        waited, is_late = Stopwatch(self._engine.clock), False
+        waited, is_late = Stopwatch(self._parts.clock), False
 
         async def meanwhile() -> None:
             nonlocal is_late
@@ -126,8 +129,8 @@ class Dispatcher:
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each running task, wherever it runs."""
         reports = (await self.ask(Progress())).answer
-        self._progress = reports or {}, Stopwatch(self._engine.clock)
-        return self._worker.progress.latest() if reports is None else dict(reports)
+        self._progress = reports or {}, Stopwatch(self._parts.clock)
+        return self._parts.progress.latest() if reports is None else dict(reports)
 
     def progress_of(self, task_id: str) -> ProgressReport | None:
         """Return what the consumer said last about a task, and ask it again for the next call."""
@@ -149,7 +152,7 @@ class Dispatcher:
         asking = self._mailbox.ask(
             operation.name,
             bodies.arguments_of(operation),
-            clock=self._engine.clock,
+            clock=self._parts.clock,
             meanwhile=meanwhile,
             is_repeatable=isinstance(operation, Query),
             # Only when needed: an adapter may have overridden this method before it had the argument.
@@ -211,9 +214,7 @@ class Dispatcher:
 
     async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await self._faults.retry(
-                "request", work, while_=lambda: self._worker.status.is_started, is_write=True
-            )
+            await self._faults.retry("request", work, while_=lambda: self._status.is_started, is_write=True)
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             # The lock was temporary or is lost; the callers that wait try for it again.
             self._failure = error
@@ -222,9 +223,7 @@ class Dispatcher:
         while True:
             self._has_untaken = False
             for request in await self._writer.change(lambda _: self._mailbox.take()):
-                if self._worker.status.is_started or not issubclass(
-                    OPERATIONS.get(request.verb, Operation), Query
-                ):
+                if self._status.is_started or not issubclass(OPERATIONS.get(request.verb, Operation), Query):
                     self._spawn(request.id, partial(self._carry_out, request.id))
             if not self._has_untaken:
                 return
@@ -232,13 +231,13 @@ class Dispatcher:
     async def _carry_out(self, request_id: str) -> None:
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
             bodies = Bodies.for_consumer(request, self._encrypting)
-            if bodies.lacks_key and not self._worker.status.is_started:
+            if bodies.lacks_key and not self._status.is_started:
                 # Its caller, or the next consumer, has the key.
                 return
             caller = _Requester(self._writer, self._mailbox, request, bodies)
             with suppress(_OutdatedError):
                 try:
-                    answer = await bodies.operation_in(request).run(self._engine, caller)
+                    answer = await bodies.operation_in(request).run(self._parts, caller)
                 except (_OutdatedError, QueueInUseError, QueueClosedError):
                     raise
                 except Exception as error:
@@ -258,16 +257,17 @@ class Dispatcher:
 class _CallerWithContents(Caller):
     """A caller in this process, whose keys are checked in its transaction unless the start has done that."""
 
-    def __init__(self, writer: Writer, worker: Worker) -> None:
+    def __init__(self, writer: Writer, status: RunStatus, encrypting: Encrypting) -> None:
         super().__init__(writer)
-        self._worker = worker
+        self._status = status
+        self._encrypting = encrypting
 
     async def change(
         self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
         async def check_and_decide(tx: Transaction) -> T:
-            if not self._worker.status.is_started:
-                await self._worker.encrypting.agree()
+            if not self._status.is_started:
+                await self._encrypting.agree()
             return await decide(tx)
 
         return await super().change(check_and_decide, on_written)

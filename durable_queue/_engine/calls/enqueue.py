@@ -94,7 +94,7 @@ async def _store(
             drafts,
             created_at,
             ids_may_repeat=drafter.id_generator is not None,
-            access=Access.CONSUMER if writer.lock.is_ours else access,
+            access=Access.CONSUMER if writer.has_lock else access,
         )
         return ids_of(nodes, id_of)
 

@@ -18,12 +18,15 @@ import attrs
 from durable_queue._core import cancelling, explaining, holding, operations, reopening, scheduling
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
+from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.housekeeping import Housekeeping
+from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.writer import Caller
+from durable_queue._engine.registry import Registry
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
 from durable_queue.clock import QueueClock
@@ -43,12 +46,16 @@ MAX_LEFT = 10
 """How many of the texts that it could not rewrite a rotation names."""
 
 
-@attrs.frozen
-class Engine:
+@attrs.define(kw_only=True, eq=False, repr=False)
+class Parts:
     """The parts of a queue that operations use."""
 
     clock: QueueClock
-    worker: Worker
+    registry: Registry
+    encrypting: Encrypting
+    slots: Slots
+    housekeeping: Housekeeping
+    progress: ProgressBoard
     queries: Queries
     hand_offs: HandOffs
     waits: Waits
@@ -67,18 +74,18 @@ class Operation(Generic[T]):
     answer_type: ClassVar[Any]
     has_contents: ClassVar[bool] = False
 
-    async def run(self, engine: Engine, caller: Caller) -> T | Operation[T]:
+    async def run(self, parts: Parts, caller: Caller) -> T | Operation[T]:
         """Make at most one transaction, and return the answer or what remains to be done."""
-        return await caller.change(self.decide, lambda _: self.written(engine.worker))
+        return await caller.change(self.decide, lambda _: self.written(parts))
 
     async def decide(self, tx: Transaction) -> T | Operation[T]:
         """Put the changes into the transaction, for an operation that does not override `run`."""
         raise NotImplementedError
 
-    def written(self, worker: Worker) -> None:
+    def written(self, parts: Parts) -> None:
         """Update what is in memory, once the transaction is stored."""
 
-    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
         """Do what only the caller's process can, before the operation is sent."""
 
 
@@ -93,7 +100,7 @@ class Cancel(Operation[bool]):
     task_id: str
     force: bool
 
-    async def run(self, engine: Engine, caller: Caller) -> bool:
+    async def run(self, parts: Parts, caller: Caller) -> bool:
         cancelled: list[str] = []
 
         async def decide(tx: Transaction) -> bool:
@@ -101,7 +108,7 @@ class Cancel(Operation[bool]):
             return answer
 
         return await caller.change(
-            decide, lambda _: engine.worker.notify_cancelled(cancelled, force=self.force)
+            decide, lambda _: parts.slots.notify_cancelled(cancelled, force=self.force)
         )
 
 
@@ -114,8 +121,8 @@ class CancelGroup(Operation[int]):
     async def decide(self, tx: Transaction) -> int:
         return await cancelling.cancel_group(tx, self.group)
 
-    def written(self, worker: Worker) -> None:
-        worker.notify_cancelled(worker.attempts)
+    def written(self, parts: Parts) -> None:
+        parts.slots.notify_cancelled(parts.slots.attempts)
 
 
 @attrs.define(repr=False, eq=False)
@@ -141,9 +148,9 @@ class Retry(Operation[str]):
             tx.forgotten += (self.task_id,)
         return self.task_id
 
-    def written(self, worker: Worker) -> None:
+    def written(self, parts: Parts) -> None:
         if self.fresh:
-            worker.notify_cancelled(worker.attempts)
+            parts.slots.notify_cancelled(parts.slots.attempts)
 
 
 @attrs.define(repr=False, eq=False)
@@ -155,10 +162,10 @@ class RetryGroup(Operation[int]):
     policy: RetryPolicy | None
     ending: tuple[str, ...] = ()
 
-    async def run(self, engine: Engine, caller: Caller) -> int | Operation[int]:
+    async def run(self, parts: Parts, caller: Caller) -> int | Operation[int]:
         with suppress(TaskNotFoundError):
-            await engine.waits.wait_all(self.ending, None)
-        return await super().run(engine, caller)
+            await parts.waits.wait_all(self.ending, None)
+        return await super().run(parts, caller)
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
         count, ending = await reopening.reopen_group(
@@ -191,7 +198,7 @@ class Hold(Operation[int]):
     group: str | None
     interrupt: bool = False
 
-    async def run(self, engine: Engine, caller: Caller) -> int:
+    async def run(self, parts: Parts, caller: Caller) -> int:
         running: list[str] = []
 
         async def decide(tx: Transaction) -> int:
@@ -199,7 +206,7 @@ class Hold(Operation[int]):
             return count
 
         return await caller.change(
-            decide, (lambda _: engine.worker.interrupt(running)) if self.interrupt else None
+            decide, (lambda _: parts.slots.interrupt_for_hold(running)) if self.interrupt else None
         )
 
 
@@ -234,7 +241,7 @@ class Purge(Operation[int]):
     after: StoredTask | None = None
     is_request: bool = False
 
-    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
         self.is_request = True
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
@@ -266,8 +273,8 @@ class SetSchedule(Operation[StoredTask]):
     async def decide(self, tx: Transaction) -> StoredTask:
         return await scheduling.set_up(tx, self.rule, lambda _: self.task, self.expires_in)
 
-    def written(self, worker: Worker) -> None:
-        worker.housekeeping.factories.pop(self.rule.name, None)
+    def written(self, parts: Parts) -> None:
+        parts.housekeeping.drop_factory(self.rule.name)
 
 
 @attrs.define(repr=False, eq=False)
@@ -279,8 +286,8 @@ class Unschedule(Operation[bool]):
     async def decide(self, tx: Transaction) -> bool:
         return await scheduling.remove(tx, self.schedule)
 
-    def written(self, worker: Worker) -> None:
-        worker.housekeeping.factories.pop(self.schedule, None)
+    def written(self, parts: Parts) -> None:
+        parts.housekeeping.drop_factory(self.schedule)
 
 
 @attrs.define(repr=False, eq=False)
@@ -295,18 +302,18 @@ class CompleteHandOff(Operation[bool]):
     # The type of the reported value. It is not sent to another process.
     given: Any = attrs.field(init=False, default=Any)
 
-    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
-        if engine.worker.registry.types and (task := await storage.get(self.task_id)):
-            self._check(engine, task)
+    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
+        if parts.registry.types and (task := await storage.get(self.task_id)):
+            self._check(parts, task)
 
-    def _check(self, engine: Engine, task: StoredTask) -> None:
-        if task_type := engine.worker.registry.types.get(task.type):
+    def _check(self, parts: Parts, task: StoredTask) -> None:
+        if task_type := parts.registry.types.get(task.type):
             task_type.check_reported(self.result, self.given)
 
-    async def run(self, engine: Engine, caller: Caller) -> bool:
-        check = partial(self._check, engine)
+    async def run(self, parts: Parts, caller: Caller) -> bool:
+        check = partial(self._check, parts)
         outcome = Completed(result_text=self.result, result_facts=self.result_facts)
-        return await engine.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller, check)
+        return await parts.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller, check)
 
 
 @attrs.define(repr=False, eq=False)
@@ -321,17 +328,17 @@ class FailHandOff(Operation[bool]):
     may_retry: bool | None = None
     delay: timedelta | None = None
 
-    async def prepare_request(self, engine: Engine, storage: QueueStorage) -> None:
+    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
         # Only here is the error whole, with its cause and the attributes that are not JSON.
         task = await storage.get(self.task_id)
-        if task is not None and (task_type := engine.worker.registry.types.get(task.type)):
+        if task is not None and (task_type := parts.registry.types.get(task.type)):
             self.may_retry = None if task_type.retry_if is None else task_type.may_retry(self.error)
             self.delay = task_type.delay_for(self.error)
 
-    async def run(self, engine: Engine, caller: Caller) -> bool:
+    async def run(self, parts: Parts, caller: Caller) -> bool:
         def outcome_of(task: StoredTask) -> Outcome:
-            task_type = engine.worker.registry.types.get(task.type)
-            outcome = failed_outcome(task, task_type, self.error, at=engine.clock.now())
+            task_type = parts.registry.types.get(task.type)
+            outcome = failed_outcome(task, task_type, self.error, at=parts.clock.now())
             # An error from another process has no frames.
             return attrs.evolve(
                 outcome,
@@ -340,7 +347,7 @@ class FailHandOff(Operation[bool]):
                 delay=outcome.delay if self.delay is None else self.delay,
             )
 
-        return await engine.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
+        return await parts.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
 
 
 @attrs.define(repr=False, eq=False)
@@ -365,8 +372,8 @@ class Reencrypt(Operation[int]):
     after_result: str | None = None
     left: tuple[str, ...] = ()
 
-    async def run(self, engine: Engine, caller: Caller) -> int | Operation[int]:
-        return await caller.change(lambda tx: self._next_batch(tx, engine.worker.encrypting))
+    async def run(self, parts: Parts, caller: Caller) -> int | Operation[int]:
+        return await caller.change(lambda tx: self._next_batch(tx, parts.encrypting))
 
     async def _next_batch(self, tx: Transaction, encrypting: Encrypting) -> int | Operation[int]:
         from durable_queue._encryption.requests import rewritten_body  # noqa: PLC0415 - as below
@@ -412,8 +419,8 @@ class Explain(Query[Explanation]):
 
     task_id: str
 
-    async def run(self, engine: Engine, caller: Caller) -> Explanation:
-        return await engine.queries.explain(explaining.explain, self.task_id)
+    async def run(self, parts: Parts, caller: Caller) -> Explanation:
+        return await parts.queries.explain(explaining.explain, self.task_id)
 
 
 @attrs.define(repr=False, eq=False)
@@ -423,17 +430,17 @@ class ExplainGroup(Query[GroupExplanation]):
 
     group: str
 
-    async def run(self, engine: Engine, caller: Caller) -> GroupExplanation:
-        return await engine.queries.explain(explaining.explain_group, self.group)
+    async def run(self, parts: Parts, caller: Caller) -> GroupExplanation:
+        return await parts.queries.explain(explaining.explain_group, self.group)
 
 
 @attrs.define(repr=False, eq=False)
 class Health(Query[QueueHealth]):
     name, answer_type = "health", QueueHealth
 
-    async def run(self, engine: Engine, caller: Caller) -> QueueHealth:
+    async def run(self, parts: Parts, caller: Caller) -> QueueHealth:
         # The caller counts the tasks itself, which would hold up the consumer's writes.
-        return engine.queries.health()
+        return parts.queries.health()
 
 
 @attrs.define(repr=False, eq=False)
@@ -441,8 +448,8 @@ class Progress(Query[dict[str, ProgressReport]]):
     name, answer_type = "progress", dict[str, ProgressReport]
     has_contents = True
 
-    async def run(self, engine: Engine, caller: Caller) -> dict[str, ProgressReport]:
-        return engine.worker.progress.latest()
+    async def run(self, parts: Parts, caller: Caller) -> dict[str, ProgressReport]:
+        return parts.progress.latest()
 
 
 OPERATIONS: dict[str, type[Operation[Any]]] = {

@@ -15,11 +15,16 @@ from durable_queue._core.failures import parked_failure, reason_of, status_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.calls.replies import Reply
 from durable_queue._engine.faults import Faults
-from durable_queue._engine.limits.limiter import Obstacle
+from durable_queue._engine.limits.keyed import KeyedReady
+from durable_queue._engine.limits.limiter import Limiter, Obstacle
+from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.limits.rates import microseconds
-from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
-from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.claimer import Claimer
+from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES, FailedWrites
+from durable_queue._engine.loop.outages import Outages
+from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue._ordering import order_key
 from durable_queue._util.storage_faults import fault_of, with_cause
@@ -33,25 +38,23 @@ from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 T = TypeVar("T")
 
 
+@attrs.define(kw_only=True, eq=False, repr=False)
 class Queries:
     """Reads for the application; see the methods of the same names in `DurableQueue`."""
 
-    def __init__(
-        self,
-        storage: StorageBoundary,
-        clock: QueueClock,
-        writer: Writer,
-        worker: Worker,
-        faults: Faults,
-        *,
-        status: RunStatus,
-    ) -> None:
-        self._status = status
-        self._storage = storage
-        self._clock = clock
-        self._writer = writer
-        self._worker = worker
-        self._faults = faults
+    _storage: StorageBoundary
+    _clock: QueueClock
+    _status: RunStatus
+    _registry: Registry
+    _writer: Writer
+    _slots: Slots
+    _claimer: Claimer
+    _limiter: Limiter
+    _keyed: KeyedReady
+    _meter: Meter
+    _failed: FailedWrites
+    _faults: Faults
+    _outages: Outages
 
     async def get_tasks(
         self,
@@ -61,7 +64,7 @@ class Queries:
         limit: int | None,
         after: StoredTask | None,
     ) -> list[StoredTask]:
-        """Return tasks in order; an unreadable one among them raises (S7.3)."""
+        """Return tasks in order; an unreadable one among them raises."""
 
         async def read() -> list[StoredTask]:
             await self._faults.report_unreadable(self._storage)
@@ -83,7 +86,7 @@ class Queries:
     async def dead_letters(
         self, limit: int, after: DeadLetter | None, reason: DeadReason | None
     ) -> list[DeadLetter]:
-        """Return a page of failed and expired tasks (S16.9)."""
+        """Return a page of failed and expired tasks."""
         cursor = None if after is None else after.task
         statuses = (TaskStatus.FAILED, TaskStatus.CANCELLED) if reason is None else (status_of(reason),)
         found: list[DeadLetter] = []
@@ -134,38 +137,38 @@ class Queries:
         return await self._writer.read(rule(Transaction(self._storage, situation.now), subject, situation))
 
     def _situation(self) -> Situation:
-        worker, now = self._worker, self._clock.now()
-        limits = worker.limits()
+        now = self._clock.now()
+        limits = self._slots.limits()
 
         def obstacles(task: StoredTask) -> list[ExplanationReason]:
-            found = limits.obstacles(worker.keyed.known(task))
+            found = limits.obstacles(self._keyed.known(task))
             return [_reason(obstacle, now, microseconds(self._clock)) for obstacle in found]
 
         def failure_if_parked(task: StoredTask) -> TaskFailure | None:
-            reason = worker.registry.reason_to_park(task)
+            reason = self._registry.reason_to_park(task)
             return None if reason is None else parked_failure(task, reason, at=now)
 
         return Situation(
             now=now,
             run_state=self._status.state,
-            slots=worker.slots,
-            free_slots=worker.slots - worker.slots_used,
-            running=worker.attempts.keys(),
+            slots=self._slots.count,
+            free_slots=self._slots.count - self._claimer.slots_used,
+            running=self._slots.attempts.keys(),
             storage=self._common_failure(),
-            has_handler=worker.registry.has_handler,
+            has_handler=self._registry.has_handler,
             parked_failure=failure_if_parked,
             obstacles=obstacles,
-            has_keyed_rate=worker.limiter.has_keyed_rate,
-            outage=worker.outages.reason_for,
+            has_keyed_rate=self._limiter.has_keyed_rate,
+            outage=self._outages.reason_for,
             refused_writes=self._refused_writes(),
         )
 
     def _common_failure(self) -> ExplanationReason | None:
-        """Return the failure of the storage that concerns every task; not one that other tasks pass by (S10.5)."""
-        faults, refused = self._faults, self._worker.failed.by_task.values()
+        """Return the failure of the storage that concerns every task; not one that other tasks pass by."""
+        faults, refused = self._faults, self._failed.by_task.values()
         if faults.consecutive and not faults.is_for_task:
             return _storage_reason(faults.consecutive, faults.fault)
-        has_all_slots = len(refused) >= self._worker.slots
+        has_all_slots = len(refused) >= self._slots.count
         for single in refused:
             if has_all_slots or single.failures < MAX_WRITE_FAILURES:
                 return _storage_reason(single.failures, single.fault)
@@ -173,38 +176,37 @@ class Queries:
 
     def _refused_writes(self) -> dict[str, ExplanationReason]:
         """Return, by task id, the failure that keeps a claim or an outcome unwritten."""
-        worker, faults, refused = self._worker, self._faults, {}
+        faults, refused = self._faults, {}
         if faults.consecutive and not faults.is_for_task:
-            ended = (id_ for id_, attempt in worker.attempts.items() if not attempt.is_running)
+            ended = (id_ for id_, attempt in self._slots.attempts.items() if not attempt.is_running)
             refused = dict.fromkeys(
                 ended, _storage_reason(faults.consecutive, faults.fault, is_for_task=True)
             )
-        for task_id, single in worker.failed.by_task.items():
+        for task_id, single in self._failed.by_task.items():
             refused[task_id] = _storage_reason(single.failures, single.fault, is_for_task=True)
         return refused
 
     def health(self) -> QueueHealth:
         """Return the state of the queue as far as it is in memory."""
-        worker = self._worker
         failures, fault = max(
             [(self._faults.consecutive, self._faults.fault)]
-            + [(single.failures, single.fault) for single in worker.failed.by_task.values()]
+            + [(single.failures, single.fault) for single in self._failed.by_task.values()]
         )
         return QueueHealth(
             at=self._clock.now(),
             run_state=self._status.state,
-            slots_used=worker.slots_used,
-            slots_allowed=worker.slots,
-            throughput=worker.meter.throughput(),
-            durations=worker.meter.durations(),
+            slots_used=self._claimer.slots_used,
+            slots_allowed=self._slots.count,
+            throughput=self._meter.throughput(),
+            durations=self._meter.durations(),
             storage_failures=failures,
             storage_fault=fault if failures else None,
             recovery=self._status.recovery,
-            outage=worker.outages.oldest(),
+            outage=self._outages.oldest(),
         )
 
     async def whole_health(self, reply: Reply[QueueHealth]) -> QueueHealth:
-        """Return the consumer's state, or else this queue's, with the counts of the storage unless it fails (S15.4)."""
+        """Return the consumer's state, or else this queue's, with the counts of the storage unless it fails."""
         counts, count_fault = await self.survey()
         health = attrs.evolve(reply.answer or self.health(), consumer=reply.consumer, **counts)
         if reply.consumer and (why := reply.why_unanswered):

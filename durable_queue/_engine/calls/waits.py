@@ -8,9 +8,15 @@ from contextlib import nullcontext, suppress
 from datetime import timedelta
 from typing import Any, TypeVar
 
+import attrs
+
+from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
 from durable_queue._engine.faults import is_locked
+from durable_queue._engine.limits.limiter import Limiter
+from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Notifier, Waiter
@@ -21,7 +27,7 @@ from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStat
 from durable_queue.explanations import ReasonKind
 from durable_queue.health import DrainResult, RunState
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox, Stopwatch
-from durable_queue.storage import QueueStorage, TaskFilter, pages
+from durable_queue.storage import TaskFilter, pages
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 T = TypeVar("T")
@@ -34,26 +40,20 @@ _SLICES = 10
 _NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
 
 
+@attrs.define(kw_only=True, eq=False, repr=False)
 class Waits:
     """The callers of `wait`, `wait_all`, `as_completed`, `result` and `drain`."""
 
-    def __init__(
-        self,
-        storage: QueueStorage,
-        clock: QueueClock,
-        writer: Writer,
-        *,
-        worker: Worker,
-        notifier: Notifier,
-        status: RunStatus,
-    ) -> None:
-        self._worker = worker
-        self._storage = storage
-        self._clock = clock
-        self._writer = writer
-        self._notifier = notifier
-        self._status = status
-        self._poller: asyncio.Task[None] | None = None
+    _storage: StorageBoundary
+    _clock: QueueClock
+    _status: RunStatus
+    _writer: Writer
+    _worker: Worker
+    _slots: Slots
+    _timers: Timers
+    _limiter: Limiter
+    _notifier: Notifier
+    _poller: asyncio.Task[None] | None = attrs.field(init=False, default=None)
 
     async def drain(self, horizon: timedelta, timeout: timedelta | None, *, retries: bool) -> DrainResult:
         """Return what remains once nothing runs and nothing becomes ready within the horizon (S7.8)."""
@@ -65,16 +65,12 @@ class Waits:
         def is_over() -> bool:
             if status.state is not RunState.RUNNING:
                 return True
-            if (
-                worker.attempts
-                or not (writer.is_idle and worker.is_idle)
-                or more_seen_at == writer.transactions
-            ):
+            if not (worker.is_idle and writer.is_idle) or more_seen_at == writer.transactions:
                 return False
             # A postponed task is never waited for, and only the records tell it from others.
-            due = None if worker.timers.has_postponed else worker.timers.next_due
+            due = None if self._timers.has_postponed else self._timers.next_due
             waits = (
-                worker.limiter.seconds_left(),
+                self._limiter.seconds_left(),
                 None if due is None else (due - self._clock.now()).total_seconds(),
             )
             left = horizon.total_seconds() - (self._clock.monotonic() - began)
@@ -82,7 +78,7 @@ class Waits:
 
         async def has_more() -> bool:
             nonlocal more_seen_at
-            left = self.left_of(horizon, began) if worker.timers.has_postponed else None
+            left = self.left_of(horizon, began) if self._timers.has_postponed else None
             more_seen_at = (
                 writer.transactions if await self._has_scheduled(retries=retries, horizon=left) else None
             )
@@ -95,7 +91,7 @@ class Waits:
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
             if not (
-                (retries or (horizon and worker.timers.has_postponed)) and await writer.exclusive(has_more)
+                (retries or (horizon and self._timers.has_postponed)) and await writer.exclusive(has_more)
             ):
                 break
         survey = await writer.exclusive(lambda: self._storage.survey(self._clock.now()))
@@ -107,7 +103,7 @@ class Waits:
 
     async def _has_scheduled(self, *, retries: bool, horizon: timedelta | None) -> bool:
         """Whether a task that is not postponed will start within a horizon, or with `retries` a failed one ever."""
-        limits, now = self._worker.limits(), self._clock.now()
+        limits, now = self._slots.limits(), self._clock.now()
         for status in CLAIMABLE_STATUSES if horizon else [TaskStatus.RETRY_SCHEDULED]:
             async for page in pages(self._storage, status):
                 for task in page:
@@ -218,11 +214,9 @@ class Waits:
         self, waiter: Waiter, ids: Sequence[str], timeout: timedelta | None, began: float
     ) -> None:
         """Give a waiter the tasks that have ended, and from now on the others; the caller has to `forget` it."""
-        waits = self._notifier.waits
         waiter.needs_consumer = self._status.state in _NOT_CONSUMING
         # Before the read, because a transaction may end a task in between.
-        for task_id in ids:
-            waits.setdefault(task_id, set()).add(waiter)
+        self._notifier.add_waiter(waiter, ids)
         if waiter.needs_consumer:
             # Before the read too: this queue may take over during it.
             self.poll_if_needed()
@@ -248,12 +242,8 @@ class Waits:
 
     def forget(self, waiter: Waiter) -> None:
         """Stop watching tasks for a waiter; a second call does nothing."""
-        waits = self._notifier.waits
-        while waiter.left:
-            waits[task_id := waiter.left.pop()].discard(waiter)
-            if not waits[task_id]:
-                del waits[task_id]
-        if not waits and self._poller is not None:
+        self._notifier.remove_waiter(waiter)
+        if not self._notifier.waits and self._poller is not None:
             self._poller.cancel()
             self._poller = None
 

@@ -47,7 +47,7 @@ class KeyedReady:
     def expect_arrivals(self) -> None:
         """Have the next claim ask what others have inserted."""
         for lanes in self.lanes.values():
-            lanes.has_arrivals = True
+            lanes.expect_arrivals()
 
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""

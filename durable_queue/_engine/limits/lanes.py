@@ -120,6 +120,10 @@ class Lanes:
                 self._read[key] = places, len(places) < depth
         return found
 
+    def expect_arrivals(self) -> None:
+        """Have the next `refresh` ask what others have inserted."""
+        self.has_arrivals = True
+
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
         for key, (places, is_all) in self._read.items():

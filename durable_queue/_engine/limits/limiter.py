@@ -342,6 +342,11 @@ class Limiter:
         self.hand_offs[task.id] = task
         self._hand_offs_by_id[task.id] += 1
 
+    def update_hand_off(self, task: StoredTask, newer: StoredTask) -> None:
+        """Replace the record of a hand-off, unless that hand-off has been closed or replaced meanwhile."""
+        if self.hand_offs.get(task.id) is task:
+            self.hand_offs[task.id] = newer
+
     def close_hand_off(self, task: StoredTask) -> None:
         """Stop counting a hand-off."""
         self.handed_off[task.type] -= 1

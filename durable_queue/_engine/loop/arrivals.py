@@ -6,7 +6,9 @@ from collections import deque
 from collections.abc import Callable
 
 from durable_queue._boundary import StorageBoundary
+from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.run_status import RunStatus
 from durable_queue.capabilities import ExternalChanges
 
 
@@ -16,7 +18,8 @@ class Arrivals:
     Args:
         storage: makes the announcements.
         notifier: publishes an event for each new task.
-        is_started: returns whether the queue consumes.
+        status: says whether the queue is started.
+        timers: polls more often after a request, because a caller often has several.
         on_requests: called when other programs have stored requests.
     """
 
@@ -25,13 +28,15 @@ class Arrivals:
         storage: StorageBoundary,
         notifier: Notifier,
         *,
-        is_started: Callable[[], bool],
+        status: RunStatus,
+        timers: Timers,
         on_requests: Callable[[], None],
     ) -> None:
         self._announced: deque[ExternalChanges] = deque()
         self._from_earlier_adapter = storage.earlier_announcements()
         self._notifier = notifier
-        self._is_started = is_started
+        self._status = status
+        self._timers = timers
         self._on_requests = on_requests
 
     @property
@@ -52,8 +57,9 @@ class Arrivals:
 
     def publish(self) -> None:
         """Publish the new tasks and have the requests taken, if the queue is started."""
-        while (waiting := self._announced or self._from_earlier_adapter) and self._is_started():
+        while (waiting := self._announced or self._from_earlier_adapter) and self._status.is_started:
             changes = waiting.popleft()
             self._notifier.announce(changes)
             if changes.has_requests:
+                self._timers.hurry()
                 self._on_requests()

@@ -1,4 +1,4 @@
-"""The worker's part of one transaction."""
+"""What goes into one write."""
 
 from __future__ import annotations
 
@@ -6,8 +6,12 @@ from collections.abc import Sequence
 
 import attrs
 
+from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue.tasks import StoredTask
+
+OUTCOMES_PER_WRITE = 256
+"""How many outcomes share one write at most."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -27,3 +31,31 @@ class Batch:
     is_single: bool = False
     failures: int = 0
     fault: str = "other"
+
+
+class Batching:
+    """Says what may share a write.
+
+    On an atomic storage, all that is due shares one. Any other storage may keep half of a failed write. It gets one
+    thing at a time: an outcome, the housekeeping, a claim or a call.
+
+    Attributes:
+        most_outcomes: how many outcomes one write takes.
+    """
+
+    def __init__(self, *, is_atomic: bool) -> None:
+        self.most_outcomes = OUTCOMES_PER_WRITE if is_atomic else 1
+        self._shares = is_atomic
+
+    def has_room(self, tx: Transaction) -> bool:
+        """Whether the housekeeping or claims may be added to a transaction."""
+        return self._shares or not tx.records
+
+    def most_claims(self, free_slots: int) -> int:
+        """Return how many claims one write takes."""
+        return free_slots if self._shares else 1
+
+    def takes_calls(self, batch: Batch | None) -> bool:
+        """Whether calls may share a write with each other and with a batch."""
+        # A single is written alone, to learn whether the storage refuses that very record.
+        return self._shares and (batch is None or not batch.is_single)

@@ -1,4 +1,4 @@
-"""Limits how long calls wait behind a failed write of the worker, which nothing may overtake (S10.3)."""
+"""Limits how long calls wait behind a failed write of the worker, which nothing may overtake."""
 
 from __future__ import annotations
 
@@ -16,19 +16,20 @@ class Blockage:
     Args:
         error: what the write has raised.
         fail: gives a waiting call an error.
-
-    Attributes:
-        error: the storage's latest, which a call gets when its time is over.
     """
 
     def __init__(self, error: Exception, fail: Callable[[asyncio.Future[Any], Exception], object]) -> None:
-        self.error = error
+        self._error = error
         self._fail = fail
         self._timers: dict[asyncio.Future[Any], asyncio.TimerHandle] = {}
 
     def add(self, call: asyncio.Future[Any]) -> None:
         """Begin to count the time of a waiting call."""
         self._timers[call] = call.get_loop().call_later(PATIENCE, self._give_up, call)
+
+    def note(self, error: Exception) -> None:
+        """Keep the storage's latest error, which a call gets when its time is over."""
+        self._error = error
 
     def end(self) -> None:
         """Let the calls that still wait have their turn."""
@@ -37,4 +38,4 @@ class Blockage:
 
     def _give_up(self, call: asyncio.Future[Any]) -> None:
         self._timers.pop(call, None)
-        self._fail(call, self.error)
+        self._fail(call, self._error)

@@ -1,7 +1,20 @@
-"""The one rule for a failed write of the worker (S10.5).
+"""Where the worker's outcomes and claims wait after their write has failed, and when they are tried again.
 
-Ask what is stored, since only the answer may have been lost. Then write the outcomes and claims one by one. What is
-refused alone waits for the delay and keeps its slot.
+`Writer` first calls `find_stored`, because only the storage's answer may have been lost. If the write is not stored, it
+calls `split`. From then on each outcome and each claim of the batch is a *single*, which is written alone:
+
+    batch --split--> singles --refused again--> waiting --delay is over--> tried again
+                        |                          ^                            |
+                     written                       +-------refused again--------+
+
+Writing them alone shows whether the storage refuses one record or all of them. A single keeps its slot until it is
+written.
+
+A fault is first taken for a transient one. The waiting single stays first in line and nothing new is claimed, so the
+order of tasks is kept. After `MAX_WRITE_FAILURES` the record itself may be the cause, and other work goes on beside it.
+
+Some failures say nothing about a single record: a failed read, or a lock of another program. Then the batch is not
+split. Its outcomes return to the line of ended attempts, and the whole worker *backs off* until the delay is over.
 """
 
 from __future__ import annotations
@@ -9,64 +22,53 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+import attrs
+
 from durable_queue._boundary import StorageBoundary
-from durable_queue._core.claims import HITS_PER_WRITE
+from durable_queue._core.claims import HITS_PER_WRITE, ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.batch import Batch
+from durable_queue._engine.loop.housekeeping import Housekeeping
+from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.errors import EncryptionError
 
 MAX_WRITE_FAILURES = 3
 """How often a write of the worker may fail before other tasks start ahead of it."""
 
 
+@attrs.define(kw_only=True, eq=False, repr=False)
 class FailedWrites:
     """The batches that the storage has refused, and when each is tried again.
 
-    A fault is first taken for a transient one: the single write stays first in line and nothing new is claimed, so the
-    order of tasks is kept. After `MAX_WRITE_FAILURES` the record itself may be the cause, and other work goes on.
-
-    Args:
-        storage: where the writes go.
-        clock: what the delay is measured by.
-        faults: where failures are reported.
-        notifier: wakes a write that waits for the delay.
-        on_unwritten: gives the worker back what a batch has taken from it.
-        on_due: called when the delay is over.
-
     Attributes:
-        singles: the single writes of a batch that was split; they are due at once.
-        waiting: the single writes that were refused, in the order of their next tries.
+        singles: the single writes of a batch that was just split. They are due at once.
+        waiting: the single writes that were refused alone, in the order of their next tries.
         is_backing_off: whether all work of the worker waits for the delay.
     """
 
-    def __init__(
-        self,
-        storage: StorageBoundary,
-        clock: QueueClock,
-        faults: Faults,
-        notifier: Notifier,
-        *,
-        on_unwritten: Callable[[Batch], object],
-        on_due: Callable[[], object],
-    ) -> None:
-        self.singles: deque[Batch] = deque()
-        self.waiting: list[Batch] = []
-        self.is_backing_off = False
-        self._storage = storage
-        self._clock = clock
-        self._faults = faults
-        self._notifier = notifier
-        self._on_unwritten = on_unwritten
-        self._on_due = on_due
-        self._timer: TimerHandle | None = None
-        self._taken: Batch | None = None
-        self._was_refused = False
-        self._turns_without_hits = 0
-        # Unlike `waiting`, it keeps a write while that is being tried again.
-        self._unwritten: set[Batch] = set()
+    _storage: StorageBoundary
+    _clock: QueueClock
+    _faults: Faults
+    _notifier: Notifier
+    _timers: Timers
+    _slots: Slots
+    _ready: ReadyCache
+    _housekeeping: Housekeeping
+    singles: deque[Batch] = attrs.field(init=False, factory=deque)
+    waiting: list[Batch] = attrs.field(init=False, factory=list)
+    is_backing_off: bool = attrs.field(init=False, default=False)
+    _timer: TimerHandle | None = attrs.field(init=False, default=None)
+    # The single that `take_waiting` has returned last.
+    _taken: Batch | None = attrs.field(init=False, default=None)
+    _was_refused: bool = attrs.field(init=False, default=False)
+    _turns_without_hits: int = attrs.field(init=False, default=0)
+    # For explanations. Unlike `waiting`, it keeps a single while that is being tried again.
+    _unwritten: set[Batch] = attrs.field(init=False, factory=set)
 
     @property
     def claims(self) -> list[str]:
@@ -95,7 +97,11 @@ class FailedWrites:
         self._turns_without_hits -= skips
         return skips
 
-    def take(self, *, has_other_work: bool) -> Batch | None:
+    def take_single(self) -> Batch:
+        """Return the first of the `singles`."""
+        return self.singles.popleft()
+
+    def take_waiting(self, *, has_other_work: bool) -> Batch | None:
         """Return the waiting write to try now, or None."""
         # After each refusal other work gets a turn, which a short delay would never leave it.
         must_yield, self._was_refused = self._was_refused and has_other_work, False
@@ -103,7 +109,7 @@ class FailedWrites:
         return self._taken
 
     def report(self, batch: Batch, error: Exception, *, is_write: bool) -> None:
-        """Report a failed read or write, and begin the delay (S10.1)."""
+        """Report a failed read or write, and begin the delay."""
         batch.failures += 1
         batch.fault = fault_of(error)
         if self._timer is None:
@@ -114,19 +120,27 @@ class FailedWrites:
     async def find_stored(
         self, tx: Transaction, batch: Batch, error: Exception, on_error: Callable[[Exception], object]
     ) -> set[str]:
-        """Return the ids that a failed write has stored, however long that takes; nothing overtakes it (S10.3)."""
+        """Return the ids that a failed write has stored, however long that takes. Nothing else is written meanwhile.
+
+        Args:
+            tx: the transaction of the write.
+            batch: the worker's part of it.
+            error: what the write has raised.
+            on_error: called with each further error of the storage.
+        """
+        if isinstance(error, EncryptionError):
+            # Another program has begun to encrypt while this one started without a key. Waiting would not help.
+            for attempt in batch.attempts:
+                attempt.park_children(str(error))
         self.report(batch, error, is_write=True)
         while True:
             is_write = False
             try:
                 stored = await tx.stored_ids()
-                if (
-                    self._storage.is_atomic
-                    or len(stored) in (0, len(tx.records))
-                    or batch.failures >= MAX_WRITE_FAILURES
-                ):
+                is_half_stored = not self._storage.is_atomic and 0 < len(stored) < len(tx.records)
+                if not is_half_stored or batch.failures >= MAX_WRITE_FAILURES:
                     return stored
-                # Half of it is stored: write the rest, so that no dependent starts before its dependency's result.
+                # Write the rest, so that no dependent starts before its dependency's result.
                 await self._notifier.until(self._is_due)
                 is_write = True
                 await self._storage.apply(tx.changes())
@@ -144,6 +158,7 @@ class FailedWrites:
             can_succeed_alone: whether it has shared its write with public calls.
             is_locked: whether each single write would wait for another program's lock in turn.
         """
+        self._housekeeping.restore()
         self._turns_without_hits = HITS_PER_WRITE
         singles = [Batch([attempt], (), True, batch.failures, batch.fault) for attempt in batch.attempts]
         singles += [Batch([], [task], True, batch.failures, batch.fault) for task in batch.claimed]
@@ -162,13 +177,19 @@ class FailedWrites:
 
     def restore(self, batch: Batch) -> None:
         """Keep the work of an unwritten batch for a later transaction."""
-        self._on_unwritten(batch)
-        if batch.is_single:
-            is_first = batch is self._taken and batch.failures < MAX_WRITE_FAILURES
-            self.waiting.insert(0 if is_first else len(self.waiting), batch)
-            self.waiting.sort(key=lambda single: single.failures >= MAX_WRITE_FAILURES)
-            self._was_refused = True
-            self._unwritten.add(batch)
+        self._housekeeping.restore()
+        self._ready.clear()
+        for attempt in batch.attempts:
+            attempt.on_unwritten()
+        if not batch.is_single:
+            # The claims need no keeping: their tasks are still ready.
+            self._slots.put_back(batch.attempts)
+            return
+        is_first = batch is self._taken and batch.failures < MAX_WRITE_FAILURES
+        self.waiting.insert(0 if is_first else len(self.waiting), batch)
+        self.waiting.sort(key=lambda single: single.failures >= MAX_WRITE_FAILURES)
+        self._was_refused = True
+        self._unwritten.add(batch)
 
     def back_off(self, error: Exception) -> None:
         """Report a failed read outside any batch, and make all work wait for the delay."""
@@ -192,5 +213,6 @@ class FailedWrites:
 
     def _end_delay(self) -> None:
         self._timer, self.is_backing_off = None, False
-        self._on_due()
+        # No timer was armed for the tasks that have become due during the delay.
+        self._timers.expect_ready()
         self._notifier.check_conditions()

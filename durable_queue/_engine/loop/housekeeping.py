@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-import heapq
 import math
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from datetime import datetime
 
+import attrs
+
+from durable_queue._core.claims import ReadyCache
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
 from durable_queue._core.recovery import replan_batch, review
 from durable_queue._core.reviving import revive_for
-from durable_queue._core.scheduling import TaskFactory
+from durable_queue._core.scheduling import TaskFactory, plan_next_runs
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.loop.timers import (
-    HOUSEKEEPING_BATCH,
-    Timers,
-)
+from durable_queue._engine.limits.keyed import KeyedReady
+from durable_queue._engine.loop.timers import HOUSEKEEPING_BATCH, Timers
+from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.registry import Registry
+from durable_queue._engine.run_status import RunStatus
 from durable_queue.clock import QueueClock
 from durable_queue.errors import HandOffExpiredError, TaskParkedError
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -27,29 +29,37 @@ CLOCK_SETBACK = 3600.0
 """Seconds by which the clock must go back before tasks are planned again; less only makes waits a little longer."""
 
 
-class Housekeeping:
-    """What a transaction does besides outcomes and claims: expiries, deadlines, and what other programs have left.
+@attrs.define(eq=False, repr=False)
+class _Taken:
+    """The work of the transaction under way, which has to be done again if that is not written."""
 
-    Attributes:
-        factories: what makes the tasks of schedules, by their names, as far as this program has said.
-        to_review: ids of tasks that others have inserted or parked.
-        taken: what the transaction under way has taken from `to_review` and from the deadlines, and whether it replans.
-    """
+    is_replanning: bool
+    to_review: list[str] = attrs.Factory(list)
+    deadlines: list[tuple[datetime, str]] = attrs.Factory(list)
+
+
+class Housekeeping:
+    """Puts the housekeeping into the worker's transactions, a batch at a time."""
 
     def __init__(
         self,
-        timers: Timers,
+        *,
+        status: RunStatus,
         registry: Registry,
-        keep_failures: int,
-        invalidate: Callable[[Iterable[str]], None],
+        settings: OutcomeSettings,
+        timers: Timers,
+        ready: ReadyCache,
+        keyed: KeyedReady,
     ) -> None:
-        self.factories: dict[str, TaskFactory] = {}
-        self.to_review: list[str] = []
-        self.taken: tuple[list[str], list[tuple[datetime, str]], bool] | None = None
-        self._timers = timers
+        self._status = status
         self._registry = registry
-        self._keep_failures = keep_failures
-        self._invalidate = invalidate
+        self._settings = settings
+        self._timers = timers
+        self._ready = ready
+        self._keyed = keyed
+        self._factories: dict[str, TaskFactory] = {}
+        self._to_review: list[str] = []
+        self._taken: _Taken | None = None
         self._types_checked: int | None = None
         self._is_replanning = False
         self._replan_after: StoredTask | None = None
@@ -60,74 +70,118 @@ class Housekeeping:
         self._types_checked = None
         self._begin_replanning()
 
+    # Changes from outside
+
+    def review_later(self, ids: Iterable[str]) -> None:
+        """Have the housekeeping check whether tasks that others have inserted or parked can run now."""
+        self._to_review += ids
+
+    def note_unseen_changes(self, inserted: Iterable[str] | None = None) -> None:
+        """Have the worker read again what it keeps in memory, because the storage has changed without its knowledge.
+
+        Args:
+            inserted: the waiting tasks to review, if others have only inserted tasks; None after any other change.
+        """
+        if self._status.is_started:
+            self._ready.clear()
+            if inserted is None:
+                self._keyed.clear()
+            else:
+                self._keyed.expect_arrivals()
+                self.review_later(inserted)
+            self._timers.reset()
+
+    # Schedules
+
+    def set_factory(self, name: str, factory: TaskFactory) -> None:
+        """Keep the function that makes the tasks of a schedule."""
+        self._factories[name] = factory
+
+    def drop_factory(self, name: str) -> None:
+        """Forget that function, if the schedule has one."""
+        self._factories.pop(name, None)
+
+    async def plan_next_runs(self, tx: Transaction) -> None:
+        """Replace the runs of schedules that a transaction starts or ends."""
+        await plan_next_runs(tx, self._factories)
+
     def check_clock(self, clock: QueueClock) -> None:
-        """Plan retries and schedules again if the wall clock has been set back a long way (S12.5)."""
+        """Plan retries and schedules again if the wall clock has been set back a long way."""
         offset = clock.now().timestamp() - clock.monotonic()
         if offset < self._clock_offset - CLOCK_SETBACK:
             self._begin_replanning()
         self._clock_offset = offset
 
     def _begin_replanning(self) -> None:
-        self._is_replanning, self._replan_after, self._timers.needs_housekeeping = True, None, True
+        self._is_replanning, self._replan_after = True, None
+        self._timers.ask_for_housekeeping()
+
+    # One transaction
 
     async def run(self, tx: Transaction) -> list[StoredTask]:
         """Put a batch of all that is due into the transaction, and return the tasks that this has ended."""
-        timers, registry = self._timers, self._registry
-        timers.needs_housekeeping = False
-        ids: list[str] = []
-        late: list[tuple[datetime, str]] = []
-        self.taken = ids, late, self._is_replanning
-        if timers.is_poll_due:
-            # Cleared first: a wake-up during the read may be about a later commit.
-            timers.is_poll_due = False
-            try:
-                inserted = await tx.storage.changes_elsewhere()
-            except BaseException:
-                timers.mark_poll_due()
-                raise
-            timers.arm_poll()
-            if inserted is not None:
-                self._invalidate(inserted)
-        if self._types_checked != (registrations := registry.registrations):
-            parked = await tx.storage.get_held_ids(TaskParkedError.__name__)
-            self.to_review += parked
+        timers = self._timers
+        taken = self._taken = _Taken(self._is_replanning)
+        if timers.begin_housekeeping():
+            await self._poll(tx)
+        if self._types_checked != (registrations := self._registry.registrations):
+            self.review_later(await tx.storage.get_held_ids(TaskParkedError.__name__))
             self._types_checked = registrations
         if self._is_replanning:
-            tasks, self._replan_after = await replan_batch(tx, self._replan_after, self.factories)
-            timers.has_postponed |= any(task.is_postponed for task in tasks)
-            self._is_replanning = self._replan_after is not None
-        ids += self.to_review[:HOUSEKEEPING_BATCH]
-        del self.to_review[:HOUSEKEEPING_BATCH]
-        while timers.deadlines and timers.deadlines[0][0] <= tx.now:
-            late.append(heapq.heappop(timers.deadlines))
-        if self.to_review or self._is_replanning:
-            timers.needs_housekeeping = True
+            await self._replan(tx)
+        taken.to_review = self._to_review[:HOUSEKEEPING_BATCH]
+        del self._to_review[:HOUSEKEEPING_BATCH]
+        taken.deadlines = timers.take_deadlines(tx.now)
+        if self._to_review or self._is_replanning:
+            timers.ask_for_housekeeping()
         ended = []
-        if ids:
-            await revive_for(tx, ids)
-            ended = await review(tx, ids, registry.can_run)
-        if late:
-            ended += await self._fail_late(tx, [task_id for _, task_id in late])
+        if taken.to_review:
+            await revive_for(tx, taken.to_review)
+            ended = await review(tx, taken.to_review, self._registry.can_run)
+        if taken.deadlines:
+            ended += await self._fail_late(tx, [task_id for _, task_id in taken.deadlines])
         return ended + [end_expired(tx, task) for task in await timers.find_expired(tx)]
 
+    def written(self) -> None:
+        """Forget the work of the last `run`, because its transaction is stored."""
+        self._taken = None
+
     def restore(self) -> None:
-        """Do the housekeeping of the last `run` again: its transaction was not written."""
-        if self.taken is not None:
-            (ids, late, was_replanning), self.taken = self.taken, None
-            self.to_review += ids
-            for deadline in late:
-                heapq.heappush(self._timers.deadlines, deadline)
-            if was_replanning:
+        """Do the work of the last `run` again, because its transaction was not written."""
+        taken, self._taken = self._taken, None
+        if taken is not None:
+            self.review_later(taken.to_review)
+            self._timers.put_back_deadlines(taken.deadlines)
+            if taken.is_replanning:
                 self._begin_replanning()
-            self._timers.needs_housekeeping = True
+            self._timers.ask_for_housekeeping()
+
+    async def _poll(self, tx: Transaction) -> None:
+        """Ask the storage what other processes have written."""
+        try:
+            inserted = await tx.storage.changes_elsewhere()
+        except BaseException:
+            self._timers.mark_poll_due()
+            raise
+        self._timers.arm_poll()
+        if inserted is not None:
+            self.note_unseen_changes(inserted)
+
+    async def _replan(self, tx: Transaction) -> None:
+        tasks, self._replan_after = await replan_batch(tx, self._replan_after, self._factories)
+        if any(task.is_postponed for task in tasks):
+            self._timers.note_postponed()
+        self._is_replanning = self._replan_after is not None
 
     async def _fail_late(self, tx: Transaction, ids: Collection[str]) -> list[StoredTask]:
-        """Fail the attempts of hand-offs that are past their deadline (S9.4)."""
+        """Fail the attempts of hand-offs that are past their deadline."""
         records = []
         for task in (await tx.get_many(ids)).values():
             deadline = task.hand_off_deadline
             if task.status is TaskStatus.RUNNING and deadline is not None and deadline <= tx.now:
                 error = HandOffExpiredError(f"no report had come by {deadline}")
                 outcome = failed_outcome(task, self._registry.types.get(task.type), error, at=tx.now)
-                records.append(conclude(tx, task, outcome, at=tx.now, keep_failures=self._keep_failures))
+                records.append(
+                    conclude(tx, task, outcome, at=tx.now, keep_failures=self._settings.keep_failures)
+                )
         return [task for task in records if task.status.is_terminal]

@@ -1,18 +1,23 @@
 """When the worker has to act without being asked.
 
-No table is polled (S3.4). The next due time and the next expiry are lower bounds in memory. A write may move one
-forward; one that may be wrong is marked unknown and read again. A check too many costs a read, one too few a start.
+The worker does not poll the tables. It keeps two times in memory: when the next task becomes due, and when the next one
+expires. Each is a lower bound. A write of this queue may move a bound to an earlier time. A bound that may be wrong is
+marked as unknown and read again.
+
+The flags err in one direction only. A needless check costs one read, but a missed one would delay a task.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.run_status import RunStatus
 from durable_queue._ordering import can_expire
+from durable_queue._util.loops import call_in
 from durable_queue.capabilities import Capability
 from durable_queue.clock import EPOCH, QueueClock, TimerHandle
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
@@ -21,7 +26,7 @@ RECHECK_EVERY = timedelta(seconds=1)
 """How often to check while the storage names a past time but has nothing ready: an unreadable record does that."""
 
 POLL_EVERY = timedelta(milliseconds=500)
-"""How often the storage is asked for commits of other processes (S7.9)."""
+"""How often the storage is asked for commits of other processes."""
 
 QUICK_POLLS, QUICK_POLL_EVERY = 30, timedelta(milliseconds=50)
 """The polls after a request: a caller often has several, and each would wait for a whole `POLL_EVERY`."""
@@ -38,23 +43,24 @@ class Timers:
         may_be_ready: whether there may be a task to claim.
         needs_housekeeping: whether `Housekeeping.run` may have something to do.
         has_changed: whether the timer has to be armed again.
-        is_poll_due: whether to ask for commits of other processes.
         has_postponed: whether `next_due` may be the time of a postponed task.
         generation: counts the events after which a read that was under way is out of date.
         next_due: the earliest later start, or None.
         next_expiry: the earliest expiry, or None.
-        deadlines: a heap of the deadlines of hand-offs, with the tasks' ids.
         poll_timer: the timer for the next poll, if one is armed.
     """
 
-    def __init__(self, storage: StorageBoundary, clock: QueueClock, wake: Callable[[], object]) -> None:
-        self.may_be_ready = self.needs_housekeeping = self.has_changed = self.is_poll_due = (
-            self.has_postponed
-        ) = False
+    def __init__(
+        self, storage: StorageBoundary, clock: QueueClock, status: RunStatus, wake: Callable[[], object]
+    ) -> None:
+        self.may_be_ready = self.needs_housekeeping = self.has_changed = self.has_postponed = False
+        self._is_poll_due = False
+        self._status = status
         self.generation = 0
         self.next_due: datetime | None = None
         self.next_expiry: datetime | None = None
-        self.deadlines: list[tuple[datetime, str]] = []
+        # A heap of the deadlines of hand-offs, with the ids of their tasks.
+        self._deadlines: list[tuple[datetime, str]] = []
         self.poll_timer: TimerHandle | None = None
         self._storage = storage
         self._clock = clock
@@ -69,6 +75,11 @@ class Timers:
         self._timer: TimerHandle | None = None
         self._armed_for: datetime | timedelta | None = None
 
+    @property
+    def is_armed(self) -> bool:
+        """Whether a timer waits for a due time, an expiry or a deadline."""
+        return self._timer is not None
+
     def reset(self) -> None:
         """Mark everything unknown: the queue has just started, or another one has written."""
         self.needs_housekeeping = self.has_changed = True
@@ -82,14 +93,37 @@ class Timers:
         for timer in filter(None, (self._timer, self.poll_timer)):
             timer.cancel()
         self._timer = self.poll_timer = self._armed_for = None
-        self.deadlines.clear()
-        self.may_be_ready = self.needs_housekeeping = self.has_changed = self.is_poll_due = False
+        self._deadlines.clear()
+        self.may_be_ready = self.needs_housekeeping = self.has_changed = self._is_poll_due = False
 
     def expect_ready(self) -> None:
         """Make the worker try to claim."""
         self.generation += 1
         self.may_be_ready = True
         self._wake()
+
+    def claim_again(self) -> None:
+        """Do what `expect_ready` does, from any thread."""
+        if self._status.loop is not None:
+            call_in(self._status.loop, self.expect_ready)
+
+    def note_may_be_ready(self) -> None:
+        """Make the worker try to claim, from inside one of its transactions."""
+        self.may_be_ready = True
+
+    def note_postponed(self) -> None:
+        """Note that `next_due` may be the time of a postponed task."""
+        self.has_postponed = True
+
+    def ask_for_housekeeping(self) -> None:
+        """Have the worker's next transaction do the housekeeping. This does not wake the worker."""
+        self.needs_housekeeping = True
+
+    def begin_housekeeping(self) -> bool:
+        """Note that the housekeeping has begun, and return whether it has to ask for commits of other processes."""
+        # The flags are cleared before the reads, because a wake-up during a read may be about a later commit.
+        is_poll_due, self._is_poll_due, self.needs_housekeeping = self._is_poll_due, False, False
+        return is_poll_due
 
     def nothing_is_ready(self, now: datetime) -> None:
         """Remember that no task could be claimed at an instant."""
@@ -131,8 +165,20 @@ class Timers:
     def add_deadline(self, task: StoredTask) -> None:
         """Remember the deadline of a task, if it is handed off with one."""
         if task.status is TaskStatus.RUNNING and task.hand_off_deadline is not None:
-            heapq.heappush(self.deadlines, (task.hand_off_deadline, task.id))
+            heapq.heappush(self._deadlines, (task.hand_off_deadline, task.id))
             self.has_changed = True
+
+    def take_deadlines(self, now: datetime) -> list[tuple[datetime, str]]:
+        """Remove and return the deadlines that have passed, each with the id of its task."""
+        passed = []
+        while self._deadlines and self._deadlines[0][0] <= now:
+            passed.append(heapq.heappop(self._deadlines))
+        return passed
+
+    def put_back_deadlines(self, deadlines: Iterable[tuple[datetime, str]]) -> None:
+        """Undo `take_deadlines` for a transaction that was not written."""
+        for deadline in deadlines:
+            heapq.heappush(self._deadlines, deadline)
 
     async def read_bounds(self) -> None:
         """Read the bounds that are unknown."""
@@ -157,7 +203,7 @@ class Timers:
         return await self._storage.get_next_due_after(checked_at, if_unreadable=first)
 
     async def find_expired(self, tx: Transaction) -> list[StoredTask]:
-        """Return a batch of expired tasks, without a read where the bound says that there is none (S8.2)."""
+        """Return a batch of expired tasks, without a read where the bound says that there is none."""
         await self._read_expiry()
         first, generation = self.next_expiry, self.generation
         if first is None or first > tx.now or _was_checked(first, self._nothing_expired_at, tx.now):
@@ -181,7 +227,7 @@ class Timers:
         bounds = (
             self.next_due if can_claim else None,
             self.next_expiry,
-            self.deadlines[0][0] if self.deadlines else None,
+            self._deadlines[0][0] if self._deadlines else None,
         )
         wanted = RECHECK_EVERY if is_stuck else min((at for at in bounds if at and at > now), default=None)
         if wanted != self._armed_for:
@@ -198,7 +244,7 @@ class Timers:
 
     def mark_poll_due(self) -> None:
         """Have the next transaction ask for commits of other processes, if the storage can tell of them."""
-        self.is_poll_due = self._polls
+        self._is_poll_due = self._polls
 
     def hurry(self) -> None:
         """Poll more often for a while."""
@@ -220,7 +266,7 @@ class Timers:
                 is_stuck, self._is_expiry_known = True, False
             else:
                 self.needs_housekeeping = True
-        if self.deadlines and self.deadlines[0][0] <= now:
+        if self._deadlines and self._deadlines[0][0] <= now:
             self.needs_housekeeping = True
         return is_stuck
 
@@ -245,7 +291,7 @@ class Timers:
         if isinstance(self._armed_for, datetime):
             # Armed again, the timer reads the wall clock now and needs no wake-up of its own for that.
             self._set_timer(self._armed_for)
-        self.is_poll_due = self.needs_housekeeping = True
+        self._is_poll_due = self.needs_housekeeping = True
         self._wake()
 
 

@@ -1,8 +1,24 @@
-"""The only place that writes tasks: one transaction at a time, decided, stored, then published.
+"""The only place that writes tasks. It runs one transaction at a time.
 
-While a write is under way, outcomes and public calls collect, and the next transaction takes them together. So batches
-grow with the load, and a lone task does not wait. Transactions run in the writer's own asyncio task: cancelling a
-caller ends its wait and never a write (S2.7).
+A transaction has two parts: the worker's *batch* of outcomes and claims, and the public *calls* such as `enqueue`.
+Both are decided first, then stored with one `apply`, and only then published. While a write is under way, new outcomes
+and calls collect for the next one. So writes grow with the load, and a lone task does not wait.
+
+Transactions run in the writer's own asyncio task, which exists only while there is work. Cancelling a caller ends that
+caller's wait, and never a write.
+
+When `apply` raises, one of three things has happened:
+
+1. Another queue has changed what the transaction has read, which is a `WriteConflictError`. Nothing is stored, and the
+   transaction is decided again.
+2. The write is stored and only the answer was lost. The writer finds that out by reading the records back, and goes on
+   as if `apply` had returned. Nothing else is written until the storage has answered these reads. Calls wait for that
+   for five seconds at most, and then get the storage's error.
+3. The write is not stored. Each outcome, claim and call is then written alone, so that one bad record holds up nothing
+   else. An outcome or a claim that fails alone waits in `FailedWrites` and is tried again.
+
+A call that fails in a write of its own raises the storage's error, whether or not that write turns out to be stored.
+If another program has locked the whole storage, all waiting calls raise at once, because each would wait for that lock.
 """
 
 from __future__ import annotations
@@ -11,35 +27,39 @@ import asyncio
 import contextvars
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import attrs
 
 from durable_queue._boundary import StorageBoundary
-from durable_queue._core.scheduling import plan_next_runs
+from durable_queue._core.claims import ReadyCache
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.faults import Faults, is_locked
 from durable_queue._engine.loop.arrivals import Arrivals
-from durable_queue._engine.loop.batch import Batch
+from durable_queue._engine.loop.batch import Batch, Batching
 from durable_queue._engine.loop.blockage import Blockage
 from durable_queue._engine.loop.consumer_lock import ConsumerLock
+from durable_queue._engine.loop.failed_writes import FailedWrites
+from durable_queue._engine.loop.housekeeping import Housekeeping
+from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.run_status import RunStatus
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.changes import WriteConflictError
 from durable_queue.clock import QueueClock
 from durable_queue.errors import (
-    EncryptionError,
     QueueClosedError,
     QueueStateError,
     RecordLockedError,
     StorageClosedError,
 )
-from durable_queue.outcomes import Parked
 from durable_queue.tasks import TaskStatus
 
 T = TypeVar("T")
+_Exclusive: TypeAlias = tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]
 
 CALLS_PER_WRITE = 256
 """How many public calls share one write at most."""
@@ -66,6 +86,7 @@ class _Call:
     locked_since: float | None = None
 
 
+@attrs.define(kw_only=True, eq=False, repr=False)
 class Writer:
     """Runs the transactions of one queue.
 
@@ -75,34 +96,30 @@ class Writer:
         transactions: how many have begun.
     """
 
-    def __init__(
-        self,
-        storage: StorageBoundary,
-        clock: QueueClock,
-        worker: Worker,
-        faults: Faults,
-        notifier: Notifier,
-        *,
-        lock: ConsumerLock,
-        arrivals: Arrivals,
-    ) -> None:
-        self.lock = lock
-        self.arrivals = arrivals
-        self.context = contextvars.copy_context()
-        self.batch: Batch | None = None
-        self.transactions = 0
-        self._storage = storage
-        self._is_atomic = storage.is_atomic
-        self._clock = clock
-        self._sequences = Sequences()
-        self._worker = worker
-        self._faults = faults
-        self._notifier = notifier
-        self._calls: deque[_Call] = deque()
-        self._taken: list[_Call] = []
-        self._exclusive: deque[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]] = deque()
-        self._task: asyncio.Task[None] | None = None
-        self._blockage: Blockage | None = None
+    _storage: StorageBoundary
+    _clock: QueueClock
+    _status: RunStatus
+    _lock: ConsumerLock
+    _batching: Batching
+    _worker: Worker
+    _slots: Slots
+    _timers: Timers
+    _ready: ReadyCache
+    _housekeeping: Housekeeping
+    _failed: FailedWrites
+    _arrivals: Arrivals
+    _faults: Faults
+    _notifier: Notifier
+    context: contextvars.Context = attrs.field(init=False, factory=contextvars.copy_context)
+    batch: Batch | None = attrs.field(init=False, default=None)
+    transactions: int = attrs.field(init=False, default=0)
+    _sequences: Sequences = attrs.field(init=False, factory=Sequences)
+    # The calls that wait for a transaction, and those of the transaction under way.
+    _calls: deque[_Call] = attrs.field(init=False, factory=deque)
+    _taken: list[_Call] = attrs.field(init=False, factory=list)
+    _exclusive: deque[_Exclusive] = attrs.field(init=False, factory=deque)
+    _task: asyncio.Task[None] | None = attrs.field(init=False, default=None)
+    _blockage: Blockage | None = attrs.field(init=False, default=None)
 
     @property
     def is_idle(self) -> bool:
@@ -110,9 +127,16 @@ class Writer:
         return self._task is None
 
     @property
+    def has_lock(self) -> bool:
+        """Whether a transaction may change stored tasks."""
+        return self._lock.is_ours
+
+    @property
     def is_changing(self) -> bool:
         """Whether the transaction under way has a call that relies on the consumer lock."""
         return any(call.needs_consumer for call in self._taken)
+
+    # What other parts ask for
 
     def submit(
         self,
@@ -125,7 +149,7 @@ class Writer:
 
         Args:
             decide: the rule; it is called again when a joint write has failed, or after a conflict.
-            needs_consumer: whether an idle queue has to take the consumer lock for the transaction (S7.13).
+            needs_consumer: whether a queue that is not started has to borrow the consumer lock for the transaction.
             on_written: called with the answer after the write, also when the caller no longer waits.
         """
         future = asyncio.get_running_loop().create_future()
@@ -143,7 +167,7 @@ class Writer:
         try:
             return await future
         finally:
-            if self.lock.is_on_loan and not future.cancelled():
+            if self._lock.is_on_loan and not future.cancelled():
                 # The caller may now tell another process to start, which needs the lock.
                 await self.exclusive(checkpoint)
 
@@ -161,7 +185,7 @@ class Writer:
         try:
             return await answer
         except StorageClosedError as error:
-            if not self._worker.status.is_closing:
+            if not self._status.is_closing:
                 raise
             raise QueueClosedError(_CLOSED) from error
 
@@ -171,8 +195,15 @@ class Writer:
             # Not `create_task`: an eager task factory could finish it before it is assigned.
             self._task = asyncio.Task(self._run(), name="durable_queue writer", context=self.context.copy())
 
-    def abandon(self) -> list[str]:
-        """Give up a write of the worker that does not return; return the ids that it may have claimed (S7.12)."""
+    def adopt_context(self) -> None:
+        """Have transactions and handlers start with the caller's context variables from now on."""
+        self.context = contextvars.copy_context()
+
+    def cancel_batch(self) -> list[str]:
+        """Stop waiting for a write of the worker, and return the ids of the tasks that it may have claimed.
+
+        The write may still be stored. The calls that share it raise QueueStateError, and other calls go on.
+        """
         batch, self.batch = self.batch, None
         if batch is None or self._task is None:
             return []
@@ -184,48 +215,53 @@ class Writer:
         """Forget the task of an event loop that the queue no longer belongs to."""
         if self._task is not None and self._task.get_loop() is not asyncio.get_running_loop():
             self._task = None
-            self.lock.forget_loan()
+            self._lock.forget_loan()
+
+    # The writer's task
 
     async def _run(self) -> None:
-        worker = self._worker
-        has_yielded, is_refreshed = True, False
         try:
-            while True:
-                if self._exclusive:
-                    # One at a time, so that constant readers do not starve the transactions.
-                    await self._run_exclusive(*self._exclusive.popleft())
-                    is_refreshed = False
-                batch = self.batch = worker.take_batch()
-                if batch is not None or self._calls:
-                    await self._transact()
-                    if batch is not None and batch.claimed and worker.has_outcomes and not self._calls:
-                        await worker.let_begin(batch.claimed)
-                    has_yielded = is_refreshed = False
-                    if worker.status.is_started and self._clock.monotonic() >= worker.refresh_at:
-                        await worker.refresh()
-                elif self._exclusive:
-                    continue
-                elif not has_yielded and not worker.timers.has_changed:
-                    # The handlers and callers of the last transaction run in this turn, and often bring the next one.
-                    has_yielded = True
-                    await checkpoint()
-                elif not is_refreshed:
-                    is_refreshed = True
-                    await worker.refresh()
-                else:
-                    return
+            await self._work_until_idle()
         except BaseException:
             if self._task is asyncio.current_task():
-                # Cancelled, and not by `abandon`: the program may be exiting.
+                # Something else than `cancel_batch` has cancelled this task, so the program may be exiting.
                 if self.batch is not None:
-                    worker.failed.restore(self.batch)
+                    self._failed.restore(self.batch)
                     self.batch = None
-                worker.suspend_claims()
+                self._slots.suspend_claims()
             raise
         finally:
             if self._task is asyncio.current_task():
                 self._restart()
             self._notifier.check_conditions()
+
+    async def _work_until_idle(self) -> None:
+        worker = self._worker
+        has_yielded, is_refreshed = True, False
+        while True:
+            if self._exclusive:
+                # One at a time, so that constant readers do not starve the transactions.
+                await self._run_exclusive(*self._exclusive.popleft())
+                is_refreshed = False
+            batch = self.batch = worker.take_batch()
+            if batch is not None or self._calls:
+                await self._transact()
+                if batch is not None and batch.claimed and self._slots.ended and not self._calls:
+                    await self._slots.let_begin(batch.claimed)
+                has_yielded = is_refreshed = False
+                if worker.is_refresh_overdue:
+                    await worker.refresh()
+            elif self._exclusive:
+                continue
+            elif not has_yielded and not self._timers.has_changed:
+                # The handlers and callers of the last transaction run in this turn, and often bring the next one.
+                has_yielded = True
+                await checkpoint()
+            elif not is_refreshed:
+                is_refreshed = True
+                await worker.refresh()
+            else:
+                return
 
     def _restart(self) -> None:
         self._task = None
@@ -242,19 +278,21 @@ class Writer:
         finally:
             future.cancel()
 
+    # One transaction
+
     async def _transact(self) -> None:
-        """Write the worker's batch and the waiting calls: together, if the storage is atomic."""
+        """Write the worker's batch and the waiting calls: together, if the storage allows that."""
         self.transactions += 1
         calls = self._taken = []
         needs_consumer = False
         while self._calls and len(calls) < CALLS_PER_WRITE:
             calls.append(call := self._calls.popleft())
             needs_consumer |= call.needs_consumer
-        borrows = needs_consumer and not self.lock.is_ours
+        borrows = needs_consumer and not self._lock.is_ours
         try:
             if borrows:
-                await self._borrow_consumer(calls)
-            if self._is_atomic and (self.batch is None or not self.batch.is_single):
+                await self._borrow_lock(calls)
+            if self._batching.takes_calls(self.batch):
                 await self._write(self.batch, calls)
             else:
                 await self._write(self.batch, [])
@@ -266,13 +304,21 @@ class Writer:
         finally:
             calls.clear()
             if borrows:
-                await self.lock.give_back()
-        self.arrivals.publish()
+                await self._lock.give_back()
+        self._arrivals.publish()
         if self._notifier.conditions:
             self._notifier.check_conditions()
 
+    async def _borrow_lock(self, calls: list[_Call]) -> None:
+        try:
+            await self._lock.borrow()
+        except Exception as error:  # noqa: BLE001 - handed to the callers
+            for call in calls:
+                if call.needs_consumer:
+                    self._fail(call.future, error)
+
     async def _write(self, batch: Batch | None, calls: list[_Call]) -> None:
-        """Write a transaction, and decide it again while other queues change what it has read (S7.14)."""
+        """Write a transaction, and decide it again as long as other queues change what it has read."""
         conflicting: set[str] = set()
         repeats = 0
         while (conflict := await self._try_write(batch, calls, conflicting)) is not None:
@@ -282,33 +328,60 @@ class Writer:
                 for call in calls:
                     self._fail(call.future, conflict)
                 if not calls:
-                    self._worker.failed.back_off(conflict)
+                    self._failed.back_off(conflict)
                 return
             batch = self._worker.take_batch()
             if calls:
-                # Alone, so that a call that keeps conflicting holds up no outcome or claim.
+                # The batch goes alone, so that a call that keeps conflicting holds up no outcome or claim.
                 await self._write(batch, [])
                 batch = None
 
     async def _try_write(
         self, batch: Batch | None, calls: list[_Call], conflicting: Collection[str]
     ) -> WriteConflictError | None:
-        """Decide, store, publish; or return a conflict, after which nothing is stored and the batch is given back."""
-        worker = self._worker
-        tx = Transaction(worker.storage, self._clock.now(), conflicting, self._sequences)
+        """Decide, store and publish a transaction.
+
+        Returns:
+            The conflict, if the transaction has to be decided again. Otherwise None, and the batch and the calls are
+            dealt with: they are stored, have failed, or wait for another try.
+        """
+        tx = Transaction(self._storage, self._clock.now(), conflicting, self._sequences)
         if batch is not None:
-            self.batch = batch
-            try:
-                await worker.decide(batch, tx)
-            except Exception as error:  # noqa: BLE001 - the worker outlives any error of an adapter
-                worker.failed.report(batch, error, is_write=False)
-                worker.failed.retry_later(batch)
-                tx = tx.only([])
-            else:
-                if not tx.records:
-                    worker.finish(batch, tx)
+            tx = await self._decide_batch(tx, batch)
             if not tx.records:
                 batch = self.batch = None
+        decided = await self._decide_calls(tx, calls) if calls else []
+        if tx.records or tx.requests:
+            try:
+                await self._storage.apply(tx.changes())
+            except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+                if isinstance(error, WriteConflictError) and (decided or tx.new):
+                    return self._undo_for(error, batch)
+                if not await self._is_stored_after_all(tx, batch, decided, error):
+                    await self._retry_in_parts(batch, decided, error)
+                    return None
+            else:
+                if self._faults.is_failing:
+                    self._note_working(tx)
+            self._publish(tx)
+        self._finish(tx, batch, decided)
+        return None
+
+    async def _decide_batch(self, tx: Transaction, batch: Batch) -> Transaction:
+        """Return the transaction with the worker's batch. If that has no changes, the batch is dealt with."""
+        self.batch = batch
+        try:
+            await self._worker.decide(batch, tx)
+        except Exception as error:  # noqa: BLE001 - the worker outlives any error of an adapter
+            self._failed.report(batch, error, is_write=False)
+            self._failed.retry_later(batch)
+            return tx.only([])
+        if not tx.records:
+            self._worker.finish(batch, tx)
+        return tx
+
+    async def _decide_calls(self, tx: Transaction, calls: list[_Call]) -> list[_Call]:
+        """Add calls to a transaction, and return those that have not raised."""
         decided = []
         for call in calls:
             if call.future.done():
@@ -318,91 +391,84 @@ class Writer:
             try:
                 call.answer = await call.decide(tx)
                 if tx.used_runs:
-                    await plan_next_runs(tx, worker.housekeeping.factories)
+                    await self._housekeeping.plan_next_runs(tx)
                 decided.append(call)
             except Exception as error:  # noqa: BLE001 - handed to the caller
                 self._fail(call.future, error)
                 tx.undo(mark)
                 tx.requests = answered
-        if tx.records or tx.requests:
-            try:
-                await (
-                    self._apply_with_answers_or_steps(tx)
-                    if tx.requests or tx.forgotten
-                    else self._storage.apply(tx.changes())
-                )
-            except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-                if isinstance(error, WriteConflictError) and (decided or tx.new):
-                    if batch is not None:
-                        worker.failed.restore(batch)
-                        self.batch = None
-                    return error
-                if not await self._recover(tx, batch, decided, error):
-                    return None
-            self._publish(tx)
+        return decided
+
+    def _note_working(self, tx: Transaction) -> None:
+        """End the fault of a request that was being retried. The worker ends its own faults in `finish`."""
+        if (tx.requests or tx.forgotten) and not self._failed.waiting:
+            self._faults.clear(wrote=True, quiet=False)
+
+    def _publish(self, tx: Transaction) -> None:
+        """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue."""
+        # This comes first, so that a task from elsewhere is announced before it is started.
+        self._arrivals.publish()
+        self._worker.observe(tx)
+        self._notifier.publish(tx)
+        # A storage notices other connections, but not another queue that writes through the same object.
+        if not self._lock.is_ours and (consumer := self._storage.listener):
+            new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
+            consumer.announce(ExternalChanges(new[:MAX_ARRIVALS], len(new[MAX_ARRIVALS:])))
+            consumer.wake(
+                [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
+            )
+
+    def _finish(self, tx: Transaction, batch: Batch | None, calls: list[_Call]) -> None:
+        """Begin the claimed tasks and answer the calls of a stored transaction."""
         if batch is not None:
-            worker.finish(batch, tx)
+            self._worker.finish(batch, tx)
             self.batch = None
-        for call in decided:
+        for call in calls:
             if call.on_written is not None:
                 call.on_written(call.answer)
             if not call.future.done():
                 call.future.set_result(call.answer)
-        return None
 
-    async def _apply_with_answers_or_steps(self, tx: Transaction) -> None:
-        await self._storage.apply(tx.changes())
-        if self._faults.is_failing and not self._worker.failed.waiting:
-            self._faults.clear(wrote=True, quiet=False)
+    # A write that has raised
 
-    async def _write_one_by_one(self, calls: list[_Call]) -> None:
-        while self._worker.failed.singles:
-            await self._write(self._worker.failed.singles.popleft(), [])
-        for call in calls:
-            await self._write(None, [call])
+    def _undo_for(self, conflict: WriteConflictError, batch: Batch | None) -> WriteConflictError:
+        """Give the worker its batch back, and return the conflict."""
+        if batch is not None:
+            self._failed.restore(batch)
+            self.batch = None
+        return conflict
 
-    async def _recover(
+    async def _is_stored_after_all(
         self, tx: Transaction, batch: Batch | None, calls: list[_Call], error: Exception
     ) -> bool:
-        """Handle a failed write; return True if the transaction is stored after all, because only the answer was lost.
-
-        Calls follow the rule of `FailedWrites`, but one that fails alone gets the error instead of waiting.
-        """
-        worker = self._worker
-        worker.cache.clear()
-        self._fail_if_locked(error)
-        if batch is not None and isinstance(error, EncryptionError):
-            # Another program has begun to encrypt while this one started without a key. Waiting would not help.
-            for attempt in batch.attempts:
-                if attempt.new_tasks is not None:
-                    attempt.outcome, attempt.new_tasks = Parked(reason=str(error)), None
-        if batch is not None:
-            stored = await self._find_stored(tx, batch, error)
+        """Read the records of a failed write back, and return whether all of them are stored."""
+        self._ready.clear()
+        self._fail_calls_if_locked(error)
+        if batch is None:
+            stored = await self._find_stored_calls(tx, calls, error)
         else:
-            try:
-                stored = await tx.stored_ids()
-                refused = calls if len(calls) == 1 else []
-            except Exception:  # noqa: BLE001 - the callers get the first error
-                stored, refused = set(), []
-                for call in calls:
-                    self._fail(call.future, error)
-                worker.invalidate()
-            for call in refused:
-                self._refuse(call, error)
+            stored = await self._find_stored_batch(tx, batch, error)
         if stored and len(stored) == len(tx.records):
             return True
-        if stored and not self._is_atomic:
+        if stored and not self._storage.is_atomic:
             self._publish(tx.only(entry for entry in tx.journal if entry[0] in stored))
-        if batch is not None:
-            worker.housekeeping.restore()
-            worker.failed.split(batch, can_succeed_alone=bool(calls), is_locked=is_locked(error))
-            self.batch = None
-        if len(calls) > 1 or (batch is not None and not batch.is_single):
-            await self._write_one_by_one(calls)
         return False
 
-    async def _find_stored(self, tx: Transaction, batch: Batch, error: Exception) -> set[str]:
-        """Return what is stored of a failed write of the worker. That has no time limit, but the waiting calls do."""
+    async def _find_stored_calls(self, tx: Transaction, calls: list[_Call], error: Exception) -> set[str]:
+        """Return the ids that a failed write of calls has stored. The storage is asked only once."""
+        try:
+            stored = await tx.stored_ids()
+        except Exception:  # noqa: BLE001 - the callers get the first error
+            for call in calls:
+                self._fail(call.future, error)
+            self._housekeeping.note_unseen_changes()
+            return set()
+        if len(calls) == 1:
+            self._refuse(calls[0], error)
+        return stored
+
+    async def _find_stored_batch(self, tx: Transaction, batch: Batch, error: Exception) -> set[str]:
+        """Return the ids that a failed write of the worker has stored. The storage is asked until it answers."""
         blockage = self._blockage = Blockage(error, self._give_up)
         for call in (*self._taken, *self._calls):
             blockage.add(call.future)
@@ -410,28 +476,42 @@ class Writer:
             blockage.add(future)
 
         def on_error(again: Exception) -> None:
-            blockage.error = again
-            self._fail_if_locked(again)
+            blockage.note(again)
+            self._fail_calls_if_locked(again)
 
         try:
-            return await self._worker.failed.find_stored(tx, batch, error, on_error)
+            return await self._failed.find_stored(tx, batch, error, on_error)
         finally:
             blockage.end()
-            # After `abandon`, another task may have begun one of its own.
+            # After `cancel_batch`, the next task of the writer may have begun a blockage of its own.
             if self._blockage is blockage:
                 self._blockage = None
 
+    async def _retry_in_parts(self, batch: Batch | None, calls: list[_Call], error: Exception) -> None:
+        """Write each outcome, claim and call of a refused write alone, unless it was alone already."""
+        if batch is not None:
+            self._failed.split(batch, can_succeed_alone=bool(calls), is_locked=is_locked(error))
+            self.batch = None
+        if len(calls) > 1 or (batch is not None and not batch.is_single):
+            await self._write_one_by_one(calls)
+
+    async def _write_one_by_one(self, calls: list[_Call]) -> None:
+        while self._failed.singles:
+            await self._write(self._failed.take_single(), [])
+        for call in calls:
+            await self._write(None, [call])
+
     def _give_up(self, future: asyncio.Future[Any], error: Exception) -> None:
         self._fail(future, error)
-        # Or the calls of a long outage would pile up, with their payloads.
+        # Otherwise the calls of a long outage would pile up, with their payloads.
         while self._calls and self._calls[0].future.done():
             self._calls.popleft()
 
     def _refuse(self, call: _Call, error: Exception) -> None:
-        """Fail a call; but one that needs a locked record waits aside for a while, so that other writes go on."""
+        """Fail a call. One that has met a locked record is tried again for a while, beside other writes."""
 
         def try_again() -> None:
-            if self._worker.status.is_closing:
+            if self._status.is_closing:
                 self._fail(call.future, error)
             else:
                 self._calls.append(call)
@@ -445,39 +525,17 @@ class Writer:
         else:
             self._fail(call.future, error)
 
-    def _publish(self, tx: Transaction) -> None:
-        """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue (S10.4)."""
-        # First, so that a task from elsewhere is announced before it is started.
-        self.arrivals.publish()
-        self._worker.observe(tx)
-        self._notifier.publish(tx)
-        # A storage notices other connections, but not another queue that writes through the same object.
-        if not self.lock.is_ours and (consumer := self._storage.listener):
-            new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
-            consumer.announce(ExternalChanges(new[:MAX_ARRIVALS], len(new[MAX_ARRIVALS:])))
-            consumer.wake(
-                [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
-            )
-
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
-        if self._worker.status.is_closing and isinstance(error, StorageClosedError):
+        if self._status.is_closing and isinstance(error, StorageClosedError):
             error = QueueClosedError(_CLOSED)
         if not future.done():
             future.set_exception(error)
 
-    def _fail_if_locked(self, error: Exception) -> None:
+    def _fail_calls_if_locked(self, error: Exception) -> None:
         if is_locked(error):
             # The calls behind this write have waited for the same lock; each would wait for it again.
             for call in (*self._taken, *self._calls):
                 self._fail(call.future, error)
-
-    async def _borrow_consumer(self, calls: list[_Call]) -> None:
-        try:
-            await self.lock.borrow()
-        except Exception as error:  # noqa: BLE001 - handed to the callers
-            for call in calls:
-                if call.needs_consumer:
-                    self._fail(call.future, error)
 
 
 class Caller:

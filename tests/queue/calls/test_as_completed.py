@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import QueueClosedError, QueueStateError, TaskNotFoundError, TaskStatus
+from durable_queue.queue import engine_of
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, memory_only, pass_turns
 from tests.queue.handlers import fail, succeed
@@ -52,7 +53,7 @@ async def test_the_timeout_counts_from_the_call(queue, clock):
     clock.advance(0 * HOUR)
     with pytest.raises(TimeoutError, match=late):
         await waiting
-    assert not queue._notifier.waits
+    assert not engine_of(queue).notifier.waits
 
 
 @pytest.mark.parametrize("how", ["break", "aclose", "cancel"])
@@ -64,7 +65,7 @@ async def test_leaving_early_leaves_no_wait(queue, how):
             break
     else:
         await anext(records := queue.as_completed(ids))
-        assert queue._notifier.waits
+        assert engine_of(queue).notifier.waits
         if how == "aclose":
             await records.aclose()
         else:
@@ -72,7 +73,7 @@ async def test_leaving_early_leaves_no_wait(queue, how):
             await pass_turns(5)
             waiting.cancel()
 
-    await eventually(lambda: not queue._notifier.waits)
+    await eventually(lambda: not engine_of(queue).notifier.waits)
 
 
 async def test_it_has_the_guards_of_wait_all(make_queue, queue):
@@ -95,7 +96,7 @@ async def test_it_has_the_guards_of_wait_all(make_queue, queue):
         "as_completed was called from inside"
         in (await queue.wait(await queue.enqueue(Other()))).last_failure.error
     )
-    assert not queue._notifier.waits
+    assert not engine_of(queue).notifier.waits
 
 
 @memory_only
@@ -131,4 +132,4 @@ async def test_another_program_sees_them_end(programs):
     for task_id in reversed(ids):
         await consumer.cancel(task_id)
         assert (await anext(records)).id == task_id
-    await eventually(lambda: other._waits._poller is None)
+    await eventually(lambda: engine_of(other).waits._poller is None)

@@ -7,6 +7,7 @@ import pickle
 import pytest
 
 from durable_queue import TaskCompleted, TaskEvent, TaskFailedError, TaskNotFoundError, TaskStatus
+from durable_queue.queue import engine_of
 from tests.queue.common import (
     HOUR,
     RUN,
@@ -62,7 +63,7 @@ async def test_wait_all_keeps_the_order_and_records_that_are_purged_meanwhile(ru
 async def test_wait_all_takes_the_members_of_a_group_as_they_are(running, clock):
     ids = await running.enqueue_all([Work(), Other()], group="g", delay=SECOND)
     waiting = asyncio.create_task(running.wait_all(group="g"))
-    await eventually(lambda: running._notifier.waits)
+    await eventually(lambda: engine_of(running).notifier.waits)
     await running.enqueue(Work(), group="g", delay=HOUR)
     clock.advance(SECOND)
     assert [task.id for task in await waiting] == ids
@@ -79,7 +80,7 @@ async def test_wait_all_names_what_is_wrong(running):
     for wrong in (None, done, {"name": done}):
         with pytest.raises(TypeError, match="ids"):
             await running.wait_all(wrong)
-    assert running._notifier.waits == {}
+    assert engine_of(running).notifier.waits == {}
 
 
 @pytest.mark.parametrize("obstacle", [None, "hold", "gate"])

@@ -14,6 +14,7 @@ from durable_queue import (
     TaskStatus,
     task,
 )
+from durable_queue.queue import engine_of
 from durable_queue.testing import MemoryEffects, advance, collect_events
 from tests.queue.common import HOUR, RUN, SECOND, assert_task, atomic_only, memory_only, tries
 from tests.queue.functions.samples import (
@@ -87,7 +88,7 @@ async def test_a_parent_whose_children_end_at_different_levels_of_a_cascade_comp
     inner = returning(lambda: leaf.output, "inner")
     outer = returning(lambda: inner.output, "outer")
     root = await run(queue, returning(lambda: [leaf.output, outer.output]))
-    await advance(queue, queue._clock, HOUR)
+    await advance(queue, engine_of(queue).clock, HOUR)
 
     assert_task(await queue.get_task(root.id), "completed", result=[{"url": "a", "words": 1}] * 2)
 
@@ -260,7 +261,7 @@ async def test_cancel_reaches_the_descendants_that_belong_to_the_parent_alone(ma
 
     root = await queue.enqueue(returning(tree))
     await queue.start()
-    await eventually(lambda: "inner" in calls and len(queue._worker.attempts) == 1)
+    await eventually(lambda: "inner" in calls and len(engine_of(queue).slots.attempts) == 1)
     assert await queue.cancel(root) is not has_failed
     await queue.drain()
 
@@ -457,7 +458,7 @@ async def test_a_child_whose_key_another_program_takes_meanwhile_is_that_task(pr
     await other.enqueue(fetch.bind("theirs"), key="k")
     with collect_events(queue, QueueStorageFailure) as failures:
         gates[0].release()
-        await eventually(lambda: not queue._worker.attempts)
+        await eventually(lambda: not engine_of(queue).slots.attempts)
     programs.clock.advance(SECOND / 2)
 
     assert (await queue.result(task_id), failures) == ({"url": "theirs", "words": 6}, [])
@@ -519,7 +520,7 @@ async def test_retention_keeps_what_a_failed_parent_needs(make_queue, clock):
     async with make_queue(tasks=ALL, retention=SECOND) as queue:
         root = await run(queue, crawl.bind(["a", "x"]))
         await advance(queue, clock, HOUR)
-        await eventually(lambda: queue._writer.is_idle)
+        await eventually(lambda: engine_of(queue).writer.is_idle)
         broken.clear()
 
         assert await queue.result(await queue.retry(root.id)) == 2

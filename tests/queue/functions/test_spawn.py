@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import QueueStateError, TaskContext, TaskStateError, TaskStatus, task
+from durable_queue.queue import engine_of
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, SECOND, assert_task, atomic_only, memory_only, tries
 from tests.queue.functions.samples import ALL, calls, echo, fetch, returning, run, spawn, statuses_of
@@ -50,7 +51,7 @@ async def test_retention_deletes_keyed_tasks_however_their_group_ends(make_queue
         await queue.enqueue(fetch.bind("a"), key="a", group="site")
         last = await queue.enqueue(fetch.bind("b"), group="site", delay=100 * HOUR)
         await advance(queue, clock, HOUR)
-        await eventually(lambda: queue._retention._sweep.start)
+        await eventually(lambda: engine_of(queue).retention._sweep.start)
         await queue.cancel(last)
 
         await advance(queue, clock, 2 * HOUR)

@@ -6,6 +6,7 @@ import pytest
 
 from durable_queue import TaskContext, TaskNotFoundError, TaskStatus, task
 from durable_queue._engine.calls import tree_counts
+from durable_queue.queue import engine_of
 from durable_queue.testing import FakeQueueClock
 from tests.queue.common import HOUR, atomic_only, memory_only, pass_turns
 
@@ -65,7 +66,7 @@ class Readings:
 
     def __init__(self, queue, monkeypatch):
         self.count, self.may_go_on, walk = 0, asyncio.Event(), tree_counts.walk
-        self.clock = queue._tree_counts._clock = FakeQueueClock()
+        self.clock = engine_of(queue).tree_counts._clock = FakeQueueClock()
 
         async def slow(*arguments, **options):
             self.count += 1
@@ -110,4 +111,4 @@ async def test_the_answer_about_a_large_tree_is_reused_for_a_while(queue, monkey
     readings.clock.advance(0.1)
     assert found(await queue.counts(tree=root)) == {"cancelled": 1}
     await queue.counts(tree=await queue.enqueue(leaf.bind()))
-    assert root not in queue._tree_counts._kept
+    assert root not in engine_of(queue).tree_counts._kept

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import RunState, TaskStatus
+from durable_queue.queue import engine_of
 from durable_queue.testing import WRITES, advance
 from tests.queue.common import DAY, HOUR, everything, run_all, sqlite_only, submit
 from tests.queue.handlers import fail, succeed
@@ -34,10 +35,10 @@ async def test_a_queue_that_is_never_idle_purges_too(make_queue, clock):
     await queue.enqueue(Work())
     await run_all(queue)
     busy = await queue.enqueue(Other())
-    await eventually(lambda: queue._worker.attempts)
+    await eventually(lambda: engine_of(queue).slots.attempts)
 
     clock.advance(2 * DAY)
-    await queue._retention._purging
+    await engine_of(queue).retention._purging
 
     assert await everything(queue) == {busy: TaskStatus.RUNNING}
     await queue.stop(grace=0)
@@ -119,7 +120,7 @@ async def sweep(queue, clock, span=2 * DAY):
     """Let time pass on an idle queue, and wait for the purge that follows."""
     await queue.drain()
     clock.advance(span)
-    await queue._retention._purging
+    await engine_of(queue).retention._purging
 
 
 async def add_up(task, context):
@@ -157,7 +158,7 @@ async def test_kept_tasks_are_not_read_again_until_they_are_freed(make_queue, fl
     await queue.drain()
     await queue.pause()
     clock.advance(2 * DAY)
-    await queue._retention._purging
+    await engine_of(queue).retention._purging
     await queue.resume()
     await sweep(queue, clock)
     assert list(await everything(queue)) == [*parts, join]

@@ -9,6 +9,7 @@ import pytest
 from durable_queue import MemoryQueueStorage, RateLimit, ReasonKind, Save, TaskStatus, Update, task
 from durable_queue._engine.limits import keyed
 from durable_queue._ordering import is_eligible, ready_key
+from durable_queue.queue import engine_of
 from durable_queue.storage import ForwardingStorage
 from durable_queue.testing import FlakyStorage, advance, crash
 from tests.queue.common import (
@@ -275,13 +276,13 @@ async def test_a_hand_off_of_a_runner_counts_for_its_key(make, either):
     queue.register(Work, held, max_concurrent=1, limit_by=hundreds)
     record = await queue.get_task(await queue.enqueue(Work(0), delay=HOUR))
     await queue.start()
-    queue._worker.limiter.open_hand_off(record)
+    engine_of(queue).limiter.open_hand_off(record)
     await queue.enqueue_all([Work(1), Work(100)])
     await settle()
     assert held.started == [100]
 
-    queue._worker.limiter.close_hand_off(attrs.evolve(record, hand_off_reference="stored meanwhile"))
-    queue._worker.claim_again()
+    engine_of(queue).limiter.close_hand_off(attrs.evolve(record, hand_off_reference="stored meanwhile"))
+    engine_of(queue).timers.claim_again()
     await settle()
     assert held.started == [100, 1]
 
@@ -427,7 +428,7 @@ async def test_a_key_without_tasks_takes_no_memory(make):
     await queue.enqueue_all([Work(0), *map(Work, range(50))])
     await queue.start()
     await settle()
-    assert len(queue._worker.keyed.lanes["work"]._heads) == 1
+    assert len(engine_of(queue).keyed.lanes["work"]._heads) == 1
 
 
 @atomic_only

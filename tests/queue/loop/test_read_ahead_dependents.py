@@ -7,6 +7,7 @@ import attrs
 import pytest
 
 from durable_queue import DependencyFailurePolicy, DurableQueue, RetryPolicy, TaskGraph, TaskStatus
+from durable_queue.queue import engine_of
 from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.queue.common import HOUR, SECOND, settle, status_of
@@ -192,7 +193,7 @@ async def test_a_queue_that_is_never_idle_keeps_nothing_of_what_has_ended(make_q
     clock.advance(SECOND)
     await queue.wait(delayed)
     await settle()
-    ahead = queue._worker.cache
+    ahead = engine_of(queue).ready
     assert ahead.childless == {running}
     assert (ahead._order, ahead._by_id) == ([], {})
     handler.released.set()

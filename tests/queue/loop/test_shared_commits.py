@@ -6,6 +6,7 @@ import threading
 import pytest
 
 from durable_queue import TaskStatus
+from durable_queue.queue import engine_of
 from durable_queue.testing import run_until_idle
 from tests.queue.handlers import succeed
 from tests.support import Other, Work
@@ -19,12 +20,12 @@ async def test_a_handler_that_ends_at_once_joins_the_outcomes_that_wait(make_que
     queue = make_queue(storage=flaky, work=succeed, other=handler, max_concurrent_tasks=2)
     held = await queue.enqueue(Other())
     await queue.start()
-    await eventually(lambda: queue._worker.running)
+    await eventually(lambda: engine_of(queue).slots.running)
     claiming = flaky.gate("apply", nth=2)
     await queue.enqueue_all([Work()] * 21)
     await claiming.reached()
-    queue._worker.attempts[held].request_cancellation(force=True)
-    await eventually(lambda: queue._worker.has_outcomes)
+    engine_of(queue).slots.attempts[held].request_cancellation(force=True)
+    await eventually(lambda: engine_of(queue).slots.ended)
     writes = flaky.calls["apply"]
 
     claiming.release()

@@ -14,6 +14,7 @@ import pytest
 
 from durable_queue import DeadReason
 from durable_queue._core.failures import reason_of
+from durable_queue.queue import engine_of
 from durable_queue.serialization import make_converter
 from durable_queue.testing import crash
 from tests.architecture.sources import ROOT
@@ -177,7 +178,7 @@ async def test_a_process_that_is_busy_in_c_is_killed_with_its_children(queue, st
 async def test_the_start_of_a_process_does_not_count_for_the_timeout(queue, clock):
     """S21.2."""
     task_id = await queue.enqueue(Call("pid"))
-    while not next(iter(queue._worker.runners.all)).children:  # noqa: ASYNC110 - the very turn matters
+    while not next(iter(engine_of(queue).runners.all)).children:  # noqa: ASYNC110 - the very turn matters
         await asyncio.sleep(0)
     clock.advance(MINUTE)
 

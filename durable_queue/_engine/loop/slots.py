@@ -1,0 +1,243 @@
+"""The attempts of a queue, each of which holds a slot.
+
+An attempt gets its slot when its claim is stored, and keeps the slot until its outcome is stored. In between it is
+first running and then ended. An ended attempt waits in line until a batch takes it, and returns to the front of the
+line if that batch is not written.
+
+A stop or a lost lock gives up the attempts that are left. Their tasks stay running in the storage, until the next start
+recovers them. An outcome that such an attempt brings later is dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
+
+from durable_queue._core.transaction import Transaction, checkpoint
+from durable_queue._engine.attempts.attempt import Attempt, Stopped
+from durable_queue._engine.attempts.interruptions import Interruptions
+from durable_queue._engine.attempts.local import Services
+from durable_queue._engine.attempts.runner import Runners
+from durable_queue._engine.limits.limiter import ClaimLimits
+from durable_queue._engine.limits.meter import Meter
+from durable_queue._engine.limits.tuner import SlotTuner
+from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.run_status import RunStatus
+from durable_queue._engine.task_log import log_not_interrupted
+from durable_queue.adaptive import AdaptiveConcurrency
+from durable_queue.clock import TimerHandle
+from durable_queue.tasks import StoredTask, TaskStatus
+
+SUSPENSION = timedelta(seconds=1)
+"""How long nothing is claimed once the program seems to exit. A task that was claimed then would lose an attempt."""
+
+
+class Slots:
+    """Begins attempts, and keeps them until their outcomes are stored.
+
+    Attributes:
+        count: how many slots there are.
+        tuner: changes `count`; None if the application has fixed it.
+        attempts: those that hold a slot, by task id.
+        ended: those of them that have an outcome which no batch has taken.
+        requeued: the ids of the tasks that a stop has interrupted and requeued since the start.
+        is_exiting: whether a handler's SystemExit is about to leave the event loop.
+        interruptions: tells whether a signal has caused a handler's error.
+        prepare_exit: an attempt awaits this before its handler's SystemExit leaves the event loop.
+    """
+
+    def __init__(
+        self,
+        wanted: int | AdaptiveConcurrency,
+        *,
+        status: RunStatus,
+        services: Services,
+        runners: Runners,
+        meter: Meter,
+        timers: Timers,
+        notifier: Notifier,
+        interruptions: Interruptions,
+        prepare_exit: Callable[[Attempt], Awaitable[bool]],
+        wake: Callable[[], None],
+    ) -> None:
+        self.count = wanted if isinstance(wanted, int) else wanted.min
+        self.tuner = (
+            None if isinstance(wanted, int) else SlotTuner(wanted, services.clock, meter, self._set_count)
+        )
+        self.attempts: dict[str, Attempt] = {}
+        self.ended: list[Attempt] = []
+        self.requeued: list[str] = []
+        self.is_exiting = False
+        self.interruptions = interruptions
+        self.prepare_exit = prepare_exit
+        self._status = status
+        self._services = services
+        self._types = services.drafter.registry.types
+        self._runners = runners
+        self._meter = meter
+        self._timers = timers
+        self._notifier = notifier
+        self._wake = wake
+        self._suspension: TimerHandle | None = None
+
+    def start(self) -> None:
+        """Start all that attempts need."""
+        self.requeued.clear()
+        self._services.limiter.start()
+        self._services.cache.start()
+        self._runners.start()
+
+    def stop(self) -> None:
+        """Stop all that attempts need, and drop the outcomes that no batch has taken."""
+        self._services.limiter.stop()
+        for runner in self._runners.all:
+            runner.stop()
+        if self.tuner is not None:
+            self.tuner.stop()
+        self._services.progress.clear()
+        self.ended.clear()
+        if self._suspension is not None:
+            self._suspension.cancel()
+            self._suspension = None
+
+    @property
+    def running(self) -> list[Attempt]:
+        """The attempts whose handlers have not ended."""
+        return [attempt for attempt in self.attempts.values() if attempt.is_running]
+
+    def limits(self, ending: Iterable[Attempt] = ()) -> ClaimLimits:
+        """Return the limits for the claims of a transaction that also writes the outcomes of some attempts."""
+        staying = set(self.attempts.values()).difference(ending)
+        return self._services.limiter.limits([attempt.task for attempt in staying])
+
+    def fix_count(self, count: int) -> None:
+        """Have exactly this many slots from now on."""
+        self.count, self.tuner = count, None
+
+    def _set_count(self, count: int) -> None:
+        self.count = count
+        self._timers.claim_again()
+
+    # From a claim to the write of its outcome
+
+    def begin(self, task: StoredTask) -> None:
+        """Begin the attempt of a task whose claim is stored."""
+        attempt = self.attempts[task.id] = Attempt(
+            task, self._types.get(task.type), self._runners.by_type.get(task.type), self._services, self
+        )
+        if self.tuner is not None:
+            self.tuner.started(len(self.attempts))
+        if self.is_exiting or not self._status.may_call_handlers:
+            attempt.stop(Stopped.GRACE)
+
+    async def let_begin(self, claimed: Iterable[StoredTask]) -> None:
+        """Let the handlers of new claims begin, so that those which end at once join the outcomes that wait already.
+
+        Otherwise two groups of slots would take turns for good, with a commit for each group.
+        """
+        await checkpoint()
+        if any(attempt.is_in_thread for task in claimed if (attempt := self.attempts.get(task.id))):
+            await self._services.threads.catch_up()
+
+    def observe(self, tx: Transaction) -> None:
+        """Give the attempts their new records after a write, and pass its cancel requests on to the handlers."""
+        cancelled = []
+        for task_id, task, _, _ in tx.journal:
+            attempt = self.attempts.get(task_id)
+            if attempt is not None and task is not None and task.status is TaskStatus.RUNNING:
+                attempt.update(task)
+                if task.cancel_requested:
+                    cancelled.append(task_id)
+        if cancelled:
+            self.notify_cancelled(cancelled)
+
+    def attempt_ended(self, attempt: Attempt) -> None:
+        """Put an attempt in line for the next write."""
+        if self.attempts.get(attempt.task.id) is not attempt:
+            # The attempt was given up, so its outcome is dropped.
+            pass
+        elif attempt.outcome is None:
+            # The program is exiting. The next start recovers the task.
+            attempt.answer_early_report(written=False)
+            del self.attempts[attempt.task.id]
+            self.suspend_claims()
+        elif not self._status.process.in_forked_child:
+            self.ended.append(attempt)
+            self._wake()
+            return
+        self._notifier.check_conditions()
+
+    def take_ended(self, limit: int) -> list[Attempt]:
+        """Return the first ended attempts for a batch. They keep their slots."""
+        taken = self.ended[:limit]
+        del self.ended[:limit]
+        return taken
+
+    def put_back(self, attempts: Iterable[Attempt]) -> None:
+        """Return the attempts of an unwritten batch to the front of the line."""
+        self.ended[:0] = [attempt for attempt in attempts if attempt.task.id in self.attempts]
+
+    def free(self, attempts: list[Attempt]) -> None:
+        """Free the slots of attempts whose outcomes are stored."""
+        for attempt in attempts:
+            self.attempts.pop(attempt.task.id, None)
+            if attempt.is_requeued_by_stop:
+                self.requeued.append(attempt.task.id)
+            attempt.on_written()
+        self._meter.record([(attempt.task, attempt.outcome) for attempt in attempts])
+
+    def give_up_all(self) -> list[str]:
+        """Free every slot without a write, and return the ids of their tasks. No handler is stopped."""
+        ids = list(self.attempts)
+        for attempt in self.attempts.values():
+            attempt.answer_early_report(written=False)
+        self.attempts.clear()
+        return ids
+
+    # Stopping handlers
+
+    def notify_cancelled(self, ids: Iterable[str], *, force: bool = False) -> None:
+        """Ask the handlers of these tasks to stop, if their records have a cancel request."""
+        for attempt in filter(None, map(self.attempts.get, ids)):
+            if attempt.task.cancel_requested:
+                attempt.request_cancellation(force=force)
+
+    def interrupt_for_hold(self, ids: Iterable[str]) -> None:
+        """Stop the running handlers of these tasks, which are requeued without using an attempt."""
+        for task_id in ids:
+            if attempt := self.attempts.get(task_id):
+                attempt.interrupt()
+            # Dask does not tell when a dropped call has ended, so a released task could run beside itself.
+            if task := self._services.limiter.hand_offs.get(task_id):
+                log_not_interrupted(task)
+
+    def interrupt_all(self) -> None:
+        """Cancel every running handler. One that ends because of this is requeued without using an attempt."""
+        for attempt in self.running:
+            attempt.stop(Stopped.GRACE)
+
+    # When the program seems to exit
+
+    @property
+    def seems_to_exit(self) -> bool:
+        """Whether the program has just shown a sign of ending, such as a handler's SystemExit."""
+        return self._suspension is not None
+
+    def begin_exit(self) -> None:
+        """Claim nothing, because a handler's SystemExit is about to leave the event loop."""
+        self.is_exiting = True
+
+    def end_exit(self) -> None:
+        """Claim again after a moment, in case the program catches the SystemExit and goes on."""
+        self.is_exiting = False
+        self.suspend_claims()
+
+    def suspend_claims(self) -> None:
+        """Claim nothing for a moment, because the program may be exiting."""
+        if self._status.is_started and self._suspension is None:
+            self._suspension = self._services.clock.call_later(SUSPENSION, self._end_suspension)
+
+    def _end_suspension(self) -> None:
+        self._suspension = None
+        self._wake()

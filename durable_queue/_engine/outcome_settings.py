@@ -1,0 +1,31 @@
+"""The settings of a queue that the rules need to turn an outcome into a record."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from contextlib import suppress
+
+
+class OutcomeSettings:
+    """The arguments `failure_history` and `random_fraction` of a queue.
+
+    Attributes:
+        keep_failures: how many failures a task keeps on its record.
+    """
+
+    def __init__(self, keep_failures: int, random_fraction: Callable[[], float] | None) -> None:
+        self.keep_failures = keep_failures
+        self._random_fraction = random_fraction or random.random
+
+    def draw_jitter(self) -> float:
+        """Return a random number in [0, 1); 0.5 if the application's source is faulty, so that no outcome is lost."""
+        with suppress(Exception):
+            if 0 <= (fraction := float(self._random_fraction())) < 1:
+                return fraction
+        return 0.5
+
+    def fix_jitter(self) -> None:
+        """Make the jitter the same in every run of a test, unless the application has given a source of its own."""
+        if self._random_fraction == random.random:
+            self._random_fraction = lambda: 0.5
