@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -22,6 +23,15 @@ def module_name(file: Path) -> str:
 
 
 MODULES = {module_name(file): file for package in PACKAGES for file in files(package)}
+PUBLIC_MODULES = {name for name in MODULES if not any(part.startswith("_") for part in name.split("."))}
+NEED_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "postgres", "telemetry", "web")}
+
+_RELEASED = Path(__file__).with_name("released_names.txt").read_text("utf-8")
+RELEASED = {
+    module: names.split()
+    for module, names in re.findall(r"^([\w.]+):\n((?: .*\n)+)", _RELEASED, re.MULTILINE)
+}
+"""The names that each public module had in any release."""
 
 
 @cache

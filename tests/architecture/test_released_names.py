@@ -1,16 +1,10 @@
 """Whatever a program could import from an earlier release, it still can, from the same module."""
 
-import re
 from importlib import import_module
-from pathlib import Path
 
 import pytest
 
-LISTED = Path(__file__).with_name("released_names.txt").read_text("utf-8")
-RELEASED = {
-    module: names.split() for module, names in re.findall(r"^([\w.]+):\n((?: .*\n)+)", LISTED, re.MULTILINE)
-}
-NEED_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "postgres", "telemetry", "web")}
+from tests.architecture.sources import NEED_EXTRAS, RELEASED
 
 
 @pytest.mark.parametrize(
