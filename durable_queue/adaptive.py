@@ -11,6 +11,8 @@ import attrs
 from durable_queue._util.system_load import load_reader
 from durable_queue.clock import Duration, check_span
 
+__all__ = ["AdaptiveConcurrency", "ConcurrencyDecision", "ConcurrencyReason", "SystemLoad"]
+
 
 class ConcurrencyReason(Enum):
     """Why the number of slots has changed."""

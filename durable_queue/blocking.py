@@ -37,6 +37,8 @@ from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
+__all__ = ["BlockingQueue", "BlockingSubscription"]
+
 P = ParamSpec("P")
 T = TypeVar("T")
 _Task = TypeVar("_Task", bound=Task)

@@ -10,6 +10,18 @@ from typing import ClassVar, NamedTuple
 
 import attrs
 
+__all__ = [
+    "MAX_ARRIVALS",
+    "Answer",
+    "CacheEntry",
+    "Capability",
+    "ExternalChanges",
+    "ForgetSteps",
+    "Request",
+    "SaveEntry",
+    "StorageListener",
+]
+
 MAX_ARRIVALS = 100
 """How many tasks one `ExternalChanges` names."""
 

@@ -13,6 +13,20 @@ from durable_queue.capabilities import SaveEntry as SaveEntry
 from durable_queue.errors import StorageError
 from durable_queue.tasks import StoredTask, TaskStatus
 
+__all__ = [
+    "Answer",
+    "Change",
+    "Delete",
+    "ForgetSteps",
+    "KnownDependents",
+    "Preconditions",
+    "Save",
+    "SaveEntry",
+    "TaskChange",
+    "Update",
+    "WriteConflictError",
+]
+
 
 class KnownDependents(NamedTuple):
     """Says that nothing outside `known` depends on any of `task_ids`; with `only_waiting`, no waiting record."""

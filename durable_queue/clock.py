@@ -22,6 +22,8 @@ from durable_queue._times import check_instant as check_instant
 from durable_queue._times import check_span as check_span
 from durable_queue._times import later as later
 
+__all__ = ["FAKE_START", "Duration", "FakeQueueClock", "QueueClock", "SystemQueueClock"]
+
 LONGEST_WAIT = MAX_WAIT
 """An earlier name of `MAX_WAIT`."""
 

@@ -25,6 +25,16 @@ from durable_queue.serialization._untyped import annotation_for
 from durable_queue.storage import StoredStep
 from durable_queue.tasks import TaskStatus, effect_key
 
+__all__ = [
+    "MemoryEffects",
+    "marker_result",
+    "note_marker",
+    "second_marker",
+    "step_of",
+    "stored_step",
+    "usual_converter",
+]
+
 
 def step_of(context: TaskContext) -> RunningStep | None:
     """Return the step of this task that the caller is in, or None; TaskStateError if `done` cannot be called."""

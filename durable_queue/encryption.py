@@ -16,7 +16,7 @@ except ImportError as error:
 from durable_queue._encryption.cipher import Cipher
 from durable_queue._encryption.key_text import KEY_BYTES, read_keys
 
-__all__ = ["Keys", "new_key"]
+__all__ = ["Keys", "cipher_of", "new_key"]
 
 _WHICH_KEYS = (
     "give the keys of the queue, newest first; if it is not encrypted yet, durable_queue.encryption.new_key() "

@@ -12,6 +12,42 @@ from typing import TYPE_CHECKING, Literal, TypeAlias
 if TYPE_CHECKING:
     from durable_queue.tasks import StoredTask
 
+__all__ = [
+    "CorruptRecordError",
+    "DecryptionError",
+    "DependencyCycleError",
+    "DependencyFailedError",
+    "DuplicateTaskTypeError",
+    "DurableQueueError",
+    "EffectDoneError",
+    "EncryptionError",
+    "FailureKind",
+    "HandOffError",
+    "HandOffExpiredError",
+    "LockUnavailableError",
+    "PayloadError",
+    "QueueClosedError",
+    "QueueInUseError",
+    "QueueStateError",
+    "RecordLockedError",
+    "SchemaTooNewError",
+    "StorageClosedError",
+    "StorageError",
+    "StorageErrorKind",
+    "StoredTraceback",
+    "TaskAlreadyExistsError",
+    "TaskCancelledError",
+    "TaskExpiredError",
+    "TaskFailedError",
+    "TaskInterruptedError",
+    "TaskNotFoundError",
+    "TaskParkedError",
+    "TaskStateError",
+    "TaskStoppedError",
+    "TaskTimeoutError",
+    "UnknownTaskTypeError",
+]
+
 StorageErrorKind: TypeAlias = Literal[
     "full",
     "locked",

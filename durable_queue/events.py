@@ -12,6 +12,22 @@ from durable_queue._util.json_text import JsonText, optional_text
 from durable_queue.errors import DurableQueueError
 from durable_queue.tasks import TaskFailure, format_instant
 
+__all__ = [
+    "EventsMissed",
+    "QueueEvent",
+    "QueueStorageFailure",
+    "TaskCancelled",
+    "TaskCompleted",
+    "TaskEnqueued",
+    "TaskEvent",
+    "TaskFailed",
+    "TaskHandedOff",
+    "TaskPostponed",
+    "TaskProgress",
+    "TaskRetryScheduled",
+    "TaskStarted",
+]
+
 
 @attrs.frozen(kw_only=True)
 class QueueEvent:

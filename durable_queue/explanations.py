@@ -10,6 +10,8 @@ import attrs
 
 from durable_queue.tasks import TaskFailure, TaskStatus
 
+__all__ = ["Explanation", "ExplanationReason", "GroupExplanation", "ReasonKind"]
+
 
 class ReasonKind(Enum):
     """What a task waits for, or what ended it."""

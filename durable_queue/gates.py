@@ -12,6 +12,8 @@ from typing import Any
 
 from durable_queue.clock import Duration, QueueClock, TimerHandle, check_span
 
+__all__ = ["ManualGate", "PollingGate"]
+
 Probe = Callable[[], bool | Awaitable[bool]]
 """A function that returns whether a `PollingGate` is open."""
 

@@ -14,6 +14,8 @@ from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue.calls import Call
 from durable_queue.serialization import Task
 
+__all__ = ["TaskGraph"]
+
 
 class TaskGraph:
     """Named tasks and what they depend on, to be handed to `DurableQueue.enqueue_graph` as a whole.

@@ -23,6 +23,25 @@ from durable_queue.letters import DeadReason as DeadReason
 from durable_queue.letters import ReplayResult as ReplayResult
 from durable_queue.tasks import format_instant
 
+__all__ = [
+    "AttemptDurations",
+    "Consumer",
+    "DeadLetter",
+    "DeadReason",
+    "DrainResult",
+    "Explanation",
+    "ExplanationReason",
+    "GroupExplanation",
+    "Outage",
+    "ProgressReport",
+    "QueueHealth",
+    "ReasonKind",
+    "RecoveryReport",
+    "ReplayResult",
+    "RunState",
+    "Survey",
+]
+
 
 class RunState(Enum):
     """The lifecycle state of a queue."""

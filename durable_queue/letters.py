@@ -9,6 +9,8 @@ import attrs
 
 from durable_queue.tasks import StoredTask
 
+__all__ = ["DeadLetter", "DeadReason", "ReplayResult"]
+
 
 class DeadReason(Enum):
     """Why a task is a dead letter."""

@@ -16,6 +16,16 @@ from durable_queue.gates import ManualGate as ManualGate
 from durable_queue.gates import PollingGate as PollingGate
 from durable_queue.gates import Probe as Probe
 
+__all__ = [
+    "AdaptiveConcurrency",
+    "ConcurrencyDecision",
+    "ConcurrencyReason",
+    "ManualGate",
+    "PollingGate",
+    "RateLimit",
+    "SystemLoad",
+]
+
 MAX_STARTS = 1_000_000
 """The largest `RateLimit.starts`; the time of each start is kept in memory."""
 

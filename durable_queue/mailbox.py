@@ -25,6 +25,19 @@ from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueInUseError, StorageError
 from durable_queue.health import Consumer, Outage
 
+__all__ = [
+    "ABANDONED_AFTER",
+    "MOST_ARRIVALS",
+    "REQUEST_TIMEOUT",
+    "SHORT_TIMEOUT",
+    "Mailbox",
+    "News",
+    "Request",
+    "Stopwatch",
+    "answers",
+    "is_borrowing",
+]
+
 REQUEST_TIMEOUT = 10.0
 """Seconds that a caller waits for a consumer to take its request, or to appear at all."""
 

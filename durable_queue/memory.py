@@ -51,6 +51,8 @@ from durable_queue.tasks import (
     effect_key,
 )
 
+__all__ = ["MemoryQueueStorage"]
+
 _UNSUCCESSFUL = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED})
 _LONGEST_TUPLE = 8
 _WRITES_A_RECORD = (Update, Save)

@@ -11,6 +11,8 @@ from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry
 from durable_queue.tasks import StoredTask, TaskFailure
 
+__all__ = ["Completed", "Failed", "GateClosed", "HandedOff", "Interrupted", "Parked", "Postponed", "Requeued"]
+
 
 @attrs.define(kw_only=True)
 class Completed:

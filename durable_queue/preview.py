@@ -15,6 +15,8 @@ from durable_queue.clock import Duration
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
 
+__all__ = ["Preview"]
+
 _T = TypeVar("_T")
 
 

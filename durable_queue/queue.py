@@ -98,6 +98,8 @@ from durable_queue.tasks import StoredTask, TaskStatus
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
 
+__all__ = ["DrainResult", "DurableQueue", "RunState"]
+
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound=QueueEvent)
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)

@@ -12,6 +12,8 @@ from durable_queue._util.json_text import Reader, as_object
 from durable_queue.clock import MAX_WAIT, Duration, as_timedelta
 from durable_queue.errors import CorruptRecordError
 
+__all__ = ["RetryPolicy"]
+
 _MICROSECOND = timedelta(microseconds=1)
 _MAX_MICROS = MAX_WAIT // _MICROSECOND
 

@@ -14,6 +14,8 @@ from durable_queue._util.json_text import Reader, as_object
 from durable_queue.clock import Duration, check_span
 from durable_queue.errors import CorruptRecordError
 
+__all__ = ["Schedule", "ScheduleRule"]
+
 NAME_LENGTH = 500
 """The longest name of a schedule, in characters; the key of a run adds a timestamp to it."""
 

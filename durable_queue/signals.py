@@ -22,6 +22,8 @@ from durable_queue.clock import Duration, QueueClock, SystemQueueClock, within
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.queue import DurableQueue, engine_of
 
+__all__ = ["BlockingStopping", "Stopping", "stop_on_signals"]
+
 _ALWAYS_HANDLED = (signal.SIGINT, signal.SIGTERM)
 _HANDLED_IF_FREE = tuple(getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name))
 _DEFAULT_HANDLERS = (signal.SIG_DFL, signal.default_int_handler)

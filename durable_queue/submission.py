@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     from durable_queue._encryption.cipher import Cipher
     from durable_queue.encryption import Keys
 
+__all__ = ["Lookups", "Submission", "Submitter", "TransactionReader"]
+
 T = TypeVar("T")
 
 

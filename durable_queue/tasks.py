@@ -23,6 +23,21 @@ from durable_queue.retry import policy_from_json as policy_from_json
 from durable_queue.retry import policy_to_json as policy_to_json
 from durable_queue.schedules import ScheduleRule
 
+__all__ = [
+    "ACTIVE_STATUSES",
+    "CLAIMABLE_STATUSES",
+    "TERMINAL_STATUSES",
+    "Children",
+    "DependencyFailurePolicy",
+    "StoredTask",
+    "TaskFailure",
+    "TaskStatus",
+    "effect_key",
+    "format_instant",
+    "from_micros",
+    "to_micros",
+]
+
 _MICROSECOND = timedelta(microseconds=1)
 _NO_RETRY = RetryPolicy.none()
 _encode_fields = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode

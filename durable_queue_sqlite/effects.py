@@ -22,6 +22,8 @@ from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._sql import statements as sql
 
+__all__ = ["SqliteEffects"]
+
 _T = TypeVar("_T")
 
 

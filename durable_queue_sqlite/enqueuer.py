@@ -26,6 +26,8 @@ from durable_queue_sqlite.storage import SqliteQueueStorage
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
 
+__all__ = ["SqliteEnqueuer"]
+
 _T = TypeVar("_T")
 
 

@@ -21,6 +21,8 @@ from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.schema import MIGRATIONS, check_identity, is_shared, migrate, with_prefix
 from durable_queue_sqlite.storage import SqliteQueueStorage
 
+__all__ = ["ReadOnlySqliteStorage"]
+
 _Result = TypeVar("_Result")
 
 

@@ -42,6 +42,8 @@ from durable_queue_sqlite._operations.maintenance import Backup, Checkpointer
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, row_format
 
+__all__ = ["SqliteQueueStorage"]
+
 _Result = TypeVar("_Result")
 _Ts = TypeVarTuple("_Ts")
 
