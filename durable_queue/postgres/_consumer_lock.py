@@ -1,18 +1,37 @@
 """The consumer lock: an advisory lock that says who may consume, and a row that fences off whoever has lost it.
 
-The lock is held by a session of its own in the background, so it lasts while the application blocks its event loop. It
-ends with its process, or once the server has heard nothing for `SERVER_TIMEOUT`. Each holder writes a new *tenure* into
-the table `consumer`, and each of its writes checks that in its own transaction.
+The lock uses two sessions. The *lock session* holds the advisory lock. It runs in the background, so it lasts while
+the application blocks its event loop. It ends with its process, or once the server has heard nothing for
+`SERVER_TIMEOUT`. The *writer* is the storage's own connection. It can outlive the lock session, so the advisory lock
+alone would not stop a late write. Each holder therefore stores a new random *tenure* in the table `consumer`, and each
+of its writes checks that tenure in its own transaction.
 
-The lock is in one of four states, and only `ConsumerLock` changes them:
+The lock is always in one `_State`, and only `ConsumerLock` changes that state. These are all the moves:
 
-- *Free*: there is no tenure. `acquire` begins one. Just after an outage it first waits for the last consumer.
-- *Held*: the session in the background has the advisory lock. If only the writing connection was lost, the next one
-  renews the tenure, and that fences off a write which is still on its way.
-- *At risk*: the session in the background is lost, and a deadline runs. Each operation, and a timer, tries to take the
-  advisory lock again and to renew the tenure.
-- *Lost*: the deadline has passed, another queue has had the lock, or the server lacks our last write. The queue is
-  told, and its writes are refused until it releases the lock or acquires it again.
+    from                     to           when
+    FREE                     ACQUIRING    `acquire` begins
+    LOST                     REACQUIRING  `acquire` begins
+    ACQUIRING, REACQUIRING   HELD         `acquire` succeeds
+    ACQUIRING                FREE         `acquire` fails
+    REACQUIRING              LOST         `acquire` fails
+    HELD                     AT_RISK      the lock session is lost
+    AT_RISK                  HELD         a new lock session has the advisory lock
+    HELD, AT_RISK            LOST         the tenure cannot be renewed, or the deadline passes
+    HELD, AT_RISK            FREE         `release` or `drop` is called
+    LOST                     FREE         `release` is called
+    REACQUIRING              ACQUIRING    `release` is called
+
+The storage calls `acquire`, `release` and `drop`. The other moves come from an operation in `run`, from a new
+connection of the writer, from the lock session's report of its end, and from two timers. All of these run in the
+storage's event loop. The one exception is the `drop` of a storage that was never closed, which any thread may call.
+
+A lost session does not end the tenure by itself. If only the writer is lost, the lock stays HELD. The next connection
+renews the tenure, which fences off a write that is still on its way. If the lock session is lost, the lock is AT_RISK
+and a deadline runs. Each operation, and a timer, then tries to take the advisory lock again and to renew the tenure.
+
+The renewal fails if another queue has had the lock, or if the server lacks our last write after a failover. The lock
+is then LOST, as it is after the deadline, and the queue is told. What the queue has decided may be out of date. Its
+writes are therefore refused until it releases the lock or has acquired it again.
 
 A read-only server cannot renew a tenure. Reads are then allowed if that server has all our writes, and if no write
 whose answer was lost can still be committed.
@@ -27,6 +46,7 @@ import secrets
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
@@ -89,6 +109,21 @@ FROM consumer WHERE tenure = %(tenure)s AND locker = locker()
 _PUBLISH: Final = "UPDATE consumer SET holder = %(holder)s WHERE tenure = %(tenure)s"
 
 
+class _State(Enum):
+    FREE = auto()
+    """There is no tenure. Operations run without one."""
+    ACQUIRING = auto()
+    """`acquire` is under way. Operations still run without a tenure."""
+    HELD = auto()
+    """There is a tenure, and no deadline runs."""
+    AT_RISK = auto()
+    """There is a tenure, but the lock session was lost and the deadline runs."""
+    LOST = auto()
+    """The tenure has ended against the queue's will. Operations that need the lock are refused."""
+    REACQUIRING = auto()
+    """`acquire` is under way after a loss. Operations that need the lock are still refused."""
+
+
 class ConsumerLock:
     """The lock of one open storage.
 
@@ -101,7 +136,7 @@ class ConsumerLock:
         on_renewed: tells the queue that it keeps the lock on a new session.
 
     Attributes:
-        tenure: names the time for which it holds the lock; None without the lock.
+        tenure: names the time for which it holds the lock; None unless the lock is HELD or AT_RISK.
         last_write: the number of its last acknowledged write under that tenure, or 0.
     """
 
@@ -117,6 +152,7 @@ class ConsumerLock:
     ) -> None:
         self.tenure: str | None = None
         self.last_write = 0
+        self._state = _State.FREE
         self._address = address
         self._connection = connection
         self._background = background
@@ -127,7 +163,9 @@ class ConsumerLock:
         self._locker: int | None = None
         self._session = self._renewals = self._drops = 0
         self._consumer_seen_on: int | None = None
-        self._was_lost = self._is_acquiring = self._is_write_in_doubt = self._has_tested_pooler = False
+        # These two facts are independent of the state. The answer to a write can be lost while the lock is HELD or
+        # AT_RISK, and a pooler that has passed its test stays trusted from one tenure to the next.
+        self._is_write_in_doubt = self._has_tested_pooler = False
         self._deadline: asyncio.TimerHandle | None = None
         self._next_try: asyncio.TimerHandle | None = None
         self._trying: asyncio.Task[None] | None = None
@@ -141,9 +179,9 @@ class ConsumerLock:
 
     async def acquire(self, *, is_borrowed: bool) -> None:
         """Take the lock, or raise QueueInUseError."""
-        if self.tenure is not None or self._is_acquiring:
+        if self._state not in (_State.FREE, _State.LOST):
             raise QueueInUseError(f"{self._address}: a live queue consumes it through this object already")
-        self._is_acquiring = True
+        self._state = _State.REACQUIRING if self._state is _State.LOST else _State.ACQUIRING
         try:
             # Asked first, because a standby tries twice a second, and each try would be a new session.
             holder = await self._holder_after_outage()
@@ -166,15 +204,15 @@ class ConsumerLock:
             ):
                 raise QueueInUseError(f"{self._address}: the lock was lost at once; try again")
         except BaseException as error:
+            self._state = _State.LOST if self._state is _State.REACQUIRING else _State.FREE
             self.drop()
             if isinstance(error, psycopg.Error):
                 raise error_for(self._address, "acquire_consumer", error) from error
             if isinstance(error, RecordLockedError):
                 raise QueueInUseError(f"{self._address}: the last consumer is still writing") from error
             raise
-        finally:
-            self._is_acquiring = False
-        self.tenure, self._session, self._was_lost = tenure, self._connection.sessions, False
+        self._state = _State.HELD
+        self.tenure, self._session = tenure, self._connection.sessions
         self.last_write, self._is_write_in_doubt = 0, False
         self._consumer_seen_on = self._session
 
@@ -199,13 +237,18 @@ class ConsumerLock:
         return -math.inf
 
     async def release(self) -> None:
-        """Release the lock; a no-op without it."""
-        self._was_lost = False
-        if self.tenure is not None and (listener := self.drop()):
+        """Release the lock; after a loss, allow operations without a tenure again."""
+        if self._state is _State.LOST:
+            self._state = _State.FREE
+        elif self._state is _State.REACQUIRING:
+            self._state = _State.ACQUIRING
+        elif self.tenure is not None and (listener := self.drop()):
             await listener.wait_stopped()
 
     def drop(self, after: Callable[[], bool] | None = None) -> Listener | None:
         """Begin to release the lock, at once or when `after` returns False, and return its session."""
+        if self._state in (_State.HELD, _State.AT_RISK):
+            self._state = _State.FREE
         listener, self._listener, self.tenure = self._listener, None, None
         self._drops += 1
         self._cancel_deadline()
@@ -231,10 +274,11 @@ class ConsumerLock:
             needs_lock: whether it fails once the lock is lost; otherwise it goes on without a tenure.
 
         Raises:
-            QueueInUseError: the lock is lost (C11.8).
+            QueueInUseError: the lock is lost, and the operation has changed nothing.
         """
-        # Now: what was decided under one tenure must not be written under the next, or under none.
-        tenure, was_lost = self.tenure, self._was_lost
+        # Read these before waiting for the connection. What was decided under one tenure must not be written under
+        # the next, or under none.
+        tenure, was_lost = self.tenure, self._state in (_State.LOST, _State.REACQUIRING)
 
         async def fenced() -> _T:
             is_unlocked = False
@@ -276,8 +320,7 @@ class ConsumerLock:
                 raise
             if self._listener is not None:
                 # We hold the advisory lock, so no other queue can take over while the server is read-only.
-                self._cancel_deadline()
-                self._notice_loss()
+                self._end_risk()
 
     async def _is_held(self, tenure: str, *, is_unlocked: bool) -> bool:
         """Restore what a lost session has taken away, unless another queue has had the lock since."""
@@ -306,8 +349,7 @@ class ConsumerLock:
                 await self.count_write(tenure)
             if has_all and tenure == self.tenure:
                 self._session, self._is_write_in_doubt = self._connection.sessions, False
-                self._cancel_deadline()
-                self._notice_loss()
+                self._end_risk()
                 self._on_renewed()
                 return True
         self._lose(tenure)
@@ -370,10 +412,19 @@ class ConsumerLock:
 
     def _expect_silence(self) -> None:
         """Give the lock up unless it is taken again in time: another queue may run the same tasks soon."""
-        if self._deadline is None and self._listener is not None and self.tenure is not None:
+        if self.tenure is not None and self._listener is not None and self._state is not _State.AT_RISK:
+            self._state = _State.AT_RISK
             left = GIVE_UP_AFTER - self._listener.silence
             self._deadline = self._loop.call_later(left, self._lose, self.tenure)
             self._next_try = self._loop.call_later(COME_BACK_EVERY, self._try_again)
+
+    def _end_risk(self) -> None:
+        """Stop the deadline, because a lock session has the advisory lock."""
+        if self._state is _State.AT_RISK:
+            self._state = _State.HELD
+        self._cancel_deadline()
+        # The new lock session may be lost already. Its report was ignored if it came while the old deadline ran.
+        self._notice_loss()
 
     def _try_again(self) -> None:
         self._next_try = self._loop.call_later(COME_BACK_EVERY, self._try_again)
@@ -393,7 +444,7 @@ class ConsumerLock:
     def _lose(self, tenure: str) -> None:
         if tenure == self.tenure:
             self.drop()
-            self._was_lost = True
+            self._state = _State.LOST
             self._on_lost()
 
     def _refuse(self, name: str) -> NoReturn:

@@ -147,7 +147,7 @@ async def test_a_consumer_comes_back_before_a_standby_whatever_its_retry_delay(
     relay.cut()
     await anext(failures)
     lock = engine_of(standby).storage.inner._opened.lock
-    await eventually(lambda: lock._connection.sessions > 1 and (lock._is_acquiring or lock.tenure))
+    await eventually(lambda: lock._connection.sessions > 1 and lock._state is not _consumer_lock._State.FREE)
     is_away = False
 
     assert await eventually(tenure, lambda rows: rows != [(first, 0)]) == [(first, 1)]
