@@ -372,6 +372,30 @@ async def test_a_deposed_consumer_only_enqueues(no_come_back, open_postgres, pos
     assert (len(await second.get_all()), await second.changes_elsewhere()) == (2, [])
 
 
+async def test_a_deposed_consumer_is_refused_until_it_releases_the_lock(
+    no_come_back, open_postgres, postgres, schema, stack
+):
+    """Neither a new try for the lock nor its failure lets a write through that was decided under the old one."""
+    first, second = [await stack.enter_async_context(open_postgres()) for _ in range(2)]
+    await first.save(make_task())
+    await first.acquire_consumer()
+    postgres.execute(f"SELECT pg_terminate_backend(locker, 5000) FROM {schema}.consumer")
+    await second.acquire_consumer()
+    update = partial(first.update, make_task(priority=1))
+    with pytest.raises(QueueInUseError, match="lock is lost"):
+        await update()
+
+    acquiring, updating = await asyncio.gather(first.acquire_consumer(), update(), return_exceptions=True)
+    assert "consumes it" in str(acquiring)
+    assert "lock is lost" in str(updating)
+    with pytest.raises(QueueInUseError, match="lock is lost"):
+        await update()
+
+    await asyncio.gather(first.acquire_consumer(), first.release_consumer(), return_exceptions=True)
+    await update()
+    assert await second.get("task") == make_task(priority=1)
+
+
 @pytest.mark.parametrize("end", ["stop", "kill"])
 async def test_a_restart_of_the_server_disturbs_nobody(own_server, stack, end, caplog):
     consumer, producer = [
