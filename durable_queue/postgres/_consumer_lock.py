@@ -85,7 +85,7 @@ UPDATE consumer SET tenure = %(tenure)s, locker = %(locker)s, writer = pg_backen
     holder = %(holder)s
 WHERE locker() = %(locker)s RETURNING advance_sequences()
 """
-_GO_ON: Final = """
+_RENEW_TENURE: Final = """
 UPDATE consumer SET locker = %(locker)s, writer = pg_backend_pid(), renewals = %(renewals)s
 WHERE tenure = %(tenure)s AND renewals < %(renewals)s
 RETURNING %(last_write)s <= (SELECT coalesce(max(number), 0) FROM writes), advance_sequences()
@@ -160,16 +160,18 @@ class ConsumerLock:
         self._loop = asyncio.get_running_loop()
         self._holder = Consumer()
         self._listener: Listener | None = None
-        self._locker: int | None = None
-        self._session = self._renewals = self._drops = 0
+        self._lock_backend: int | None = None
+        # The writer's sessions are known by their number in `connection.sessions`. The tenure is valid on this one.
+        self._writer_session = 0
+        self._renewals = self._drops = 0
         self._consumer_seen_on: int | None = None
         # These two facts are independent of the state. The answer to a write can be lost while the lock is HELD or
         # AT_RISK, and a pooler that has passed its test stays trusted from one tenure to the next.
         self._is_write_in_doubt = self._has_tested_pooler = False
         self._deadline: asyncio.TimerHandle | None = None
-        self._next_try: asyncio.TimerHandle | None = None
-        self._trying: asyncio.Task[None] | None = None
-        connection.on_connect = self._go_on
+        self._retry_timer: asyncio.TimerHandle | None = None
+        self._retry_task: asyncio.Task[None] | None = None
+        connection.on_connect = self._on_new_connection
 
     async def holder(self) -> Consumer | None:
         """Return who holds the lock, or None."""
@@ -200,7 +202,7 @@ class ConsumerLock:
                 )
             tenure, described = secrets.token_hex(16), to_json(self._holder.to_json())
             if not await self._connection.query(
-                "acquire_consumer", _BEGIN_TENURE, tenure=tenure, locker=self._locker, holder=described
+                "acquire_consumer", _BEGIN_TENURE, tenure=tenure, locker=self._lock_backend, holder=described
             ):
                 raise QueueInUseError(f"{self._address}: the lock was lost at once; try again")
         except BaseException as error:
@@ -212,9 +214,9 @@ class ConsumerLock:
                 raise QueueInUseError(f"{self._address}: the last consumer is still writing") from error
             raise
         self._state = _State.HELD
-        self.tenure, self._session = tenure, self._connection.sessions
+        self.tenure, self._writer_session = tenure, self._connection.sessions
         self.last_write, self._is_write_in_doubt = 0, False
-        self._consumer_seen_on = self._session
+        self._consumer_seen_on = self._writer_session
 
     async def _holder_after_outage(self) -> Consumer | None:
         """Return who holds the lock. Just after an outage, wait for the last consumer to come back."""
@@ -251,7 +253,7 @@ class ConsumerLock:
             self._state = _State.FREE
         listener, self._listener, self.tenure = self._listener, None, None
         self._drops += 1
-        self._cancel_deadline()
+        self._cancel_timers()
         if listener is not None:
             listener.stop(after)
         return listener
@@ -282,7 +284,7 @@ class ConsumerLock:
 
         async def fenced() -> _T:
             is_unlocked = False
-            while tenure is not None and await self._is_held(tenure, is_unlocked=is_unlocked):
+            while tenure is not None and await self._keep_tenure(tenure, is_unlocked=is_unlocked):
                 try:
                     return await operation(tenure)
                 except StorageError as error:
@@ -307,12 +309,12 @@ class ConsumerLock:
         for (number,) in await self._connection.fetch(_COUNT_WRITE, values):
             self.last_write = number
 
-    async def _go_on(self) -> None:
-        # Before reads too: the queue asks whether the write that has failed is stored, and relies on the answer.
+    async def _on_new_connection(self) -> None:
+        # Renew before reads too. The queue asks whether a failed write is stored, and relies on the answer.
         if (tenure := self.tenure) is None:
             return
         try:
-            await self._is_held(tenure, is_unlocked=False)
+            await self._keep_tenure(tenure, is_unlocked=False)
         except psycopg.errors.ReadOnlySqlTransaction:
             # Reads can go on if the server has all our writes, and none of them may still be under way.
             values = {"tenure": tenure, "last_write": self.last_write, "is_in_doubt": self._is_write_in_doubt}
@@ -322,33 +324,38 @@ class ConsumerLock:
                 # We hold the advisory lock, so no other queue can take over while the server is read-only.
                 self._end_risk()
 
-    async def _is_held(self, tenure: str, *, is_unlocked: bool) -> bool:
-        """Restore what a lost session has taken away, unless another queue has had the lock since."""
+    async def _keep_tenure(self, tenure: str, *, is_unlocked: bool) -> bool:
+        """Return whether the tenure still holds, after restoring what a lost session has taken away.
+
+        Args:
+            tenure: the one under which the caller has begun.
+            is_unlocked: whether the server has just said that the lock session lacks the advisory lock.
+        """
         if tenure != self.tenure:
             return False
-        needs_lock = is_unlocked or self._listener is None or self._listener.is_lost
-        if not needs_lock and self._session == self._connection.sessions:
+        must_lock = is_unlocked or self._listener is None or self._listener.is_lost
+        if not must_lock and self._writer_session == self._connection.sessions:
             return True
-        if needs_lock:
+        if must_lock:
             # The server may not have noticed yet that the session is lost. A login cannot end the session of another.
             with suppress(psycopg.errors.InsufficientPrivilege):
                 await self._connection.fetch(_END_OWN_SESSION, {"tenure": tenure})
-        if not needs_lock or (tenure == self.tenure and await self._try_lock(self._ask_writer)):
-            self._session, self._renewals = 0, self._renewals + 1
+        if not must_lock or (tenure == self.tenure and await self._try_lock(self._ask_writer)):
+            self._writer_session, self._renewals = 0, self._renewals + 1
             # This waits for a write of the lost session that is under way, and fences off one that arrives later.
             values = {
                 "tenure": tenure,
-                "locker": self._locker,
+                "locker": self._lock_backend,
                 "renewals": self._renewals,
                 "last_write": self.last_write,
             }
-            rows = await self._connection.fetch(_GO_ON, values)
+            rows = await self._connection.fetch(_RENEW_TENURE, values)
             # After a failover the last writes may be gone. Only a recovery finds the tasks that are running again.
-            if has_all := bool(rows and rows[0][0]):
-                # Also a write whose answer was lost, and which the queue is about to find stored.
+            if has_our_writes := bool(rows and rows[0][0]):
+                # Count a write whose answer was lost too, because the queue is about to find it stored.
                 await self.count_write(tenure)
-            if has_all and tenure == self.tenure:
-                self._session, self._is_write_in_doubt = self._connection.sessions, False
+            if has_our_writes and tenure == self.tenure:
+                self._writer_session, self._is_write_in_doubt = self._connection.sessions, False
                 self._end_risk()
                 self._on_renewed()
                 return True
@@ -373,15 +380,15 @@ class ConsumerLock:
 
     async def _try_lock(self, ask_writer: AskBackend) -> bool:
         # The session must not keep a storage alive that was dropped.
-        notice_loss, loop, wake = weakref.WeakMethod(self._notice_loss), self._loop, self._wake
+        check_session, loop, wake = weakref.WeakMethod(self._check_lock_session), self._loop, self._wake
 
         def on_lost() -> None:
             with suppress(RuntimeError):
-                loop.call_soon_threadsafe(notice_loss() or wake)
+                loop.call_soon_threadsafe(check_session() or wake)
             wake()
 
         if self._listener is not None:
-            self._expect_silence()
+            self._begin_risk()
             self._listener.stop()
         drops, self._listener = self._drops, None
         link = await self._open_session(ask_writer)
@@ -398,46 +405,46 @@ class ConsumerLock:
             self._background(), connect, first, on_notice=wake, on_lost=on_lost
         )
         try:
-            self._locker = await asyncio.wrap_future(listener.started)
+            self._lock_backend = await asyncio.wrap_future(listener.started)
         except BaseException:
             listener.stop()
             self._listener = None
             raise
-        return self._locker is not None
+        return self._lock_backend is not None
 
-    def _notice_loss(self) -> None:
-        # It may have been taken again by now.
+    def _check_lock_session(self) -> None:
+        # The report of a lost session may arrive after a new session has taken the lock.
         if self._listener is not None and self._listener.is_lost:
-            self._expect_silence()
+            self._begin_risk()
 
-    def _expect_silence(self) -> None:
-        """Give the lock up unless it is taken again in time: another queue may run the same tasks soon."""
+    def _begin_risk(self) -> None:
+        """Start the deadline and the retries. Another queue may soon run the same tasks, so we cannot wait long."""
         if self.tenure is not None and self._listener is not None and self._state is not _State.AT_RISK:
             self._state = _State.AT_RISK
             left = GIVE_UP_AFTER - self._listener.silence
             self._deadline = self._loop.call_later(left, self._lose, self.tenure)
-            self._next_try = self._loop.call_later(COME_BACK_EVERY, self._try_again)
+            self._retry_timer = self._loop.call_later(COME_BACK_EVERY, self._on_retry_timer)
 
     def _end_risk(self) -> None:
         """Stop the deadline, because a lock session has the advisory lock."""
         if self._state is _State.AT_RISK:
             self._state = _State.HELD
-        self._cancel_deadline()
+        self._cancel_timers()
         # The new lock session may be lost already. Its report was ignored if it came while the old deadline ran.
-        self._notice_loss()
+        self._check_lock_session()
 
-    def _try_again(self) -> None:
-        self._next_try = self._loop.call_later(COME_BACK_EVERY, self._try_again)
-        if self._trying is None or self._trying.done():
-            self._trying = asyncio.Task(self._come_back(), name="durable_queue postgres")
+    def _on_retry_timer(self) -> None:
+        self._retry_timer = self._loop.call_later(COME_BACK_EVERY, self._on_retry_timer)
+        if self._retry_task is None or self._retry_task.done():
+            self._retry_task = asyncio.Task(self._retry_lock(), name="durable_queue postgres")
 
-    async def _come_back(self) -> None:
+    async def _retry_lock(self) -> None:
         # Any operation takes the lock again first. The queue meets the same errors in its own calls, and reports them.
         with suppress(StorageError):
             await self.run("acquire_consumer", lambda _: asyncio.sleep(0), needs_lock=False)
 
-    def _cancel_deadline(self) -> None:
-        timers, self._deadline, self._next_try = (self._deadline, self._next_try), None, None
+    def _cancel_timers(self) -> None:
+        timers, self._deadline, self._retry_timer = (self._deadline, self._retry_timer), None, None
         for timer in filter(None, timers):
             timer.cancel()
 

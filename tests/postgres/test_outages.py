@@ -351,7 +351,7 @@ async def test_a_take_over_or_a_renewal_that_arrives_late_changes_nothing(open_p
         late = partial(other._opened.connection.query, "test", locker=1)
 
         assert await late(_consumer_lock._BEGIN_TENURE, tenure="earlier", holder="{}") == []
-        assert await late(_consumer_lock._GO_ON, tenure=tenure, renewals=1, last_write=0) == []
+        assert await late(_consumer_lock._RENEW_TENURE, tenure=tenure, renewals=1, last_write=0) == []
         assert await storage.changes_elsewhere() is None
 
 
