@@ -101,6 +101,10 @@ class Client:
         """Return the rows of a function of the schema; only within an operation of `connection`."""
         return self.connection.use(lambda link: link.call(function, arguments))
 
+    def write_changes(self, *arguments: Any) -> Awaitable[list[Row]]:
+        """Return the rows of `Link.write_changes`; only within an operation of `connection`."""
+        return self.connection.use(lambda link: link.write_changes(arguments))
+
     async def readable(self, rows: Iterable[Row]) -> list[StoredTask]:
         """Return the records that can be read, and remember the others."""
         tasks = []

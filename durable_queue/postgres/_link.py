@@ -168,20 +168,24 @@ class Link:
         return await self._fetch(encode(statement, parameters or {}), self._set_all)
 
     async def call(self, function: str, arguments: Sequence[object]) -> list[Row]:
-        """Return the rows of a function of the schema, as `fetch` does.
+        """Return the rows of a function of the schema, as `fetch` does."""
+        set_up = self._set_timeouts if function in SELF_CONTAINED else self._set_all
+        return await self._fetch(encode(*call_of(self._address.schema, function, arguments)), set_up)
 
-        A request to `write_changes` must have a `lock_timeout`, or it may wait for a lock without limit.
+    async def write_changes(self, arguments: Sequence[object]) -> list[Row]:
+        """Return the rows of the function `write_changes`, and send a small request alone where that is possible.
+
+        The request must have a `lock_timeout`, or it may wait for a lock without limit.
         """
-        statement = encode(*call_of(self._address.schema, function, arguments))
+        statement = encode(*call_of(self._address.schema, "write_changes", arguments))
         # Each task needs a write, which the statements around it would make a tenth slower.
-        if function == "write_changes" and self._write_alone and _size(statement) <= _MAX_ALONE_BYTES:
+        if self._write_alone and _size(statement) <= _MAX_ALONE_BYTES:
             rows = await self._fetch(Statement(self._write_alone, statement.values), None)
             if rows != [(None,)]:
                 return rows
             # Nothing was written, so it is safe to send it again.
             self._write_alone = None
-        set_up = self._set_timeouts if function in SELF_CONTAINED else self._set_all
-        return await self._fetch(statement, set_up)
+        return await self._fetch(statement, self._set_timeouts)
 
     async def _fetch(self, statement: Statement, set_up: Statement | None) -> list[Row]:
         tagged, size = Statement(self._tag + statement.text, statement.values), _size(statement)

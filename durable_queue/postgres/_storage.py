@@ -192,7 +192,13 @@ class PostgresQueueStorage(QueueStorage):
         client = self._client()
 
         async def write(tenure: str | None) -> None:
-            job = Write(client.call, changes, client.keys, equal_is_saved=equal_is_saved)
+            job = Write(
+                client.call,
+                changes,
+                client.keys,
+                equal_is_saved=equal_is_saved,
+                write_changes=client.write_changes,
+            )
             is_following = tenure is not None and client.news.seen is not None
             seen = {"seen": client.news.seen} if is_following else {}
             try:

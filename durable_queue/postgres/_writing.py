@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from durable_queue.capabilities import MAX_ARRIVALS
@@ -27,6 +28,7 @@ from durable_queue.postgres._rows import (
     task_row,
     to_json,
 )
+from durable_queue.postgres._wire import Row
 from durable_queue.storage import (
     Answer,
     Change,
@@ -59,6 +61,7 @@ class Write:
         keys: those that were in use at the last look.
         preconditions: more than those of the changes.
         equal_is_saved: whether a `Save` that finds an equal record counts as done.
+        write_changes: a quicker way than `call` to the function of that name, if the connection has one.
 
     Attributes:
         keys: those in use, as far as it knows.
@@ -72,9 +75,11 @@ class Write:
         *,
         preconditions: Iterable[Preconditions] = (),
         equal_is_saved: bool = True,
+        write_changes: Callable[..., Awaitable[list[Row]]] | None = None,
     ) -> None:
         self.keys = keys
         self._call = call
+        self._write_changes = write_changes or partial(call, "write_changes")
         self._changes = changes
         self._equal_is_saved = equal_is_saved
         self._preconditions = [*preconditions, *filter(None, (change.preconditions for change in changes))]
@@ -116,17 +121,18 @@ class Write:
             await self._look()
 
     async def _send(self, *texts: str) -> Any:
-        function = "write_changes"
+        send = self._write_changes
         if any(isinstance(change, SaveEntry) for change in self._changes):
             entries = fold_entries(self._changes, keys=self.keys).values()
             rows = [(entry.name, to_micros(entry.stored_at), entry.text) for entry in entries]
-            function, texts = "write_with_entries", (*texts, to_json(rows), to_json(keys_to_text(self.keys)))
+            send = partial(self._call, "write_with_entries")
+            texts = (*texts, to_json(rows), to_json(keys_to_text(self.keys)))
         if (size := sum(map(len, texts))) > MAX_WRITE_BYTES:
             raise StorageError(
                 f"a write of {size >> 20} MiB is more than PostgreSQL takes at once; "
                 "enqueue, cancel or retry fewer tasks in a call"
             )
-        return (await self._call(function, *texts))[0][0]
+        return (await send(*texts))[0][0]
 
     async def _look(self) -> None:
         self._stored = await self._read(self._ids)
