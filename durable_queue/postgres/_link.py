@@ -34,7 +34,7 @@ MAX_DOUBTS = 30
 SLOWEST_UPLOAD: Final = 100_000
 """Bytes a second; the server does not work on a statement that it is still receiving."""
 
-KEEPALIVES: Final = {"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
+_KEEPALIVES: Final = {"tcp_keepalives_idle": "5", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3"}
 """With these the server notices a machine that has vanished, and frees its locks.
 
 They are options of the server's socket, and slow to change. So a connection without a pooler sets them only once. They
@@ -99,7 +99,7 @@ class Link:
         # By this comment another connection finds our statement, whichever session a pooler has given it to.
         self._tag = f"/* durable_queue {secrets.token_hex(6)} */ ".encode()
         self._commit = Statement(self._tag + b"COMMIT")
-        self._set_timeouts, self._set_all = self._set_ups(_TIMEOUTS | KEEPALIVES)
+        self._set_timeouts, self._set_all = self._set_ups(_TIMEOUTS | _KEEPALIVES)
         self._write_alone: bytes | None = None
         self._inquiry: asyncio.Task[None] | None = None
         self._reason: StorageError | None = None
@@ -125,10 +125,15 @@ class Link:
         """Wait for a session. If no pooler lends it, set its keepalives and let small writes be sent alone."""
         self.is_pooled = await self.ask_backend() != self.wire.pgconn.backend_pid
         if not self.is_pooled:
-            script = "; ".join(f"SET {name} = {value}" for name, value in KEEPALIVES.items())
-            await self.run_script(script, seconds=PATIENCE)
+            await self.run_script(_session_script(_KEEPALIVES), seconds=PATIENCE)
             self._set_timeouts, self._set_all = self._set_ups(_TIMEOUTS)
             self._write_alone = _WRITE_ALONE.format(schema=identifier(self._address.schema)).encode()
+
+    async def end_session_when_idle(self, seconds: float) -> None:
+        """Make the server end the session once the client is silent or gone; only for a session that is kept."""
+        # Without a pooler, `begin_session` has set the keepalives already.
+        keepalives = _KEEPALIVES if self.is_pooled else {}
+        await self.run_script(_session_script({**keepalives, "idle_session_timeout": int(seconds * 1000)}))
 
     async def ask_backend(self, *, seconds: float | None = None) -> int:
         """Return the process id of the session that the connection has at this moment."""
@@ -300,6 +305,10 @@ def _size(statement: Statement) -> int:
 
 def _setting(values: Mapping[str, str]) -> str:
     return ", ".join(f"set_config('{name}', '{value}', true)" for name, value in values.items())
+
+
+def _session_script(values: Mapping[str, object]) -> str:
+    return "; ".join(f"SET {name} = {value}" for name, value in values.items())
 
 
 def _detach_in_child() -> None:

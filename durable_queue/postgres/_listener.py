@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from durable_queue.postgres._background import Background
-from durable_queue.postgres._link import KEEPALIVES, Link
+from durable_queue.postgres._link import Link
 
 HEARTBEAT = 3.0
 """Seconds between two signs of life."""
@@ -84,8 +84,7 @@ class Listener:
         link = None
         try:
             link = await connect()
-            settings = {**KEEPALIVES, "idle_session_timeout": int(SERVER_TIMEOUT * 1000)}
-            await link.run_script("; ".join(f"SET {name} = {value}" for name, value in settings.items()))
+            await link.end_session_when_idle(SERVER_TIMEOUT)
             self._confirmed_at = self._loop.time()
             [(has_lock, backend)] = await link.fetch(f"SELECT {first}, pg_backend_pid()")
             if has_lock:
