@@ -22,7 +22,7 @@ from weakref import WeakSet, finalize
 import aiosqlite
 
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
-from durable_queue.storage import run_inline
+from durable_queue.storage import CallsUnderWay, run_inline
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for
 from durable_queue_sqlite._file import opening
@@ -124,6 +124,7 @@ class Connection:
         self.is_inherited = False
         _made.add(self)
         self._loop = asyncio.get_running_loop()
+        self._calls = CallsUnderWay.of_running_loop()
         self._yielding = Yielding()
         self._closing: asyncio.Task[None] | None = None
         self._driver = _connection_in_daemon_thread(self._session)
@@ -146,7 +147,8 @@ class Connection:
                 "used across a fork; start this process by spawn, or fork before opening"
             )
         try:
-            await self._driver
+            with self._calls:
+                await self._driver
         except asyncio.CancelledError:
             # Nothing is open yet and the thread has been told to stop; it must not outlive the event loop.
             self._session.wait_for_thread()
@@ -257,6 +259,8 @@ class Connection:
         wait takes up to about `BUSY_SECONDS` when another program has locked the file.
         """
         self._yielding.begin()
+        # Not `with`, which would add two function calls to each operation.
+        self._calls.count += 1
         try:
             await run_in_thread(self._driver, call)
         except asyncio.CancelledError:
@@ -268,6 +272,7 @@ class Connection:
                     break
             raise
         finally:
+            self._calls.count -= 1
             self._yielding.end()
         return call.outcome()
 

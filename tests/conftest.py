@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.settling import SettlingLoop
+
 INTEGRATION_FOLDERS = {
     Path(__file__).with_name(name)
     for name in (
@@ -41,6 +43,10 @@ def pytest_addoption(parser):
         action="store_true",
         help="leave memory and SQLite to `make test` where the same test also runs here on another storage",
     )
+
+
+def pytest_asyncio_loop_factories():
+    return {"settling": SettlingLoop}
 
 
 def pytest_ignore_collect(collection_path, config):

@@ -16,6 +16,7 @@ from durable_queue.postgres._background import Background
 from durable_queue.postgres._errors import READ_ONLY, error_for
 from durable_queue.postgres._link import Link
 from durable_queue.postgres._wire import Row
+from durable_queue.storage import CallsUnderWay
 
 _T = TypeVar("_T")
 
@@ -51,6 +52,7 @@ class Connection:
         self._address = address
         self._background = None if runs_psycopg(asyncio.get_running_loop()) else background()
         self._link: Link | None = None
+        self._calls = CallsUnderWay.of_running_loop()
         self._turn = asyncio.Lock()
         self._operation: asyncio.Task[Any] | None = None
         self._is_closed = False
@@ -64,6 +66,7 @@ class Connection:
             StorageError: the server cannot be reached, or has refused.
         """
         await self._turn.acquire()
+        self._calls.count += 1
         self._operation = task = asyncio.Task(self._perform(name, operation), name="durable_queue postgres")
         task.add_done_callback(self._end_turn)
         # Not `asyncio.shield`, which logs the error of an operation whose caller has been cancelled.
@@ -133,6 +136,7 @@ class Connection:
 
     def _end_turn(self, operation: asyncio.Task[Any]) -> None:
         self._operation = None
+        self._calls.count -= 1
         self._turn.release()
         if not operation.cancelled():
             # Nobody may be waiting for it.

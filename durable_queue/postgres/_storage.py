@@ -31,6 +31,7 @@ from durable_queue.postgres._writing import Write
 from durable_queue.serialization import JsonText
 from durable_queue.storage import (
     CacheEntry,
+    CallsUnderWay,
     Capability,
     Change,
     Delete,
@@ -138,7 +139,8 @@ class PostgresQueueStorage(QueueStorage):
             self._has_failed_to_connect = client.connection.sessions == 0
             # It has failed, or a concurrent call was quicker.
             if self._opened is not client:
-                await client.close(None)
+                with CallsUnderWay.of_running_loop():
+                    await client.close(None)
         return self
 
     async def __aexit__(
@@ -156,7 +158,8 @@ class PostgresQueueStorage(QueueStorage):
         if client is not None and not client.is_inherited:
             self._opened = None
             self._finalizer.detach()
-            await client.close(self.notify_lock_lost())
+            with CallsUnderWay.of_running_loop():
+                await client.close(self.notify_lock_lost())
 
     async def compact(self) -> int:
         """Rewrite the tables as ``VACUUM FULL`` does, and return the number of bytes saved.
@@ -168,7 +171,8 @@ class PostgresQueueStorage(QueueStorage):
             StorageError: the role does not own the tables, or a transaction stays open that may still read the
                 earlier rows.
         """
-        return await _compacting.compact(self._address, self._client().reports)
+        with CallsUnderWay.of_running_loop():
+            return await _compacting.compact(self._address, self._client().reports)
 
     # Writing
 
@@ -232,11 +236,14 @@ class PostgresQueueStorage(QueueStorage):
 
     async def release_consumer(self) -> None:
         """Release the consumer lock; a no-op without it."""
-        await self._client().lock.release()
+        with CallsUnderWay.of_running_loop():
+            await self._client().lock.release()
 
     async def _acquire(self, *, is_borrowed: bool) -> None:
         client = self._client()
-        await client.lock.acquire(is_borrowed=is_borrowed)
+        # The lock has a session of its own, whose waits are no operations of a `Connection`.
+        with CallsUnderWay.of_running_loop():
+            await client.lock.acquire(is_borrowed=is_borrowed)
         client.news.seen = None
         try:
             # Since the last write, others may have run tasks.

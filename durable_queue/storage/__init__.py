@@ -36,6 +36,7 @@ from durable_queue.storage._forwarding import ForwardingStorage
 from durable_queue.storage._inline import run_inline
 from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
 from durable_queue.storage._keys import KeysInUse
+from durable_queue.storage._under_way import CallsUnderWay
 from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredMarker, StoredStep, TaskFilter
 from durable_queue.tasks import Children
 
@@ -43,6 +44,7 @@ __all__ = [
     "PAGE_SIZE",
     "Answer",
     "CacheEntry",
+    "CallsUnderWay",
     "Capability",
     "Change",
     "Children",
@@ -79,6 +81,7 @@ __all__ = [
 
 set_module(
     __name__,
+    CallsUnderWay,
     ForwardingStorage,
     KeyHeads,
     KeysInUse,

@@ -41,6 +41,7 @@ from tests.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan
 from tests.model.secrecy import WHEN
 from tests.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, agree
 from tests.model.stories import HOUR, REMEDIES, Event, Growth, story
+from tests.settling import SettlingLoop
 from tests.support import ThirteenMethodStorage
 
 T = TypeVar("T")
@@ -111,7 +112,7 @@ class QueueWalk(RuleBasedStateMachine):
         super().__init__()
         self._database = database
         self.trail: list[tuple[str, dict[str, Any]]] = []
-        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._runner = asyncio.Runner(loop_factory=SettlingLoop)
         self._stores = ExitStack()
         self._numbers, self._values = count(), count()
         self._is_checked = False

@@ -19,10 +19,9 @@ from durable_queue import (
     Update,
 )
 from durable_queue.testing import FAKE_START, run_until_idle
-from durable_queue_sqlite import _connection
 from tests.queue.handlers import succeed
+from tests.settling import settle
 from tests.support import Anything, Other, Work
-from tests.waiting import DEADLINE
 
 HOUR = timedelta(hours=1)
 TICK = timedelta(microseconds=1)
@@ -152,35 +151,6 @@ async def task_in(state, queue, clock, depends_on=(), **options):
         status = {"expired": "cancelled", "handed off": "running"}.get(state, state)
         assert (await queue.get_task(task_id)).status.value == status
     return task_id
-
-
-async def settle():
-    """Return when the event loop has nothing left to run, and no database of it has a call under way.
-
-    What does not happen by then needs time, a handler's thread or another process.
-    """
-    loop = asyncio.get_running_loop()
-
-    def is_busy():
-        return (
-            loop._ready
-            or any(one._loop is loop and not one._yielding.is_idle for one in _connection._opened)
-            or ("durable_queue.postgres" in sys.modules and any(map(_is_in_postgres, asyncio.all_tasks())))
-        )
-
-    async with asyncio.timeout(DEADLINE):
-        await asyncio.sleep(0)
-        while is_busy():  # noqa: ASYNC110 - neither sets an event
-            await asyncio.sleep(0 if loop._ready else 0.001)
-
-
-def _is_in_postgres(task):
-    awaited = task.get_coro()
-    while frame := getattr(awaited, "cr_frame", None):
-        if frame.f_globals["__name__"].startswith("durable_queue.postgres"):
-            return True
-        awaited = awaited.cr_await
-    return False
 
 
 async def begin_stop(queue, grace=None):

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from durable_queue import DurableQueue, MemoryQueueStorage, TaskStateError, TaskStatus
 from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, FlakyStorage, crash
+from tests import settling
 from tests.model.databases import Database
 from tests.model.sides import Clock
 from tests.model.trees.handlers import Handlers, Run
@@ -43,7 +44,7 @@ class Outcome(NamedTuple):
 def tell(story: Story, database: Database) -> Outcome:
     """Tell a story on a new store."""
     with database() as open_storage:
-        return asyncio.run(_Telling(story, open_storage).tell())
+        return settling.run(_Telling(story, open_storage).tell())
 
 
 class _Telling:

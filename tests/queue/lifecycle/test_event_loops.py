@@ -8,6 +8,7 @@ import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, QueueStateError, RunState, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
+from tests import settling
 from tests.queue.common import run_all, settle, started
 from tests.queue.handlers import Handler, succeed
 from tests.support import Work
@@ -142,7 +143,7 @@ def test_not_stopped_and_used_in_another_loop(storage):
 
 def run_and_leave(coroutine):
     """Run a coroutine in a loop that is closed with whatever is still pending in it."""
-    loop = asyncio.new_event_loop()
+    loop = settling.SettlingLoop()
     loop.run_until_complete(coroutine)
     loop.close()
 
@@ -160,7 +161,7 @@ def abandoned():
     until(are_gone)
 
 
-@pytest.mark.parametrize("run", [asyncio.run, run_and_leave])
+@pytest.mark.parametrize("run", [settling.run, run_and_leave])
 def test_a_file_whose_queue_was_not_stopped_in_another_loop(tmp_path, abandoned, run):
     """S10.8: once the storage is closed, which the second loop can do, a new queue over it runs what was left."""
     storage, handler = SqliteQueueStorage(tmp_path / "queue.db"), Handler()
