@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+import durable_queue.mailbox
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
@@ -30,11 +31,16 @@ from durable_queue.mailbox import Mailbox, Request, Stopwatch
 
 T = TypeVar("T")
 
-QUERY_SECONDS = 1.0
-"""How long the consumer has to answer a query."""
-
 PROGRESS_SECONDS = 5.0
 """How long the consumer's answer about progress stays valid."""
+
+
+def query_seconds() -> float:
+    """Return how long the consumer has to answer a query.
+
+    The caller's own write may take `SHORT_TIMEOUT` of that time, and as much again is left for the answer.
+    """
+    return 2 * durable_queue.mailbox.SHORT_TIMEOUT
 
 
 class Dispatcher:
@@ -93,7 +99,7 @@ class Dispatcher:
         """Give the waiting callers a moment for their answers, then one to withdraw before the storage is closed."""
         for _ in range(2):
             if self._calls:
-                await asyncio.wait(self._calls, timeout=QUERY_SECONDS)
+                await asyncio.wait(self._calls, timeout=query_seconds())
             self._is_closed = True
         self.stop()
 
@@ -108,7 +114,7 @@ class Dispatcher:
             nonlocal is_late
             if is_late:
                 raise TimeoutError
-            is_late = waited.seconds >= QUERY_SECONDS
+            is_late = waited.seconds >= query_seconds()
             self._wake_other_queue()
 
         try:
@@ -192,7 +198,7 @@ class Dispatcher:
         # The first round takes them, and the second carries them out.
         for _ in range(2):
             if self._jobs:
-                await asyncio.wait(self._jobs.values(), timeout=QUERY_SECONDS / 2)
+                await asyncio.wait(self._jobs.values(), timeout=query_seconds() / 2)
 
     def stop(self) -> None:
         """Leave the unanswered requests to the next holder of the lock."""

@@ -44,7 +44,7 @@ try:
     from durable_queue._engine.calls import dispatch
 except ImportError:
     from durable_queue._engine import dispatch
-dispatch.QUERY_SECONDS = dispatch.QUESTION_SECONDS = 60
+dispatch.query_seconds, dispatch.QUESTION_SECONDS = lambda: 60, 60
 from durable_queue.__main__ import main
 sys.exit(main(["why", "q.db", "second"]))
 """
