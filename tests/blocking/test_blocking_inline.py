@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from signal import SIGINT
+from unittest.mock import patch
 
 import pytest
 
@@ -23,7 +24,7 @@ from durable_queue import (
 )
 from durable_queue.queue import engine_of
 from durable_queue.storage import run_inline
-from durable_queue_sqlite import SqliteQueueStorage, _connection
+from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations.writing import SHORT_CHANGES, SHORT_TEXT
 from durable_queue_sqlite._session import Session
 from tests.platforms import signal_main_thread
@@ -69,10 +70,12 @@ class Disk:
             beginning.result()
 
 
+# Commits are made in the loop whatever the real disk and the load of the machine.
+fast_disk = patch("durable_queue_sqlite._connection.FAST_COMMIT", DEADLINE)
+
+
 @pytest.fixture
-def disk(monkeypatch):
-    # Whatever the real disk and the load of the machine.
-    monkeypatch.setattr(_connection, "FAST_COMMIT", DEADLINE)
+def disk():
     return Disk()
 
 
@@ -97,6 +100,7 @@ def queue(open_queue):
     return open_queue()
 
 
+@fast_disk
 def test_enqueues_claims_and_outcomes_are_committed_in_the_loop(queue, disk):
     """S13.13: also while a caller waits with a timeout."""
     task_id = queue.enqueue(Work())
@@ -110,6 +114,7 @@ def test_enqueues_claims_and_outcomes_are_committed_in_the_loop(queue, disk):
     assert disk.inline == [True] * 3
 
 
+@fast_disk
 async def test_the_loop_of_an_application_never_commits(file, disk):
     """S13.13."""
     async with SqliteQueueStorage(file) as storage, DurableQueue(storage) as queue:
@@ -120,6 +125,7 @@ async def test_the_loop_of_an_application_never_commits(file, disk):
     assert disk.inline == [False] * 3
 
 
+@fast_disk
 def test_each_loop_has_its_own_offer(queue, disk, make_queue):
     """S13.13."""
     make_queue(clock=None).counts()
@@ -129,6 +135,7 @@ def test_each_loop_has_its_own_offer(queue, disk, make_queue):
 
 
 @pytest.mark.parametrize("kind", ["coroutine", "plain"])
+@fast_disk
 def test_not_while_a_handler_runs(queue, disk, kind):
     """S13.13: its timeout and its cancellation need the loop."""
     began = threading.Event()
@@ -153,6 +160,7 @@ def test_not_while_a_handler_runs(queue, disk, kind):
 
 
 @pytest.mark.parametrize("way", ["begin", "left behind"])
+@fast_disk
 def test_not_while_a_coroutine_of_the_application_is_in_flight(queue, disk, way):
     """S13.13."""
     over, tasks = asyncio.Event(), []
@@ -176,6 +184,7 @@ def test_not_while_a_coroutine_of_the_application_is_in_flight(queue, disk, way)
     assert not disk.is_inline(lambda: queue.call(queue.asynchronous.enqueue(Work())))
 
 
+@fast_disk
 def test_a_task_that_nothing_can_wake_is_not_kept(queue, disk):
     """S13.13: asyncio lets the collector have it."""
 
@@ -189,6 +198,7 @@ def test_a_task_that_nothing_can_wake_is_not_kept(queue, disk):
     assert disk.is_inline(lambda: queue.enqueue(Work()))
 
 
+@fast_disk
 def test_not_under_a_task_factory_of_the_application(queue, disk):
     """S13.13: the queue cannot see its tasks."""
 
@@ -200,6 +210,7 @@ def test_not_under_a_task_factory_of_the_application(queue, disk):
     assert not disk.is_inline(lambda: queue.enqueue(Work()))
 
 
+@fast_disk
 def test_not_while_a_signal_may_stop_the_queue(queue, disk):
     """S13.13, S13.9: its grace would begin only after a stall."""
     with stop_on_signals(queue):
@@ -208,6 +219,7 @@ def test_not_while_a_signal_may_stop_the_queue(queue, disk):
     assert disk.is_inline(lambda: queue.enqueue(Work()))
 
 
+@fast_disk
 def test_not_with_a_fake_clock(open_queue, disk):
     """S13.13: a caller could not watch its deadline."""
     queue = open_queue(FakeQueueClock())
@@ -215,6 +227,7 @@ def test_not_with_a_fake_clock(open_queue, disk):
     assert not disk.is_inline(lambda: queue.enqueue(Work()))
 
 
+@fast_disk
 def test_long_writes_go_to_the_thread(queue, disk):
     """S13.13."""
     queue.register(Anything)
@@ -224,6 +237,7 @@ def test_long_writes_go_to_the_thread(queue, disk):
     assert not disk.is_inline(lambda: queue.enqueue(Anything("x" * SHORT_TEXT)))
 
 
+@fast_disk
 def test_after_a_slow_commit_the_thread_takes_over_until_the_disk_is_fast_again(queue, disk, monkeypatch):
     """S13.13."""
     seconds = [0]
@@ -242,6 +256,7 @@ def test_after_a_slow_commit_the_thread_takes_over_until_the_disk_is_fast_again(
     assert inline == [True, False, False, False, False, True]
 
 
+@fast_disk
 def test_a_lock_is_waited_for_in_the_thread(queue, disk, file):
     """S13.13: the loop goes on meanwhile, and the enqueue succeeds once the lock is free."""
     assert disk.is_inline(lambda: queue.enqueue(Work()))
@@ -257,6 +272,7 @@ def test_a_lock_is_waited_for_in_the_thread(queue, disk, file):
     assert disk.inline[-2:] == [True, False]
 
 
+@fast_disk
 def test_inline_calls_in_a_row_leave_the_loop_its_turns(queue, monkeypatch):
     """S13.13: otherwise a long purge would keep every other call out."""
     monkeypatch.setattr("durable_queue._blocking.inline.TURN_EVERY", 0)
@@ -283,6 +299,7 @@ def test_inline_calls_in_a_row_leave_the_loop_its_turns(queue, monkeypatch):
     ],
     ids=["drain", "wait", "result", "wait_all", "wait_group", "as_completed"],
 )
+@fast_disk
 def test_a_wait_times_out_during_a_stall(queue, disk, wait):
     """S13.13: and the queue goes on afterwards."""
     task_id = queue.enqueue(Work(), group="group")
@@ -294,6 +311,7 @@ def test_a_wait_times_out_during_a_stall(queue, disk, wait):
     assert queue.wait(task_id).status is TaskStatus.COMPLETED
 
 
+@fast_disk
 def test_a_window_can_poll_during_a_stall(queue, disk):
     """S13.13, S13.5: what was delivered before is there, once."""
     events, ends = queue.subscribe(TaskEnqueued), queue.subscribe(TaskCompleted)
@@ -311,6 +329,7 @@ def test_a_window_can_poll_during_a_stall(queue, disk):
     assert events.take() == []
 
 
+@fast_disk
 def test_a_subscription_begins_and_ends_during_a_stall(queue, disk):
     """S13.13, S13.4: so Ctrl+C leaves its block at once."""
     with disk.stalled(lambda: queue.enqueue(Work())), queue.subscribe() as left:
@@ -320,6 +339,7 @@ def test_a_subscription_begins_and_ends_during_a_stall(queue, disk):
     assert left.take() == []
 
 
+@fast_disk
 def test_a_reader_that_has_timed_out_during_a_stall_can_read_again_at_once(queue, disk):
     """S13.13, S13.5: its first call has not left the loop yet."""
     ends, task_id = queue.subscribe(TaskCompleted), queue.enqueue(Work())
@@ -335,6 +355,7 @@ def test_a_reader_that_has_timed_out_during_a_stall_can_read_again_at_once(queue
     assert reading.result().task_id == task_id
 
 
+@fast_disk
 def test_a_signal_handler_that_interrupts_a_fallback_can_use_the_queue(queue, disk, monkeypatch):
     """S13.13: the loop does not wait for it for ever."""
     monkeypatch.setattr("durable_queue._blocking.inline.FALLBACK_SECONDS", 0.01)
@@ -349,6 +370,7 @@ def test_a_signal_handler_that_interrupts_a_fallback_can_use_the_queue(queue, di
     assert counts[TaskStatus.PENDING] == 1
 
 
+@fast_disk
 def test_a_write_that_meets_a_lock_after_its_commit_is_not_repeated(queue, disk, monkeypatch):
     """S13.13: it would conflict with itself."""
 
@@ -364,6 +386,7 @@ def test_a_write_that_meets_a_lock_after_its_commit_is_not_repeated(queue, disk,
     assert disk.inline == [True]
 
 
+@fast_disk
 def test_ctrl_c_ends_a_wait_during_a_stall(queue, disk):
     """S13.4, S13.13: the write under way is stored whole."""
     with disk.stalled(lambda: queue.enqueue_all([Work()] * 3)) as pool, pytest.raises(KeyboardInterrupt):  # noqa: PT012
@@ -374,6 +397,7 @@ def test_ctrl_c_ends_a_wait_during_a_stall(queue, disk):
 
 
 @pytest.mark.parametrize("method", ["stop", "close"])
+@fast_disk
 def test_no_handler_starts_after_a_grace_that_has_ended_during_a_stall(open_queue, disk, calls, method):
     """S7.11, S13.13: the claim that was being written is put back."""
     queue = open_queue()

@@ -3,7 +3,7 @@
 import gc
 import signal
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -28,12 +28,11 @@ class Away(MemoryQueueStorage):
         await self.close()
 
 
-@pytest.fixture(autouse=True)
-def short_pauses(monkeypatch):
-    monkeypatch.setattr("durable_queue._engine.server_wait.PAUSE", 0.001)
+short_pauses = patch("durable_queue._engine.server_wait.PAUSE", 0.001)
 
 
 @pytest.mark.parametrize("kind", ["unreachable", "too_many_connections"])
+@short_pauses
 def test_the_start_waits_for_the_server_and_keeps_nothing_of_its_tries(make_queue, kind, caplog):
     def count_threads():
         gc.collect()
@@ -56,6 +55,7 @@ def test_other_errors_and_other_queues_raise_at_once(make_queue, kind, standby):
         make_queue(Away(1, kind), standby=standby).start()
 
 
+@short_pauses
 def test_the_wait_ends_although_the_clock_of_the_queue_stands_still(make_queue, monkeypatch):
     monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 0.01)
     queue = make_queue(storage := Away(1000), standby=True)
@@ -65,6 +65,7 @@ def test_the_wait_ends_although_the_clock_of_the_queue_stands_still(make_queue, 
     queue.start()
 
 
+@short_pauses
 def test_the_opening_and_the_lock_share_the_time_of_one_start(make_queue, monkeypatch):
     """The time stands still, so it is the sum of the pauses: ten for each start."""
     monkeypatch.setattr("durable_queue._engine.server_wait.SystemQueueClock", FakeQueueClock)
@@ -97,6 +98,7 @@ def test_the_wait_can_be_ended(make_queue, monkeypatch, end, error):
     assert queue.run_state is RunState.IDLE
 
 
+@short_pauses
 def test_the_start_tries_for_ten_seconds(make_queue, monkeypatch):
     """By a clock that gains a second with each try."""
     storage = Away(1000)

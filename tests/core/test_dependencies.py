@@ -157,18 +157,13 @@ def check_events(tx, before, stored, ends):
     assert sorted(announced) == [name for name in changed if stored[name].status is not TaskStatus.PENDING]
 
 
-@pytest.fixture(params=["whole levels", "slices of one"])
-def slices(request, monkeypatch):
-    """Lets cascades be evaluated a level at once, or task by task."""
-    if request.param == "slices of one":
-        monkeypatch.setattr(dependencies, "EDGES_PER_SLICE", 1)
-
-
 @pytest.mark.parametrize("size", [1, 2, 3])
 @pytest.mark.parametrize("alone", [True, False])
-@pytest.mark.usefixtures("slices")
-def test_every_world_of_up_to_three_tasks_follows_the_clauses(size, alone):
+@pytest.mark.parametrize("slices", ["whole levels", "slices of one"])
+def test_every_world_of_up_to_three_tasks_follows_the_clauses(size, alone, slices, monkeypatch):
     """S4.1-S4.8: any graph, any policies, any ends in any order, users' cancellations and double ends included."""
+    if slices == "slices of one":
+        monkeypatch.setattr(dependencies, "EDGES_PER_SLICE", 1)
     steps_walked = [
         walk(edges, policies, users_cancel=True, pairs=True, alone=alone) for edges, policies in worlds(size)
     ]

@@ -36,9 +36,8 @@ def taking(*ids):
     return {"$outputs": [[one, "value"] for one in ids], "value": None}
 
 
-@pytest.fixture
-def reads(monkeypatch):
-    """The number of ids in each read by id."""
+def note_reads(monkeypatch):
+    """Return a list that gets the number of ids in each read by id."""
     sizes, get_many = [], Transaction.get_many
     monkeypatch.setattr(Transaction, "get_many", lambda tx, ids: sizes.append(len(ids)) or get_many(tx, ids))
     return sizes
@@ -119,8 +118,9 @@ def test_the_states_of_a_tree_are_told_apart(tasks, sentence):
     assert sentence in sentence_of(*tasks)
 
 
-async def test_a_wide_parent_is_not_read_whole(reads, monkeypatch):
+async def test_a_wide_parent_is_not_read_whole(monkeypatch):
     """S15.10: the one child that is left is found although it is the first."""
+    reads = note_reads(monkeypatch)
     monkeypatch.setattr("durable_queue._core.explaining.MAX_COUNTED", 100)
     ids = [f"c{n}" for n in range(10_001)]
     done = record("-", status=COMPLETED)
@@ -132,8 +132,9 @@ async def test_a_wide_parent_is_not_read_whole(reads, monkeypatch):
     assert sum(reads) < 200
 
 
-def test_the_advice_in_a_deep_recursion_is_bounded(reads):
+def test_the_advice_in_a_deep_recursion_is_bounded(monkeypatch):
     """S15.11: the highest parent within reach stands for the root."""
+    reads = note_reads(monkeypatch)
     ids = [f"n{n}" for n in range(2000)]
     ended = failure("DependencyFailedError", cause_task_id="leaf", kind="dependency")
     above = dict(zip([*ids[1:], "leaf"], ids, strict=True))

@@ -4,6 +4,7 @@ import asyncio
 import json
 import sqlite3
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
@@ -29,11 +30,10 @@ from tests.sqlite.support import execute
 from tests.support import Work
 
 
-@pytest.fixture(autouse=True)
-def _small_batches(monkeypatch):
-    monkeypatch.setattr(rotation, "BATCH", 2)
-    monkeypatch.setattr(rotation, "PAGE", 1)
-    monkeypatch.setattr(encrypting, "BATCH", 2)
+def small_batches(test):
+    """Have a rotation take several batches even for a few tasks."""
+    test = patch.multiple(rotation, BATCH=2, PAGE=1)(test)
+    return patch.object(encrypting, "BATCH", 2)(test)
 
 
 @pytest.fixture
@@ -55,6 +55,7 @@ async def fill(queue):
 
 @pytest.mark.parametrize("before", [None, old], ids=["plain", "old"])
 @pytest.mark.parametrize("is_started", [False, True])
+@small_batches
 async def test_every_task_gets_the_newest_key_and_stays_what_it_was(make, storage, clock, before, is_started):
     """S27.7."""
     tasks, queue = await fill(make(before)), make(both)
@@ -74,6 +75,7 @@ async def test_every_task_gets_the_newest_key_and_stays_what_it_was(make, storag
 
 @sqlite_only
 @pytest.mark.parametrize("before", [None, old], ids=["plain", "old"])
+@small_batches
 async def test_steps_markers_and_requests_get_it_too_and_compact_leaves_no_trace(
     make, storage, tmp_path, before
 ):
@@ -102,6 +104,7 @@ async def test_steps_markers_and_requests_get_it_too_and_compact_leaves_no_trace
 
 
 @memory_only
+@small_batches
 async def test_the_steps_in_memory_get_it(make):
     """S27.7."""
     async with make(old) as queue:
@@ -113,6 +116,7 @@ async def test_the_steps_in_memory_get_it(make):
         assert await queue.result(await queue.retry(task.id)) == SECRET.upper()
 
 
+@small_batches
 async def test_tasks_run_and_change_their_status_between_its_batches(make):
     """S27.7."""
     ids = await make(old).enqueue_chain([echo.bind(SECRET)] * 20)
@@ -127,6 +131,7 @@ async def test_tasks_run_and_change_their_status_between_its_batches(make):
 
 @atomic_only
 @pytest.mark.parametrize("after_commit", [False, True])
+@small_batches
 async def test_a_failed_write_keeps_the_older_key_in_use(make, flaky, after_commit):
     """S27.7: the plain records are equal before and after, so they do not tell whether it was stored."""
     tasks, queue = await fill(make(old)), make(both, storage=flaky)
@@ -142,6 +147,7 @@ async def test_a_failed_write_keeps_the_older_key_in_use(make, flaky, after_comm
 
 
 @atomic_only
+@small_batches
 async def test_an_altered_task_is_named_and_keeps_the_older_key_in_use(make, storage):
     """S27.7."""
     [failed] = [task for task in await fill(make(old)) if task.type == "throw"]
@@ -159,6 +165,7 @@ async def test_an_altered_task_is_named_and_keeps_the_older_key_in_use(make, sto
 
 
 @memory_only
+@small_batches
 async def test_steps_that_a_storage_cannot_rewrite_are_named(make, storage):
     """S27.7."""
     earlier = FlakyStorage(storage)
@@ -183,6 +190,7 @@ async def test_it_needs_the_keys(make, storage, keys, error):
 
 
 @memory_only
+@small_batches
 async def test_markers_that_a_storage_cannot_rewrite_are_named(make, storage):
     """S27.7."""
 
@@ -199,6 +207,7 @@ async def test_markers_that_a_storage_cannot_rewrite_are_named(make, storage):
 
 
 @memory_only
+@small_batches
 async def test_a_plain_step_that_looks_encrypted_is_data(make):
     """S27.7."""
     value = {"$encrypted": "abc"}
@@ -219,6 +228,7 @@ async def test_a_plain_step_that_looks_encrypted_is_data(make):
 
 
 @sqlite_only
+@small_batches
 async def test_a_plain_step_and_marker_serve_until_it(make, storage):
     """S27.3."""
     async with make(None) as queue:
@@ -232,6 +242,7 @@ async def test_a_plain_step_and_marker_serve_until_it(make, storage):
 
 
 @sqlite_only
+@small_batches
 async def test_compact_tells_when_a_reader_keeps_the_old_texts(make, storage, tmp_path, monkeypatch):
     """S27.7."""
     await fill(make(None))

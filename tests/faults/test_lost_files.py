@@ -6,6 +6,7 @@ import sys
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -116,11 +117,13 @@ async def test_a_deleted_lock_file_is_made_anew(file, storage, open_queue, clock
     await storage.release_consumer()
 
 
+# Other queues stand for an earlier release, which looks only at the lock file.
+without_folder_lock = patch("durable_queue_sqlite._file.folder_lock.FolderLock.is_locked", lambda _: False)
+
+
 @pytest.fixture
-async def unlocked(open_queue, file, monkeypatch):
+async def unlocked(open_queue, file):
     """A queue whose lock file was deleted while it runs a task; with the handler and the id of that task."""
-    # Other queues stand for an earlier release, which looks only at the lock file.
-    monkeypatch.setattr("durable_queue_sqlite._file.folder_lock.FolderLock.is_locked", lambda _: False)
     handler = Handler()
     queue = await open_queue(handler)
     task_id = await queue.enqueue(Work(1), retry_policy=RetryPolicy.fixed(max_attempts=2, delay=timedelta(0)))
@@ -130,6 +133,7 @@ async def unlocked(open_queue, file, monkeypatch):
     return queue, handler, task_id
 
 
+@without_folder_lock
 async def test_a_queue_whose_place_was_taken_stands_by(open_queue, unlocked, clock):
     """S7.9: with the lock file deleted another queue can take over; the first leaves the tasks to it."""
     first, handler, task_id = unlocked
@@ -151,6 +155,7 @@ async def test_a_queue_whose_place_was_taken_stands_by(open_queue, unlocked, clo
         assert await first.get_task(task_id) == ended
 
 
+@without_folder_lock
 async def test_an_outcome_that_comes_after_the_place_was_taken_is_not_written(open_queue, unlocked):
     """S7.9: also when the first queue has not noticed yet, a write of it does not touch what the second one runs."""
     first, handler, task_id = unlocked

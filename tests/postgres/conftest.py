@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from durable_queue import DurableQueue
-from durable_queue.postgres import PostgresQueueStorage, _consumer_lock, _link, _listener
+from durable_queue.postgres import PostgresQueueStorage
 from tests.postgres.pooler import Pooler
 from tests.postgres.relay import Relay
 from tests.support import Work
@@ -80,22 +80,6 @@ def login(postgres, schema):
     postgres.execute(f"CREATE SCHEMA AUTHORIZATION {schema}")
     yield dsn
     postgres.execute(f"DROP OWNED BY {schema} CASCADE; DROP ROLE {schema}")
-
-
-@pytest.fixture
-def quick(monkeypatch):
-    """Shorter times, in the same order."""
-    monkeypatch.setattr(_listener, "HEARTBEAT", 0.2)
-    monkeypatch.setattr(_listener, "ANSWER_TIMEOUT", 1.2)
-    monkeypatch.setattr(_link, "PATIENCE", 0.8)
-    monkeypatch.setattr(_consumer_lock, "GIVE_UP_AFTER", 1.6)
-    monkeypatch.setattr(_listener, "SERVER_TIMEOUT", 3.0)
-
-
-@pytest.fixture
-def no_come_back(monkeypatch):
-    """A storage takes a lost lock again only in a call, so that the test decides who gets it."""
-    monkeypatch.setattr(_consumer_lock, "COME_BACK_EVERY", 3600)
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ import pytest
 
 from contract_tests import QueueStorageContract
 from durable_queue.tasks import effect_key
+from tests.postgres.times import no_come_back
 
 
 class TestPostgresQueueStorage(QueueStorageContract):
@@ -24,7 +25,7 @@ class TestPostgresQueueStorage(QueueStorageContract):
         return damage
 
     @pytest.fixture(params=["locker", "locker, writer"])
-    def lose_claim(self, request, postgres, schema, no_come_back):
+    def lose_claim(self, request, postgres, schema):
         """End the session that holds the lock, or that and the one that writes."""
 
         async def lose_claim(storage):
@@ -32,7 +33,8 @@ class TestPostgresQueueStorage(QueueStorageContract):
                 f"SELECT pg_terminate_backend(pid, 5000) FROM {schema}.consumer, unnest(ARRAY[{request.param}]) AS pid"
             )
 
-        return lose_claim
+        with no_come_back:
+            yield lose_claim
 
     @pytest.fixture
     def write_marker(self, postgres, schema):

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from unittest.mock import patch
 
 import attrs
 import psycopg
@@ -45,17 +46,16 @@ def waits(postgres):
     return start
 
 
-@pytest.fixture
-def impatient(monkeypatch):
-    monkeypatch.setattr(_client, "LOCK_TIMEOUT", 0.01)
-    monkeypatch.setattr(writer, "LOCKED_PATIENCE", 0.1)
+def impatient(test):
+    """Have the queue give up its wait for a lock almost at once."""
+    test = patch.object(_client, "LOCK_TIMEOUT", 0.01)(test)
+    return patch.object(writer, "LOCKED_PATIENCE", 0.1)(test)
 
 
-@pytest.fixture(autouse=True)
-def patient(monkeypatch):
-    monkeypatch.setattr(_client, "LOCK_TIMEOUT", 60)
+patient = patch.object(_client, "LOCK_TIMEOUT", 60)
 
 
+@patient
 async def test_a_task_that_commits_late_is_not_missed(program, connect):
     """Its numbers are below those of the tasks that the consumer has seen."""
     queue, db = await program(succeed), await connect()
@@ -70,6 +70,7 @@ async def test_a_task_that_commits_late_is_not_missed(program, connect):
 
 
 @pytest.mark.parametrize("has_other_dependency", [False, True])
+@patient
 async def test_a_dependency_runs_and_ends_meanwhile(program, connect, has_other_dependency):
     queue, db = await program(succeed), await connect()
     first, second = await queue.enqueue_all([Work(), Work()])
@@ -92,6 +93,7 @@ async def test_a_dependency_runs_and_ends_meanwhile(program, connect, has_other_
 @pytest.mark.parametrize("option", ["deduplication_key", "key"])
 @pytest.mark.parametrize("commits", [True, False])
 @pytest.mark.parametrize("second", ["enqueuer", "queue"])
+@patient
 async def test_the_second_with_a_key_waits_for_the_first(program, connect, waits, option, commits, second):
     """S28.6."""
     queue, db, other = await program(), await connect(), await connect()
@@ -110,6 +112,7 @@ async def test_the_second_with_a_key_waits_for_the_first(program, connect, waits
 
 @pytest.mark.parametrize("option", ["deduplication_key", "key"])
 @pytest.mark.parametrize("isolation", SNAPSHOTS)
+@patient
 async def test_a_snapshot_does_not_hide_the_holder_of_a_key(program, connect, isolation, option):
     queue = await program()
     db = await connect(isolation)
@@ -120,6 +123,7 @@ async def test_a_snapshot_does_not_hide_the_holder_of_a_key(program, connect, is
 
 
 @pytest.mark.parametrize("isolation", SNAPSHOTS)
+@patient
 async def test_a_snapshot_does_not_show_a_holder_that_has_ended(program, connect, isolation):
     queue = await program()
     holder = await queue.enqueue(Work(), deduplication_key="k")
@@ -131,6 +135,7 @@ async def test_a_snapshot_does_not_show_a_holder_that_has_ended(program, connect
         await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k")
 
 
+@patient
 async def test_serializable_enqueues_do_not_conflict_and_keep_their_order(program, connect):
     queue = await program(clock=FakeQueueClock())
     ids = [await queue.enqueue(Work())]
@@ -143,6 +148,7 @@ async def test_serializable_enqueues_do_not_conflict_and_keep_their_order(progra
     assert [task.id for task in await queue.get_tasks()] == ids
 
 
+@patient
 async def test_a_retry_does_not_take_a_key_that_is_being_taken(program, connect, waits):
     queue, db = await program(), await connect()
     await queue.cancel(old := await queue.enqueue(Work(), deduplication_key="k"))
@@ -155,6 +161,7 @@ async def test_a_retry_does_not_take_a_key_that_is_being_taken(program, connect,
         await retry
 
 
+@patient
 async def test_a_dependency_is_not_purged(program, connect, waits):
     queue, db = await program(succeed), await connect()
     await queue.start()
@@ -168,6 +175,7 @@ async def test_a_dependency_is_not_purged(program, connect, waits):
     assert {task.id for task in await queue.get_tasks()} == {done, dependent}
 
 
+@patient
 async def test_a_dependency_that_is_being_deleted_is_not_found(program, connect, waits, schema):
     queue, db, deleting = await program(), await connect(), await connect()
     doomed = await queue.enqueue(Work())
@@ -180,6 +188,7 @@ async def test_a_dependency_that_is_being_deleted_is_not_found(program, connect,
         await enqueue
 
 
+@patient
 async def test_the_locks_of_keys_go_with_their_tasks(program, postgres, schema):
     queue = await program()
     for key in "aab":
@@ -191,7 +200,8 @@ async def test_the_locks_of_keys_go_with_their_tasks(program, postgres, schema):
     assert postgres.execute(f"TABLE {schema}.key_locks") == [("a",)]
 
 
-async def test_a_run_that_was_asked_for_begins_after_the_commit(program, connect, impatient):
+@impatient
+async def test_a_run_that_was_asked_for_begins_after_the_commit(program, connect):
     """S2.10: its dependency and the tasks behind it go on meanwhile."""
     queue, db = await program(succeed, max_concurrent_tasks=2), await connect()
     options = {"deduplication_key": "k", "deduplicate_running": False}
@@ -210,6 +220,7 @@ async def test_a_run_that_was_asked_for_begins_after_the_commit(program, connect
     assert_task(await queue.wait(holder, timeout=60), "completed", attempts=1)
 
 
+@patient
 async def test_a_holder_that_starts_first_is_followed_and_not_held_up(program, connect, waits, schema):
     queue, db, claiming = await program(), await connect(), await connect()
     options = {"deduplication_key": "k", "deduplicate_running": False}
@@ -225,7 +236,8 @@ async def test_a_holder_that_starts_first_is_followed_and_not_held_up(program, c
     await claiming.execute(f"SELECT FROM {schema}.tasks FOR NO KEY UPDATE NOWAIT")
 
 
-async def test_a_call_that_waits_too_long_fails_alone(program, connect, impatient):
+@impatient
+async def test_a_call_that_waits_too_long_fails_alone(program, connect):
     """S28.7."""
     queue, db = await program(), await connect()
     await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k")
@@ -264,6 +276,7 @@ async def test_calls_that_wait_for_a_key_do_not_each_hold_up_the_queue(program, 
     assert sum(waits) < 3 * 500
 
 
+@patient
 async def test_a_blocking_enqueue_in_the_event_loop_of_the_queue(program, postgres):
     """The queue holds no lock while it waits for its loop."""
     queue = await program()
@@ -278,6 +291,7 @@ async def test_a_blocking_enqueue_in_the_event_loop_of_the_queue(program, postgr
             assert await own == theirs
 
 
+@patient
 async def test_a_rotation_waits_for_a_task_with_the_older_key(program, connect, waits):
     """S27.7."""
     old, new = new_key(), new_key()
@@ -295,6 +309,7 @@ async def test_a_rotation_waits_for_a_task_with_the_older_key(program, connect, 
 
 
 @pytest.mark.parametrize("isolation", SNAPSHOTS)
+@patient
 async def test_a_snapshot_does_not_hide_a_new_key(program, connect, isolation):
     plain = await program()
     db = await connect(isolation)
@@ -306,6 +321,7 @@ async def test_a_snapshot_does_not_hide_a_new_key(program, connect, isolation):
 
 @pytest.mark.parametrize("isolation", ["READ COMMITTED", *SNAPSHOTS])
 @pytest.mark.parametrize("in_step", [False, True])
+@patient
 async def test_a_handler_that_outlives_its_consumer_does_not_repeat_the_effect(
     program, connect, schema, isolation, in_step
 ):
@@ -342,6 +358,7 @@ async def test_a_handler_that_outlives_its_consumer_does_not_repeat_the_effect(
     assert [await outcomes.get(), await outcomes.get()] == ["paid", "refused"]
 
 
+@patient
 async def test_explain_says_that_an_outcome_waits_for_an_open_transaction(program, connect):
     """S15.7."""
 

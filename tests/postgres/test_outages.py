@@ -23,6 +23,7 @@ from durable_queue.queue import engine_of
 from durable_queue.storage import Delete, Preconditions, WriteConflictError
 from tests.postgres.held import Held, running
 from tests.postgres.server import Server
+from tests.postgres.times import no_come_back, quick
 from tests.queue.common import assert_task
 from tests.support import Work
 from tests.waiting import eventually
@@ -63,9 +64,8 @@ def count_looks(storage, monkeypatch):
     return looks
 
 
-async def test_a_standby_that_was_cut_too_waits_for_the_consumer(
-    no_come_back, relay, postgres, schema, stack, monkeypatch
-):
+@no_come_back
+async def test_a_standby_that_was_cut_too_waits_for_the_consumer(relay, postgres, schema, stack, monkeypatch):
     """S28.3."""
     monkeypatch.setattr(_consumer_lock, "COME_BACK_WITHIN", 60)
     consumer, standby = [
@@ -91,9 +91,8 @@ async def test_a_standby_that_was_cut_too_waits_for_the_consumer(
 
 
 @pytest.mark.parametrize("outage", ["a restart", "a refusal"])
-async def test_a_newcomer_waits_for_the_consumer_after_an_outage(
-    no_come_back, own_server, stack, monkeypatch, outage
-):
+@no_come_back
+async def test_a_newcomer_waits_for_the_consumer_after_an_outage(own_server, stack, monkeypatch, outage):
     """S28.3."""
     own_server.execute("DROP SCHEMA IF EXISTS newcomer CASCADE")
     dsn = own_server.add_role(role := outage.replace(" ", "_"), "SUPERUSER")
@@ -276,7 +275,8 @@ async def test_a_write_whose_answer_is_lost_counts_once(relay, program):
         assert_task(one, "completed", attempts=1, interruptions=0)
 
 
-async def test_a_write_that_arrives_late_changes_nothing(quick, relay, postgres, schema, stack):
+@quick
+async def test_a_write_that_arrives_late_changes_nothing(relay, postgres, schema, stack):
     """S28.3."""
     storage = await stack.enter_async_context(
         PostgresQueueStorage(postgres.dsn_of(port=relay.port), schema=schema)
@@ -299,7 +299,8 @@ async def test_a_write_that_arrives_late_changes_nothing(quick, relay, postgres,
 @pytest.mark.parametrize(
     "limit", ["SET statement_timeout = 1400", "CONNECTION LIMIT 1", "SET track_activities = off"]
 )
-async def test_a_slow_statement_is_not_given_up(quick, postgres, schema, stack, slow_down, limit):
+@quick
+async def test_a_slow_statement_is_not_given_up(postgres, schema, stack, slow_down, limit):
     postgres.execute(f"""
         CREATE ROLE {schema} LOGIN PASSWORD '{postgres.password}';
         ALTER ROLE {schema} {limit};
@@ -314,7 +315,8 @@ async def test_a_slow_statement_is_not_given_up(quick, postgres, schema, stack, 
     assert await storage.get(task.id) == task
 
 
-async def test_a_consumer_that_is_cut_off_stops_and_another_takes_over(quick, relay, program):
+@quick
+async def test_a_consumer_that_is_cut_off_stops_and_another_takes_over(relay, program):
     """S28.4."""
     first = await program(held := Held(), via=relay)
     task_id = await running(first, held)
@@ -331,7 +333,8 @@ async def test_a_consumer_that_is_cut_off_stops_and_another_takes_over(quick, re
     assert_task(await first.get_task(task_id), "completed", result="quick")
 
 
-async def test_a_blocked_event_loop_keeps_the_lock(quick, program, postgres, schema):
+@quick
+async def test_a_blocked_event_loop_keeps_the_lock(program, postgres, schema):
     queue = await program()
     await queue.start()
     before = postgres.execute(f"SELECT {schema}.get_consumer(), locker FROM {schema}.consumer")
@@ -355,7 +358,8 @@ async def test_a_take_over_or_a_renewal_that_arrives_late_changes_nothing(open_p
         assert await storage.changes_elsewhere() is None
 
 
-async def test_a_deposed_consumer_only_enqueues(no_come_back, open_postgres, postgres, schema, stack):
+@no_come_back
+async def test_a_deposed_consumer_only_enqueues(open_postgres, postgres, schema, stack):
     first, second = [await stack.enter_async_context(open_postgres()) for _ in range(2)]
     await first.save(make_task())
     await first.acquire_consumer()

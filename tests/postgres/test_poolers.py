@@ -18,6 +18,7 @@ from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage
 from durable_queue.queue import engine_of
 from tests.command.operate.conftest import cli, folder  # noqa: F401
 from tests.postgres.pooler import Pooler
+from tests.postgres.times import quick
 from tests.queue.common import assert_task
 from tests.support import Work
 from tests.waiting import eventually
@@ -156,7 +157,8 @@ async def test_two_sessions_are_enough_for_a_consumer(pooler, program):
     assert await queue.result(await queue.enqueue(Work(5)), timeout=60) == 5
 
 
-async def test_four_sessions_are_enough_for_reports_and_a_slow_statement(quick, pooler, program, slow_down):
+@quick
+async def test_four_sessions_are_enough_for_reports_and_a_slow_statement(pooler, program, slow_down):
     """S28.10: the number that the guide gives."""
     queue = await program(number_of, dsn=pooler.dsn("four_sessions"))
     await queue.start()
@@ -166,7 +168,8 @@ async def test_four_sessions_are_enough_for_reports_and_a_slow_statement(quick, 
     assert await queue.result(await queue.enqueue(Work(5)), timeout=60) == 5
 
 
-async def test_a_full_pool_is_named(quick, pooler, schema):
+@quick
+async def test_a_full_pool_is_named(pooler, schema):
     with ExitStack() as clients:
         for _ in range(2):
             clients.enter_context(psycopg.connect(pooler.dsn("two_sessions"))).execute("SELECT")
@@ -177,7 +180,8 @@ async def test_a_full_pool_is_named(quick, pooler, schema):
     assert caught.value.kind == "too_many_connections"
 
 
-async def test_a_call_ends_when_a_pool_of_transactions_runs_full(quick, pooler, schema):
+@quick
+async def test_a_call_ends_when_a_pool_of_transactions_runs_full(pooler, schema):
     async with PostgresQueueStorage(pooler.dsn("transaction"), schema=schema) as storage:
         with ExitStack() as clients:
             for _ in range(12):
@@ -188,7 +192,8 @@ async def test_a_call_ends_when_a_pool_of_transactions_runs_full(quick, pooler, 
         assert await storage.get("task") is None
 
 
-async def test_a_slow_statement_is_waited_for_in_any_session(quick, pooler, schema, slow_down):
+@quick
+async def test_a_slow_statement_is_waited_for_in_any_session(pooler, schema, slow_down):
     with pooler.busy("transaction") as dsn:
         async with PostgresQueueStorage(dsn, schema=schema) as storage:
             slow_down(1.5)

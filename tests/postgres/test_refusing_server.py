@@ -24,22 +24,18 @@ def database(postgres, schema):
     postgres.execute(f"DROP DATABASE {schema} WITH (FORCE)")
 
 
-@pytest.fixture
-def before_pauses(monkeypatch):
-    """A function that has a start show its error to another function before each pause."""
+def before_pauses(monkeypatch, function):
+    """Have a start show its error to a function before each pause."""
     monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 60)
     monkeypatch.setattr("durable_queue._engine.server_wait.PAUSE", 0.01)
     pause_after = ServerWait._pause_after
 
-    def watch(function):
-        def watched(wait, error):
-            seconds = pause_after(wait, error)
-            function(error)
-            return seconds
+    def watched(wait, error):
+        seconds = pause_after(wait, error)
+        function(error)
+        return seconds
 
-        monkeypatch.setattr(ServerWait, "_pause_after", watched)
-
-    return watch
+    monkeypatch.setattr(ServerWait, "_pause_after", watched)
 
 
 async def test_an_outcome_waits_while_the_server_is_read_only(login, program, postgres, schema):
@@ -62,7 +58,7 @@ async def test_an_outcome_waits_while_the_server_is_read_only(login, program, po
     assert [one.id for one in await queue.get_tasks()] == [task_id]
 
 
-def test_a_standby_starts_when_the_server_takes_connections_again(postgres, database, before_pauses):
+def test_a_standby_starts_when_the_server_takes_connections_again(postgres, database, monkeypatch):
     kinds = []
 
     def allow_after_two_tries(error):
@@ -71,7 +67,7 @@ def test_a_standby_starts_when_the_server_takes_connections_again(postgres, data
             postgres.execute(f"ALTER DATABASE {database} ALLOW_CONNECTIONS true")
 
     postgres.execute(f"ALTER DATABASE {database} ALLOW_CONNECTIONS false")
-    before_pauses(allow_after_two_tries)
+    before_pauses(monkeypatch, allow_after_two_tries)
     storage = PostgresQueueStorage(postgres.dsn_of(database=database))
 
     with BlockingQueue(storage, tasks=[greet], standby=True) as queue:
@@ -79,8 +75,8 @@ def test_a_standby_starts_when_the_server_takes_connections_again(postgres, data
         assert queue.result(queue.enqueue(greet.bind()), timeout=60) == "hello"
 
 
-def test_a_standby_with_a_wrong_password_raises_without_a_pause(postgres, before_pauses):
-    before_pauses(lambda error: pytest.fail(f"it pauses after {error!r}"))
+def test_a_standby_with_a_wrong_password_raises_without_a_pause(postgres, monkeypatch):
+    before_pauses(monkeypatch, lambda error: pytest.fail(f"it pauses after {error!r}"))
     queue = BlockingQueue(PostgresQueueStorage(postgres.dsn_of(password="wrong")), standby=True)
 
     with pytest.raises(StorageError) as caught:

@@ -9,12 +9,14 @@ from durable_queue import StorageError
 from durable_queue.postgres import PostgresQueueStorage, _link
 from durable_queue.queue import engine_of
 from tests.postgres.held import Held, running
+from tests.postgres.times import quick
 from tests.queue.common import assert_task
 from tests.support import Work
 from tests.waiting import eventually
 
 
-async def test_a_slow_statement_of_a_group_role_is_waited_for(quick, group_login, schema, slow_down):
+@quick
+async def test_a_slow_statement_of_a_group_role_is_waited_for(group_login, schema, slow_down):
     async with PostgresQueueStorage(group_login, schema=schema) as storage:
         slow_down(1.5)
         await storage.save(make_task())
@@ -23,8 +25,9 @@ async def test_a_slow_statement_of_a_group_role_is_waited_for(quick, group_login
 
 
 @pytest.mark.parametrize("first_is_revoked", [False, True])
+@quick
 async def test_a_slow_statement_outlasts_a_rotation_of_the_login(
-    quick, group_login, login, postgres, schema, slow_down, first_is_revoked
+    group_login, login, postgres, schema, slow_down, first_is_revoked
 ):
     postgres.execute(f"GRANT queue_group TO {schema}; ALTER ROLE {schema} SET role = queue_group")
     postgres.execute(f"ALTER SCHEMA {schema} OWNER TO queue_group")
@@ -42,8 +45,9 @@ async def test_a_slow_statement_outlasts_a_rotation_of_the_login(
 @pytest.mark.parametrize(
     "case", ["no other login", "another login", "another login, and the session has ended"]
 )
+@quick
 async def test_a_call_on_a_dead_connection_ends_after_a_rotation(
-    quick, relay, group_login, login, postgres, schema, monkeypatch, case
+    relay, group_login, login, postgres, schema, monkeypatch, case
 ):
     """S28.4."""
     has_ended = case.endswith("has ended")

@@ -14,6 +14,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -44,10 +45,12 @@ CONSUMER = """
 """
 
 
-@pytest.fixture
-def no_polls(monkeypatch):
+def no_polls(test):
+    """Make the waits that poll endless, so that only a wake-up ends them."""
     wait = Pause.wait
-    monkeypatch.setattr(Pause, "wait", lambda self, seconds, **options: wait(self, 2 * DEADLINE, **options))
+    return patch.object(Pause, "wait", lambda self, seconds, **options: wait(self, 2 * DEADLINE, **options))(
+        test
+    )
 
 
 @pytest.fixture
@@ -55,10 +58,12 @@ def name():
     return f"durable_queue-test-{os.urandom(4).hex()}"
 
 
-@pytest.fixture(params=["native", pytest.param("files", marks=needs_posix)])
-def names(request, monkeypatch):
-    """Each kind of name that this system has; macOS has only files."""
-    if request.param == "files":
+each_kind_of_name = pytest.mark.parametrize("kind", ["native", pytest.param("files", marks=needs_posix)])
+"""Each kind of name that this system has; macOS has only files."""
+
+
+def use_names(kind, monkeypatch):
+    if kind == "files":
         monkeypatch.setattr("durable_queue_sqlite._wake.sockets.HAS_ABSTRACT_NAMES", False)
 
 
@@ -82,7 +87,8 @@ async def use(other):
     assert not (await other.health()).is_storage_only
 
 
-async def test_two_queues_answer_each_other(no_polls, open_queue, notes):
+@no_polls
+async def test_two_queues_answer_each_other(open_queue, notes):
     """S19.12: whichever of them consumes."""
     first, second = await open_queue(notes), await open_queue(notes)
     for consumer, other in (first, second), (second, first):
@@ -104,7 +110,8 @@ async def test_within_a_process_the_wake_up_precedes_the_answer(consumer, open_q
 
 
 @pytest.mark.slow
-async def test_another_process_answers_also_after_the_kill_of_the_first(no_polls, file, open_queue):
+@no_polls
+async def test_another_process_answers_also_after_the_kill_of_the_first(file, open_queue):
     """S19.12."""
     other = await open_queue()
     for _ in range(2):
@@ -114,7 +121,8 @@ async def test_another_process_answers_also_after_the_kill_of_the_first(no_polls
             child.kill()
 
 
-async def test_a_reader_wakes_the_consumer_for_its_query(no_polls, consumer, file, clock):
+@no_polls
+async def test_a_reader_wakes_the_consumer_for_its_query(consumer, file, clock):
     """S19.12, S19.11."""
     async with ReadOnlySqliteStorage(file) as storage:
         assert not (await type(consumer)(storage, clock=clock).health()).is_storage_only
@@ -139,7 +147,8 @@ async def test_the_commit_of_an_application_is_looked_for(consumer, file, notes,
     assert notes.seen == [3]
 
 
-async def test_a_temporary_lock_wakes_those_who_wait(no_polls, open_queue):
+@no_polls
+async def test_a_temporary_lock_wakes_those_who_wait(open_queue):
     """S19.12: without a consumer, the caller of `cancel` writes."""
     waiter, other = await open_queue(), await open_queue()
     task_id = await other.enqueue(Work())
@@ -164,7 +173,8 @@ async def test_waiters_beyond_the_names_poll(consumer, open_queue):
     await eventually(lambda: len(listeners()) == 1)
 
 
-async def test_a_consumer_whose_name_was_taken_polls_and_tries_again(no_polls, open_queue, notes, clock):
+@no_polls
+async def test_a_consumer_whose_name_was_taken_polls_and_tries_again(open_queue, notes, clock):
     """S19.12: a process that is being killed may give up its lock before its name."""
     consumer, other = await open_queue(notes), await open_queue()
     with closing(Receiver(engine_of(consumer).storage.inner._connection.wake_ups._name)):
@@ -256,8 +266,10 @@ async def test_a_storage_that_is_not_open_can_be_sent_to_another_process(file):
         assert storage.path == str(file.resolve())
 
 
-def test_hints_reach_the_holder_of_a_name(names, name):
+@each_kind_of_name
+def test_hints_reach_the_holder_of_a_name(name, kind, monkeypatch):
     """S19.12."""
+    use_names(kind, monkeypatch)
     with closing(Sender()) as sender:
         assert not sender.send(name, Hint.COMMITTED)
         with closing(Receiver(name)) as receiver:
@@ -272,8 +284,10 @@ def test_hints_reach_the_holder_of_a_name(names, name):
     assert not Path(tempfile.gettempdir(), name).exists()
 
 
-def test_stopped_receivers_hold_up_neither_the_sender_nor_another_receiver(names, name):
+@each_kind_of_name
+def test_stopped_receivers_hold_up_neither_the_sender_nor_another_receiver(name, kind, monkeypatch):
     """S19.12: enough of them to fill the sender's buffer, however few hints the system keeps for each."""
+    use_names(kind, monkeypatch)
     with ExitStack() as stack:
         sender, awake = stack.enter_context(closing(Sender())), stack.enter_context(closing(Receiver(name)))
         for number in range(40):
@@ -297,8 +311,10 @@ def test_the_file_of_a_killed_receiver_is_replaced(name, monkeypatch):
 
 @needs_fork
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
-def test_a_forked_child_does_not_keep_a_name(names, name):
+@each_kind_of_name
+def test_a_forked_child_does_not_keep_a_name(name, kind, monkeypatch):
     """S19.12: it may outlive its parent by far."""
+    use_names(kind, monkeypatch)
     with ExitStack() as stack:
         parent, child = map(stack.enter_context, socket.socketpair())
         with closing(Listener(name, print)):

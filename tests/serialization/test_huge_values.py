@@ -5,6 +5,7 @@ from collections import defaultdict, deque
 from collections.abc import Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple, TypedDict
+from unittest.mock import patch
 
 import attrs
 import pytest
@@ -18,9 +19,7 @@ LIMIT = 20_000
 TEXT, BLOB = "x" * 10_000, bytes(10_000)
 
 
-@pytest.fixture(autouse=True)
-def small_limit(monkeypatch):
-    monkeypatch.setattr(json_text, "SIZE_LIMIT", LIMIT)
+small_limit = patch.object(json_text, "SIZE_LIMIT", LIMIT)
 
 
 @contextmanager
@@ -71,6 +70,7 @@ HUGE = {
 
 @pytest.mark.parametrize("way", ["payload", "instance as result", "result"])
 @pytest.mark.parametrize("name", HUGE)
+@small_limit
 def test_a_huge_value_is_refused_without_a_copy(name, way):
     """S2.2, S5.1: the error names the limit."""
     kind, make = HUGE[name]
@@ -86,6 +86,7 @@ def test_a_huge_value_is_refused_without_a_copy(name, way):
         encode()
 
 
+@small_limit
 def test_a_hook_may_store_a_huge_value_under_a_short_name():
     """S2.2: the limit is on what is stored."""
     blob, kind = BLOB * 500, task_with(list[bytes])
@@ -95,6 +96,7 @@ def test_a_hook_may_store_a_huge_value_under_a_short_name():
 
 
 @pytest.mark.parametrize("way", ["result", "step", "progress"])
+@small_limit
 async def test_what_a_handler_passes_on_is_measured_first(way):
     """S5.1: a result fails the task, and a progress message is cut."""
     kind, texts = task_with(int), ["", TEXT * 500]

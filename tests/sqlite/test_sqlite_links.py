@@ -18,9 +18,8 @@ def link(number, *more, **fields):
     return task(f"t{number}", status=TaskStatus.WAITING, depends_on=dependencies, sequence=number, **fields)
 
 
-@pytest.fixture
-def queries(monkeypatch):
-    """The ids of each `get_judgeable` that goes to the thread."""
+def note_queries(monkeypatch):
+    """Return a list that gets the ids of each `get_judgeable` that goes to the thread."""
     asked, query = [], reading.get_judgeable
     monkeypatch.setattr(
         reading, "get_judgeable", lambda session, ids: asked.append(ids) or query(session, ids)
@@ -36,8 +35,9 @@ async def chain(storage):
 
 
 @pytest.mark.parametrize("chains", [1, 4])
-async def test_a_chain_takes_no_trip_for_each_link(storage, queries, chains):
+async def test_a_chain_takes_no_trip_for_each_link(storage, chains, monkeypatch):
     """S3.7."""
+    queries = note_queries(monkeypatch)
     queue = DurableQueue(storage, max_concurrent_tasks=chains)
     queue.register(Work, succeed)
     for _ in range(chains):
@@ -95,8 +95,9 @@ async def test_an_unreadable_link_is_reported_when_its_turn_comes(storage, path)
     assert [error.task_id for error in await storage.take_unreadable()] == ["t2"]
 
 
-async def test_large_payloads_are_not_read_far_ahead(storage, queries):
+async def test_large_payloads_are_not_read_far_ahead(storage, monkeypatch):
     """S3.7."""
+    queries = note_queries(monkeypatch)
     payload = {"text": "x" * (MAX_AHEAD_TEXT // 2)}
     await storage.apply([Save(task("t0")), *(Save(link(number, payload=payload)) for number in range(1, 4))])
 
@@ -106,8 +107,9 @@ async def test_large_payloads_are_not_read_far_ahead(storage, queries):
     assert queries == [{"t0"}, {"t2"}]
 
 
-async def test_random_graphs_get_the_answers_of_the_query(storage, queries):
+async def test_random_graphs_get_the_answers_of_the_query(storage, monkeypatch):
     """S3.7: forks and joins among the chains, and writes between the reads."""
+    queries = note_queries(monkeypatch)
     draw, asked = random.Random(1), 0
 
     def record(number):

@@ -5,6 +5,7 @@ import gc
 import subprocess
 import sys
 import weakref
+from unittest.mock import patch
 
 import pytest
 
@@ -20,10 +21,8 @@ from tests.waiting import eventually
 IDLE = {"ready": 0, "running": 0, "oldest_ready_age": 0}
 
 
-@pytest.fixture(autouse=True)
-def patient(monkeypatch):
-    """A loaded machine may take long for a count; a wait for one that never ends outlasts the test's timeout."""
-    monkeypatch.setattr("durable_queue._telemetry.gauges.SURVEY_SECONDS", 200)
+patient = patch("durable_queue._telemetry.gauges.SURVEY_SECONDS", 200)
+"""A loaded machine may take long for a count; a wait for one that never ends outlasts the test's timeout."""
 
 
 async def test_the_duration_follows_the_queues_clock(recording, queue, clock):
@@ -55,6 +54,7 @@ async def test_failures_of_the_storage_are_counted(recording, queue, storage, cl
     assert (point.value, recording.counted()) == (1, {"completed": 1})
 
 
+@patient
 async def test_a_thread_gets_the_present_load_of_a_consumer(recording, queue, clock):
     """S26.6."""
     queue.register(Work, succeed)
@@ -71,6 +71,7 @@ async def test_a_thread_gets_the_present_load_of_a_consumer(recording, queue, cl
     assert await asyncio.to_thread(recording.gauges) == {}
 
 
+@patient
 async def test_the_loop_gets_the_counts_that_its_last_collection_has_asked_for(recording, queue, clock):
     """S26.6."""
     queue.register(Work, succeed)
@@ -84,6 +85,7 @@ async def test_the_loop_gets_the_counts_that_its_last_collection_has_asked_for(r
     assert recording.gauges() == {"ready": 1, "running": 0, "oldest_ready_age": 60}
 
 
+@patient
 async def test_a_task_that_begins_during_a_count_ages_no_further(recording, queue, storage, clock):
     """S26.6."""
     queue.register(Work, succeed)
@@ -102,14 +104,15 @@ async def test_a_task_that_begins_during_a_count_ages_no_further(recording, queu
     assert recording.gauges() == {"ready": 1, "running": 0, "oldest_ready_age": 0}
 
 
+@patient
 async def test_a_storage_that_stalls_or_fails_holds_up_no_collection(recording, queue, storage, monkeypatch):
     """S26.6."""
     await queue.start()
     await asyncio.to_thread(recording.gauges)
     stall = storage.gate("survey")
 
-    with monkeypatch.context() as patch:
-        patch.setattr("durable_queue._telemetry.gauges.SURVEY_SECONDS", 0.01)
+    with monkeypatch.context() as briefly:
+        briefly.setattr("durable_queue._telemetry.gauges.SURVEY_SECONDS", 0.01)
         assert await asyncio.to_thread(recording.gauges) == IDLE
     await stall.reached()
     storage.fail_until_cleared("survey")
@@ -120,6 +123,7 @@ async def test_a_storage_that_stalls_or_fails_holds_up_no_collection(recording, 
     await eventually(recording.gauges, lambda gauges: gauges == {"running": 0})
 
 
+@patient
 async def test_the_queues_of_a_provider_add_up_and_are_not_kept_alive(recording, make_queue, clock):
     """S26.6."""
     first, other = recording.follow(DurableQueue(MemoryQueueStorage(), clock=clock)), Recording()
@@ -139,6 +143,7 @@ async def test_the_queues_of_a_provider_add_up_and_are_not_kept_alive(recording,
     assert await asyncio.to_thread(recording.gauges) == {"ready": 1, "running": 0, "oldest_ready_age": 60}
 
 
+@patient
 def test_a_blocking_queue_has_gauges(recording, clock, tmp_path):
     """S26.6."""
     with recording.follow(BlockingQueue(SqliteQueueStorage(tmp_path / "queue.db"), clock=clock)) as queue:

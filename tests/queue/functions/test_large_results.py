@@ -1,5 +1,7 @@
 """Results and numbers of outputs that are beyond the limits, or beyond the memory."""
 
+from unittest.mock import patch
+
 import pytest
 
 from durable_queue import PayloadError, TaskStatus, task
@@ -34,17 +36,18 @@ async def length(parts: list[str], host: str = "") -> int:
     return sum(map(len, parts))
 
 
+small_limit = patch.object(json_text, "SIZE_LIMIT", LIMIT)
+
+
 @pytest.fixture
-async def queue(make_queue, monkeypatch):
-    monkeypatch.setattr(json_text, "SIZE_LIMIT", LIMIT)
+async def queue(make_queue):
     queue = make_queue(tasks=[text, texts, repeated, length])
     await queue.start()
     return queue
 
 
-@pytest.fixture
-def batches(monkeypatch):
-    """The sizes of the reads of results."""
+def note_batches(monkeypatch):
+    """Return a list that gets the size of each read of results."""
     sizes, results = [], outputs._results
 
     class Noting:
@@ -63,14 +66,17 @@ async def end_of(queue, call):
     return await queue.wait(await queue.enqueue(call))
 
 
-async def test_a_parent_fails_before_all_its_results_are_read(queue, batches):
+@small_limit
+async def test_a_parent_fails_before_all_its_results_are_read(queue, monkeypatch):
     """S23.2."""
+    batches = note_batches(monkeypatch)
     parent = await end_of(queue, texts.bind(60, LIMIT // 4))
 
     assert (parent.status, parent.last_failure.kind) == (TaskStatus.FAILED, "payload")
     assert sum(batches) <= FIRST_BATCH
 
 
+@small_limit
 async def test_a_result_counts_for_each_of_its_places(queue, monkeypatch):
     """S23.2: it is not decoded for all of them first."""
     decoded, decode = [], json_text.decode
@@ -80,19 +86,23 @@ async def test_a_result_counts_for_each_of_its_places(queue, monkeypatch):
     assert decoded.count('"x') < 10
 
 
+@small_limit
 async def test_a_result_of_exactly_the_limit_is_stored(queue):
     """S23.2."""
     assert len((await end_of(queue, texts.bind(1, LIMIT - 4))).result_text) == LIMIT
 
 
-async def test_arguments_may_exceed_the_limit_and_are_read_in_small_batches(queue, batches):
+@small_limit
+async def test_arguments_may_exceed_the_limit_and_are_read_in_small_batches(queue, monkeypatch):
     """S22.9: they are never stored as one text."""
+    batches = note_batches(monkeypatch)
     call = length.bind([text.bind(LIMIT // 4).output for _ in range(30)])
 
     assert (await end_of(queue, call)).result == 30 * LIMIT // 4
     assert max(batches) <= FIRST_BATCH
 
 
+@small_limit
 async def test_few_large_results_are_in_memory_at_once(queue, storage, monkeypatch):
     """S23.2: also when the states of the children are read, and when the large ones follow small ones."""
     get_many, refused = storage.get_many, []
@@ -113,8 +123,9 @@ async def test_few_large_results_are_in_memory_at_once(queue, storage, monkeypat
     assert refused
 
 
-async def test_small_results_are_read_in_large_batches(make_queue, batches):
+async def test_small_results_are_read_in_large_batches(make_queue, monkeypatch):
     """S23.2."""
+    batches = note_batches(monkeypatch)
     queue = make_queue(tasks=[text, texts])
     await queue.start()
 
@@ -122,6 +133,7 @@ async def test_small_results_are_read_in_large_batches(make_queue, batches):
     assert len(batches) <= 6
 
 
+@small_limit
 async def test_too_many_outputs_are_refused_before_a_child_is_built(queue, monkeypatch):
     """S23.2, S22.9: the limit counts their ids, which are longer than the names that stand for them at first."""
     built, draft = [], drafting.Draft
@@ -147,6 +159,7 @@ async def test_short_ids_leave_room_for_more_outputs(make_queue, monkeypatch):
 
 
 @pytest.mark.parametrize("reader", ["parent", "arguments", "key of a limit"])
+@small_limit
 async def test_a_memory_error_fails_its_task_and_no_other(queue, storage, monkeypatch, reader):
     """S23.2, S22.9: unlike a failure of the storage, it is not waited out."""
     results, get_many = outputs._results, storage.get_many
