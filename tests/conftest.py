@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.settling import SettlingLoop
+from tests.threads import note_earlier_threads
 
 INTEGRATION_FOLDERS = {
     Path(__file__).with_name(name)
@@ -108,6 +109,11 @@ def pytest_exception_interact(node):
     # pytest-timeout stops its timer at a failure, after which a clean-up may wait for a handler for ever.
     if TIMEOUT in node.stash:
         node.config.hook.pytest_timeout_set_timer(item=node, settings=node.stash[TIMEOUT])
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup():
+    note_earlier_threads()
 
 
 def pytest_collection_finish():

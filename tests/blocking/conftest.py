@@ -1,7 +1,6 @@
 """Blocking queues over each kind of storage, in the main thread of the test."""
 
 import asyncio
-import threading
 
 import pytest
 
@@ -10,6 +9,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.processes.conftest import clock as clock
 from tests.processes.conftest import file as file
 from tests.support import ThirteenMethodStorage, Work
+from tests.threads import new_threads
 
 
 @pytest.fixture(params=["memory", "sqlite", "thirteen"])
@@ -48,6 +48,6 @@ async def running_loop():
 
 
 def loops():
-    """The threads with an event loop or a database that queues have begun."""
-    names = (thread.name for thread in threading.enumerate())
+    """The threads with an event loop or a database that the queues of this test have begun."""
+    names = (thread.name for thread in new_threads())
     return [name for name in names if name.startswith("durable_queue loop") or "_connection_worker" in name]

@@ -21,6 +21,7 @@ from durable_queue._blocking.exiting import close_unclosed
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops
 from tests.support import Work
+from tests.threads import new_threads
 
 
 def test_events_are_iterated(make_queue, storage):
@@ -97,7 +98,7 @@ def test_an_idle_queue_without_references_closes_its_storage(file):
         if start:
             queue.start(paused=True)
             queue.stop()
-        (thread,) = (thread for thread in threading.enumerate() if thread.name == "durable_queue loop")
+        (thread,) = (thread for thread in new_threads() if thread.name == "durable_queue loop")
         del queue
         while thread.is_alive():
             gc.collect()

@@ -10,7 +10,7 @@ import sqlite3
 import sys
 import tempfile
 import threading
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from queue import SimpleQueue
 from types import SimpleNamespace
@@ -30,6 +30,7 @@ from durable_queue_sqlite._wake.wake_ups import WAITER_NAMES, WakeUps
 from tests.platforms import needs_linux, needs_posix
 from tests.sqlite.support import HOUR, needs_fork, start_python
 from tests.support import Work
+from tests.threads import new_threads
 from tests.waiting import DEADLINE, eventually
 
 CONSUMER = """
@@ -68,13 +69,14 @@ def use_names(kind, monkeypatch):
 
 
 def listeners():
-    return [thread for thread in threading.enumerate() if thread.name == "durable_queue wake-ups"]
+    return [thread for thread in new_threads() if thread.name == "durable_queue wake-ups"]
 
 
 def bound_sockets():
     found = {}
     for entry in filter(Path.is_socket, Path("/proc/self/fd").iterdir()):
-        with socket.socket(fileno=os.dup(int(entry.name))) as one:
+        # What an earlier test has left may close its socket meanwhile.
+        with suppress(OSError), socket.socket(fileno=os.dup(int(entry.name))) as one:
             found[one.getsockname()] = one.family
     return found
 

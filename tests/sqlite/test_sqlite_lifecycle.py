@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import threading
 
 import pytest
 
@@ -10,16 +9,12 @@ from durable_queue import StorageError
 from durable_queue.changes import Save, Update
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import T0, descriptors, ids, names, other_connection, run_python, task
-
-
-def own_threads():
-    """The threads of this process, without those for handlers that a test before may have left to end by themselves."""
-    return {thread for thread in threading.enumerate() if not thread.name.startswith("durable_queue handler")}
+from tests.threads import new_threads
 
 
 async def test_close_leaves_nothing_behind(path, tmp_path):
     """S7.6: after close there is no thread, no descriptor, no journal, and the file holds everything."""
-    threads, before = own_threads(), descriptors()
+    before = descriptors()
     storage = await SqliteQueueStorage.open(path)
     await storage.save(task("a"))
     await storage.acquire_consumer()
@@ -27,19 +22,19 @@ async def test_close_leaves_nothing_behind(path, tmp_path):
     await storage.close()
     await storage.close()
 
-    assert own_threads() == threads
-    assert descriptors() == before
+    assert new_threads() == []
+    assert descriptors() - before == set()
     assert names(tmp_path) in (["queue.db"], ["queue.db", "queue.db.lock"])
 
 
 async def test_two_that_close_at_once_both_see_it_closed(path):
     """S7.6: close is over when it returns, whoever began it."""
     storage = await SqliteQueueStorage.open(path)
-    threads = len(own_threads())
+    assert len(new_threads()) == 1
 
     await asyncio.gather(storage.close(), storage.close())
 
-    assert len(own_threads()) == threads - 1
+    assert new_threads() == []
 
 
 async def test_a_closed_storage_says_so(path):
@@ -213,20 +208,18 @@ async def test_a_file_system_without_write_ahead_logging_will_do(path, tmp_path,
 
 async def test_two_that_open_at_once_share_one_connection(path):
     """S10.8: a storage that is entered twice at the same time has one connection, and one close ends it."""
-    threads = own_threads()
     storage = SqliteQueueStorage(path)
 
     await asyncio.gather(storage.__aenter__(), storage.__aenter__())
     await storage.save(task("a"))
 
-    assert len(own_threads() - threads) == 1
+    assert len(new_threads()) == 1
     await storage.close()
-    assert own_threads() == threads
+    assert new_threads() == []
 
 
 async def test_a_close_during_open_does_no_harm(path):
     """S10.8: close of a storage that is not open yet is the no-op that it always is then."""
-    threads = own_threads()
     await (await SqliteQueueStorage.open(path)).close()
     for turns in range(6):
         storage = SqliteQueueStorage(path)
@@ -244,7 +237,7 @@ async def test_a_close_during_open_does_no_harm(path):
         await storage.save(task(f"{turns}"))
         assert len(await storage.get_all()) == turns + 1
         await storage.close()
-        assert own_threads() == threads
+        assert new_threads() == []
 
 
 async def test_a_cancelled_close_goes_on_and_can_be_opened_after(path):

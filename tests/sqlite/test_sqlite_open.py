@@ -5,7 +5,6 @@ import os
 import shutil
 import sqlite3
 import tempfile
-import threading
 import time
 from contextlib import closing
 from pathlib import Path
@@ -19,6 +18,7 @@ from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._sql import schema
 from durable_queue_sqlite._sql.schema import APPLICATION_ID, MIGRATIONS
 from tests.sqlite.support import descriptors, execute, listing, other_connection, run_python, save_all, task
+from tests.threads import new_threads
 
 
 async def refuse(path, match, kind="other"):
@@ -33,7 +33,7 @@ async def refuse(path, match, kind="other"):
     assert str(path) in str(refused.value)
     assert refused.value.kind == kind
     assert (listing(folder) if folder.is_dir() else None) == before
-    assert [thread for thread in threading.enumerate() if "_connection_worker" in thread.name] == []
+    assert [thread for thread in new_threads() if "_connection_worker" in thread.name] == []
     return refused.value
 
 
