@@ -98,12 +98,13 @@ def test_a_program_that_forgets_many_queues(file):
         queue.start()
         begun.wait()
     exiting.EXIT_SECONDS = 1.0
+    waits, join = [], exiting.LoopThread.join
+    exiting.LoopThread.join = lambda thread, seconds: waits.append(seconds) or join(thread, seconds)
     atexit.unregister(exiting.close_unclosed)
-    atexit.register(lambda: print(time.monotonic() - end < 20))
+    atexit.register(lambda: print(len(waits), sum(waits) < 2 * exiting.EXIT_SECONDS))
     atexit.register(exiting.close_unclosed)
-    end = time.monotonic()
     """
-    assert run_python(PROGRAM + code, file).split() == ["True"]
+    assert run_python(PROGRAM + code, file).split() == ["40", "True"]
 
 
 @needs_fork

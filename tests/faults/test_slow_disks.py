@@ -13,6 +13,7 @@ from tests.faults.load import CALLS, SLOTS, Load
 from tests.queue.handlers import succeed
 from tests.sqlite.support import on_connection
 from tests.support import Other, Work
+from tests.waiting import DEADLINE
 
 
 @asynccontextmanager
@@ -42,7 +43,7 @@ async def test_the_program_goes_on_while_a_commit_takes_its_time(file):
     def hang():
         loop.call_soon_threadsafe(commit_began.set)
         # Ends by itself only where the event loop waits for the commit.
-        others_went_on.wait(timeout=5)
+        others_went_on.wait(timeout=DEADLINE)
 
     async with SqliteQueueStorage(file) as storage:
         queue = DurableQueue(storage, max_concurrent_tasks=2)

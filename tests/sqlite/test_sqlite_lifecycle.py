@@ -10,6 +10,7 @@ from durable_queue.changes import Save, Update
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import T0, descriptors, ids, names, other_connection, run_python, task
 from tests.threads import new_threads
+from tests.waiting import DEADLINE
 
 
 async def test_close_leaves_nothing_behind(path, tmp_path):
@@ -109,7 +110,7 @@ def test_an_open_storage_refuses_another_event_loop(path, idle):
 
     asyncio.run(leave_open())
 
-    assert asyncio.run(asyncio.wait_for(use(), 5)) == ["a"]
+    assert asyncio.run(asyncio.wait_for(use(), DEADLINE)) == ["a"]
 
 
 async def test_a_running_event_loop_keeps_its_storage(storage):

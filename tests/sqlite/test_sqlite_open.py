@@ -19,6 +19,7 @@ from durable_queue_sqlite._sql import schema
 from durable_queue_sqlite._sql.schema import APPLICATION_ID, MIGRATIONS
 from tests.sqlite.support import descriptors, execute, listing, other_connection, run_python, save_all, task
 from tests.threads import new_threads
+from tests.waiting import DEADLINE
 
 
 async def refuse(path, match, kind="other"):
@@ -27,7 +28,7 @@ async def refuse(path, match, kind="other"):
     before = listing(folder) if folder.is_dir() else None
 
     with pytest.raises(StorageError, match=match) as refused:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE):
             await SqliteQueueStorage.open(path)
 
     assert str(path) in str(refused.value)

@@ -9,6 +9,7 @@ import pytest
 
 from durable_queue import (
     DeadReason,
+    FakeQueueClock,
     HandOffError,
     QueueClosedError,
     QueueInUseError,
@@ -34,7 +35,7 @@ from tests.queue.handlers import HandsOff, HandsOffAndWaits, fail, succeed
 from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute
 from tests.support import Anything, Work
-from tests.waiting import eventually
+from tests.waiting import DEADLINE, eventually
 
 
 @pytest.fixture
@@ -70,8 +71,12 @@ async def test_a_function_cannot_be_scheduled_from_elsewhere(later, other):
     assert await other.schedules() == []
 
 
-async def test_a_request_that_is_not_taken_up_is_withdrawn(programs, consumer, other, later, clock):
+async def test_a_request_that_is_not_taken_up_is_withdrawn(
+    programs, consumer, other, later, clock, monkeypatch
+):
     """S19.4: the error names the holder, and no later consumer carries the request out."""
+    # Real time counts for such a wait too, and would end it whatever the clock of the queue says.
+    monkeypatch.setattr("durable_queue.mailbox.SystemQueueClock", FakeQueueClock)
     await consumer.stop()
     await consumer.flaky.acquire_consumer()
     calling = await programs.post(other.cancel(later))
@@ -79,7 +84,7 @@ async def test_a_request_that_is_not_taken_up_is_withdrawn(programs, consumer, o
     await other.counts()
     clock.advance(10 * SECOND)
     with pytest.raises(QueueInUseError, match=f"process {os.getpid()} .*nothing was changed"):
-        await asyncio.wait_for(calling, 9)
+        await asyncio.wait_for(calling, DEADLINE)
     assert programs.requests() == []
     assert await statuses(other, [later]) == ["pending"]
 

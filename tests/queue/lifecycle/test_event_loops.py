@@ -12,7 +12,7 @@ from tests import settling
 from tests.queue.common import run_all, settle, started
 from tests.queue.handlers import Handler, succeed
 from tests.support import Work
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 
 @pytest.fixture(params=["memory", "sqlite"])
@@ -68,7 +68,9 @@ async def test_other_threads_enqueue_through_the_loop():
             return (await queue.wait(await queue.enqueue(Work(n)))).status
 
         def produce():
-            ended.extend(asyncio.run_coroutine_threadsafe(submit(n), loop).result(5) for n in range(10))
+            ended.extend(
+                asyncio.run_coroutine_threadsafe(submit(n), loop).result(DEADLINE) for n in range(10)
+            )
 
         await asyncio.gather(*(asyncio.to_thread(produce) for _ in range(4)))
         assert ended == [TaskStatus.COMPLETED] * 40
@@ -131,7 +133,7 @@ def test_not_stopped_and_used_in_another_loop(storage):
         await queue.enqueue(Work())
 
     async def second(call):
-        async with asyncio.timeout(1):
+        async with asyncio.timeout(DEADLINE):
             await call(queue)
 
     asyncio.run(first())

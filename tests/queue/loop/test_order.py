@@ -21,6 +21,7 @@ from tests.queue.common import (
     tries,
 )
 from tests.support import Other, Work
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture
@@ -248,7 +249,7 @@ async def test_a_call_from_another_thread_wakes_the_queue(make_queue):
     await run_all(queue)
 
     def produce():
-        return asyncio.run_coroutine_threadsafe(queue.enqueue(Work(1)), loop).result(5)
+        return asyncio.run_coroutine_threadsafe(queue.enqueue(Work(1)), loop).result(DEADLINE)
 
     with queue.subscribe(TaskCompleted) as events, ThreadPoolExecutor() as pool:
         enqueued = pool.submit(produce)
