@@ -39,24 +39,52 @@ def public(kind):
 
 def test_every_verb_is_there():
     """S13.1: `BlockingQueue` has every public member of `DurableQueue`."""
-    assert public(DurableQueue) - public(BlockingQueue) == set(), "add them to BlockingQueue with `_verb`"
+    assert public(DurableQueue) - public(BlockingQueue) == set(), "add them with `_blocking_form`"
 
 
-@pytest.mark.parametrize("name", ["__init__", *sorted(public(DurableQueue))])
-def test_a_verb_takes_the_same_and_is_documented(name):
-    """S13.1: names, order and defaults of the parameters are those of `DurableQueue`."""
+MEMBERS = ["__init__", *sorted(public(DurableQueue))]
+FORWARDING = [name for name in MEMBERS if hasattr(getattr(BlockingQueue, name, None), "__wrapped__")]
+"""These take any arguments and pass them on. `wraps` makes them show the signature of another function."""
+
+
+@pytest.mark.parametrize("name", MEMBERS)
+def test_a_verb_is_of_the_same_kind_and_is_documented(name):
+    """S13.1: a property stays one, and no method has to be awaited."""
     theirs, ours = inspect.getattr_static(DurableQueue, name), getattr(BlockingQueue, name)
-    if isinstance(theirs, property):
-        assert isinstance(ours, property)
-        return
 
-    def parameters(function):
-        found = inspect.signature(function).parameters.values()
-        return [(parameter.name, parameter.kind, parameter.default) for parameter in found]
-
-    assert parameters(ours) == parameters(theirs)
+    assert isinstance(ours, property) == isinstance(theirs, property)
     assert not inspect.iscoroutinefunction(ours)
     assert name == "__init__" or ours.__doc__
+
+
+@pytest.mark.parametrize(
+    "name",
+    [name for name in MEMBERS if name not in FORWARDING and inspect.isfunction(getattr(DurableQueue, name))],
+)
+def test_a_verb_that_is_written_out_has_the_same_parameters(name):
+    """S13.1: names, order and defaults of the parameters are those of `DurableQueue`."""
+
+    def parameters(kind):
+        found = inspect.signature(getattr(kind, name)).parameters.values()
+        return [(parameter.name, parameter.kind, parameter.default) for parameter in found]
+
+    assert parameters(BlockingQueue) == parameters(DurableQueue)
+
+
+@pytest.mark.parametrize("name", FORWARDING)
+def test_a_verb_that_forwards_passes_its_arguments_to_its_namesake(queue, name):
+    """S13.1: the forwarder accepts anything, so a refusal shows that the arguments have reached the method."""
+    method = inspect.unwrap(getattr(DurableQueue, name))
+    verb = BlockingQueue if name == "__init__" else getattr(queue, name)
+    positional = [None] * (method.__code__.co_argcount - 1)
+
+    assert inspect.unwrap(getattr(BlockingQueue, name)) is method
+    with pytest.raises(TypeError, match=r"unexpected .* 'wrong'"):
+        verb(*positional, wrong=None)
+    # The constructor names its only positional parameter itself.
+    if name != "__init__":
+        with pytest.raises(TypeError, match=rf"^DurableQueue\.{name}\(\) takes .* {len(positional) + 2} "):
+            verb(*positional, None)
 
 
 def test_a_task_from_enqueue_to_close(make_queue, storage):
