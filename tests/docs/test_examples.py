@@ -77,7 +77,7 @@ def run_page(tmp_path, monkeypatch, request):
     return run
 
 
-@pytest.mark.parametrize("page", PAGES, ids=name_of)
+@pytest.mark.parametrize("page", [page for page in PAGES if program(page)], ids=name_of)
 def test_the_python_of_a_page_runs(page, run_page, tmp_path_factory):
     for name, value in list(vars(run_page(page)).items()):
         if name.startswith("test_"):
@@ -158,17 +158,18 @@ def test_the_commands_of_a_page_run(page: Path, tmp_path: Path) -> None:
     """The console blocks that are marked with `run` end well."""
     shutil.copytree(ROOT / "docs", tmp_path / "docs", ignore=shutil.ignore_patterns("__pycache__"))
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    for block in blocks(page):
-        if block.language == "console" and block.comment == "run":
-            lines = [line.removeprefix("$ ") for line in block.code.splitlines()]
-            subprocess.run(
-                ["sh", "-e", "-c", "\n".join(lines)],
-                cwd=tmp_path,
-                env={**os.environ, "PATH": path, "PYTHONPATH": str(ROOT)},
-                stdin=subprocess.DEVNULL,
-                check=True,
-                timeout=120,
-            )
+    marked = [block for block in blocks(page) if block.language == "console" and block.comment == "run"]
+    assert marked, "the mark stands before no console block"
+    for block in marked:
+        lines = [line.removeprefix("$ ") for line in block.code.splitlines()]
+        subprocess.run(
+            ["sh", "-e", "-c", "\n".join(lines)],
+            cwd=tmp_path,
+            env={**os.environ, "PATH": path, "PYTHONPATH": str(ROOT)},
+            stdin=subprocess.DEVNULL,
+            check=True,
+            timeout=120,
+        )
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
