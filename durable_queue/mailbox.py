@@ -28,6 +28,7 @@ from durable_queue.health import Consumer, Outage
 __all__ = [
     "ABANDONED_AFTER",
     "MOST_ARRIVALS",
+    "QUERY_TIMEOUT",
     "REQUEST_TIMEOUT",
     "SHORT_TIMEOUT",
     "Mailbox",
@@ -40,6 +41,9 @@ __all__ = [
 
 REQUEST_TIMEOUT = 10.0
 """Seconds that a caller waits for a consumer to take its request, or to appear at all."""
+
+QUERY_TIMEOUT = 1.0
+"""Seconds that `explain`, `health` and `progress` wait for the consumer's answer. It is read at each call."""
 
 ABANDONED_AFTER = 30
 """Seconds after which a request that is still not taken is void: its caller was killed, or could not withdraw it."""

@@ -49,6 +49,7 @@ from durable_queue._engine.calls.register import RunIn as RunIn
 from durable_queue._engine.drafting import Node
 from durable_queue._engine.engine import Engine
 from durable_queue._engine.hooks import Hooks
+from durable_queue._engine.loop.parts import Options
 from durable_queue._engine.migration import Migrate
 from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.subscriptions import Subscription
@@ -206,13 +207,12 @@ class DurableQueue:
         check_kind(log_tracebacks, bool, "log_tracebacks", "a bool")
         check_kind(standby, bool, "standby", "a bool")
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
-        retention = check_optional_delay(retention, "retention")
-        stop_grace = check_optional_delay(stop_grace, "stop_grace")
-        self._engine = Engine(
-            storage,
-            clock or SystemQueueClock(),
-            Hooks(checked_middleware(middleware), capture),
-            OutcomeSettings(failure_history, random_fraction),
+        options = Options(
+            retention=check_optional_delay(retention, "retention"),
+            stop_grace=check_optional_delay(stop_grace, "stop_grace"),
+            clock=clock or SystemQueueClock(),
+            hooks=Hooks(checked_middleware(middleware), capture),
+            settings=OutcomeSettings(failure_history, random_fraction),
             encryption=encryption,
             converter=converter,
             id_generator=id_generator,
@@ -221,11 +221,10 @@ class DurableQueue:
             on_unknown_type=on_unknown_type,
             rerun_interrupted=rerun_interrupted,
             storage_retry_delay=storage_retry_delay,
-            retention=retention,
-            stop_grace=stop_grace,
             standby=standby,
             log_tracebacks=log_tracebacks,
         )
+        self._engine = Engine(storage, options, owner=self)
         check_kind(gates, Mapping, "gates", "a dict of gates by name")
         with without_our_frames:
             for name, gate in (gates or {}).items():
@@ -647,8 +646,9 @@ class DurableQueue:
         """Wait for running handlers and return to idle; in any state, any number of times.
 
         Args:
-            grace: how long to wait before handlers are cancelled and their tasks requeued, without counting the
-                attempt; None waits as long as they take. A second stop may shorten it.
+            grace: how long to wait before coroutines are cancelled and threads are asked to stop; None waits as long
+                as they take. A task whose handler ends because of that is requeued, and the attempt does not count. A
+                second stop may shorten the grace.
 
         Returns:
             The ids of tasks that were interrupted; those whose handler would not end or whose record could not be
@@ -683,7 +683,7 @@ class DurableQueue:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if not self._engine.binding.is_forked:
-            await self.close(grace=self._engine.stop_grace)
+            await self.close(grace=self._engine.options.stop_grace)
 
     # Wait
 
@@ -1247,9 +1247,8 @@ class DurableQueue:
             return [task]
         if named := await self.get_tasks(name=text, newest_first=True, limit=limit):
             return named
-        return (
-            await self._engine.queries.records_of(self._engine.storage.get_ids_ending(text, limit), limit)
-        )[::-1]
+        ids = self._engine.storage.get_ids_ending(text, limit)
+        return (await self._engine.queries.records_of(ids, limit))[::-1]
 
     async def dependents(self, task_id: str, *, limit: int | None = None) -> list[StoredTask]:
         """Return the tasks that depend directly on a task, oldest first; with `limit`, any so many of them."""
@@ -1385,8 +1384,8 @@ class DurableQueue:
     @property
     def background_timers(self) -> list[TimerHandle]:
         """The armed housekeeping timers, for tools that move a clock from one timer to the next."""
-        polls = (self._engine.timers.poll_timer, self._engine.standby.timer)
-        return [*self._engine.retention.timers, *filter(None, polls)]
+        polls = (self._engine.timers.poll_timer, self._engine.lifecycle.standby.timer)
+        return [*self._engine.lifecycle.retention.timers, *filter(None, polls)]
 
     @property
     def concurrency_decisions(self) -> list[ConcurrencyDecision]:
@@ -1418,7 +1417,7 @@ class DurableQueue:
         return [self._engine.registry.name_of(kind) for kind in types]
 
     def _enqueue(self, nodes: Sequence[Node]) -> Awaitable[dict[str, str]]:
-        return enqueue(nodes, self._engine.drafter, self._engine.writer, self._engine.begin_call)
+        return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_call)
 
     async def _call(self, operation: operations.Operation[_T]) -> _T:
         return await self._engine.dispatcher.call(operation, self._engine.begin_call)

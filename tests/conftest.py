@@ -151,12 +151,9 @@ def signals() -> None:
 
 @pytest.fixture(autouse=True)
 def long_query_timeout(request, monkeypatch):
-    """Give a consumer more than the second of S19.7 for an answer, which a loaded machine may take.
-
-    A query waits twice as long as this public constant says.
-    """
+    """Give a consumer more than the second of S19.7 for an answer, which a loaded machine may take."""
     if not request.node.get_closest_marker("real_query_timeout"):
-        monkeypatch.setattr("durable_queue.mailbox.SHORT_TIMEOUT", 2.0)
+        monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 4.0)
 
 
 @pytest.fixture(scope="session")

@@ -1,4 +1,4 @@
-"""Which tasks start next: the ready order, read ahead, under the limits of the moment (S3.1)."""
+"""Which tasks start next: the ready order, read ahead, under the limits of the moment."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ async def claim_next(
     """Claim the next tasks that may start, and return their running records.
 
     Args:
-        tx: takes the claims, and the tasks that were found expired (S8.2) or had to be parked.
+        tx: takes the claims, and the tasks that were found expired or had to be parked.
         slots: how many to claim at most.
         cache: the head of the stored ready order.
         reason_to_park: says why this program cannot run a task, or None.
@@ -103,7 +103,7 @@ async def claim_next(
         if not (given_up or (limits and limits.has_closed_types) or (keyed and keyed.has_ready)):
             ready = await _next_ready(tx, cache, count, skipped, None)
         if ready is None or (keyed and any(task.type in keyed.types for task in ready)):
-            # Asked for by name, so that the backlog of a type or a key that has to wait is not walked (S3.5).
+            # Asked for by name, so that the backlog of a type or a key that has to wait is not walked.
             types = await _ready_types(tx)
             if keyed:
                 keyed.keep_only(types)
@@ -234,7 +234,7 @@ async def _next_ready(
 
 
 class ReadyCache:
-    """The head of the stored ready order, so that most claims need no read (S3.7).
+    """The head of the stored ready order, so that most claims need no read.
 
     It follows each write of the queue, and is cleared whenever the storage may have changed in another way. It stays
     empty if the storage cannot read ahead.

@@ -82,7 +82,7 @@ class Blocked:
 
 def state_for(dependent: StoredTask, state: DependencyState) -> DependencyState:
     """Return what the state of a dependency means for one dependent."""
-    # A task that has taken over the key of a running one runs after it, whatever its outcome (S2.3).
+    # With `deduplicate_running=False` this edge only orders the two tasks, so a failure must not cancel the new one.
     if state.key is not None and state.key == dependent.deduplication_key and state.did_not_complete:
         return attrs.evolve(state, status=TaskStatus.COMPLETED)
     return state
@@ -144,7 +144,7 @@ async def check_acyclic(tx: Transaction, task_id: str, dependencies: Iterable[st
 
 
 def evaluate(task: StoredTask, states: Mapping[str, DependencyState]) -> Verdict | Blocked:
-    """Return the verdict on a dependent (S4.2-S4.4).
+    """Return whether a dependent is ready, still has to wait, or is blocked by a dependency that has not completed.
 
     Args:
         task: the dependent; its status does not matter.

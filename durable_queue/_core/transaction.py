@@ -43,7 +43,7 @@ _FINAL_EVENTS = {
 
 @types.coroutine
 def checkpoint() -> Generator[None, None, None]:
-    """Give the event loop a turn, as `asyncio.sleep(0)` does, so that a long cascade does not block it (S4.9)."""
+    """Give the event loop a turn, as `asyncio.sleep(0)` does, so that a long cascade does not block it."""
     yield
 
 
@@ -60,7 +60,7 @@ class Page(NamedTuple):
 
 
 class Transaction:
-    """An overlay of unwritten changes on a storage (S3.6).
+    """An overlay of unwritten changes on a storage.
 
     Args:
         conflicting: the ids that an earlier try of this write has conflicted with.

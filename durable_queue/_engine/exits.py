@@ -9,9 +9,8 @@ from functools import partial
 
 from durable_queue._core.recovery import note_stopped
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
-from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.notifier import Notifier
 from durable_queue.clock import QueueClock, SystemQueueClock, within
 
 
@@ -21,21 +20,22 @@ async def note_left_running(attempts: Iterable[Attempt], writer: Writer, clock: 
     It gives up after a second, or if the storage fails.
     """
     # An attempt past its timeout may hang each time, so it has to count towards `max_interruptions`.
-    if ids := [attempt.task.id for attempt in attempts if not attempt.is_late]:
+    if ids := [attempt.task.id for attempt in attempts if not attempt.has_timed_out]:
         with suppress(Exception):
             await within(clock, CLEANUP_GRACE, writer.submit(partial(note_stopped, ids=ids)), "")
 
 
-async def prepare_exit(slots: Slots, writer: Writer, notifier: Notifier, exiting: Attempt) -> bool:
+async def prepare_exit(parts: Parts, writer: Writer, exiting: Attempt) -> bool:
     """Stop the other attempts as the end of a grace does, before a handler's SystemExit leaves the event loop.
 
     Returns:
         Whether to raise it. A second one is not raised, because it would cut short the cleanup after the first.
     """
+    slots = parts.slots
     if slots.is_exiting:
         return False
     if slots.attempts.get(exiting.task.id) is not exiting:
-        # A stop has given it up, and has dealt with the others.
+        # A stop has dropped it, and has dealt with the others.
         return True
 
     def is_alone() -> bool:
@@ -48,7 +48,7 @@ async def prepare_exit(slots: Slots, writer: Writer, notifier: Notifier, exiting
         slots.interrupt_all()
         if not is_alone():
             with suppress(TimeoutError):
-                await within(clock, CLEANUP_GRACE, notifier.until(is_alone), "")
+                await within(clock, CLEANUP_GRACE, parts.notifier.until(is_alone), "")
             # A handler that has raised SystemExit is not among the running ones, so two cannot excuse each other.
             await note_left_running(slots.running, writer, clock)
     except asyncio.CancelledError:

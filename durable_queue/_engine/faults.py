@@ -34,7 +34,7 @@ _T = TypeVar("_T")
 
 
 class Faults:
-    """Reports failures of the storage as events, and logs them without flooding the log (S10.2).
+    """Reports failures of the storage as events, and logs them without flooding the log.
 
     Args:
         clock: what the delay is measured by.
@@ -193,7 +193,7 @@ class Faults:
                 return answer
 
     async def report_unreadable(self, storage: QueueStorage) -> list[CorruptRecordError]:
-        """Report each unreadable record once (S7.3); return those that queries have met since the last call."""
+        """Report each unreadable record once; return those that queries have met since the last call."""
         errors = await storage.take_unreadable()
         for error in errors:
             if error.task_id not in self._unreadable:

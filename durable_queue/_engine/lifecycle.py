@@ -8,7 +8,7 @@ grace ends first, it goes on in three steps:
 
 1. It cancels the handlers. A coroutine gets a CancelledError, and a thread gets only a request to stop. A handler that
    ends because of this is *requeued*: its task is pending again, and the attempt does not count.
-2. It waits one more second for those outcomes to be written.
+2. It waits a second for those outcomes to be written. A handler that was already cleaning up gets up to two.
 3. It *abandons* the handlers that still run, and drops whatever they return later. Their tasks stay running in the
    storage, with a note that tells the next recovery that the task did not crash the program.
 
@@ -16,9 +16,9 @@ The stop then releases the lock. But while an abandoned handler runs, the queue 
 because another consumer would run the same task beside that handler.
 
 **A lost lock** means that another queue may already run the same tasks, so nothing more may be written for them. The
-queue drops its unwritten outcomes and cancels its handlers at once. Their tasks stay running in the storage, and the
-next consumer recovers them. The queue then becomes a standby if the storage is still open or the queue has
-``standby=True``. Otherwise it is idle.
+queue drops its unwritten outcomes at once. It cancels its coroutines, and asks its threads to stop. Their tasks stay
+running in the storage, and the next consumer recovers them. If a stop is under way, that stop ends as usual. Otherwise
+the queue becomes a standby if the storage is still open or the queue has ``standby=True``, and else it is idle.
 """
 
 from __future__ import annotations
@@ -32,33 +32,24 @@ from functools import partial
 
 import attrs
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
-from durable_queue._engine.attempts.local import Services
-from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.binding import Binding
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.waits import Waits
-from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.exits import note_left_running
-from durable_queue._engine.faults import Faults
-from durable_queue._engine.loop.arrivals import Arrivals
-from durable_queue._engine.loop.consumer_lock import ConsumerLock, LockState
-from durable_queue._engine.loop.outages import Outages
-from durable_queue._engine.loop.slots import Slots
-from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.listener import ConsumerListener
+from durable_queue._engine.loop.consumer_lock import LockState
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.recovering import Recovery
+from durable_queue._engine.recovering import recover
 from durable_queue._engine.retention import Retention
-from durable_queue._engine.run_status import Move, Phase, RunStatus
+from durable_queue._engine.run_status import Move, Phase
 from durable_queue._engine.server_wait import ServerWait
 from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._util.storage_faults import name_with_cause
-from durable_queue.capabilities import StorageListener
-from durable_queue.clock import QueueClock, TimerHandle, within
+from durable_queue.clock import TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RunState
 
@@ -73,55 +64,49 @@ class _Stop:
         task: carries it out, and returns the ids of the interrupted tasks.
         grace_timers: one for each caller that has given a grace. The earliest ends the grace.
         is_grace_over: whether one of them has fired.
-        given_up: the ids of the tasks whose outcomes will not be written.
+        dropped: the ids of the tasks whose outcomes will not be written.
     """
 
     task: asyncio.Task[list[str]] = attrs.field(init=False)
     grace_timers: list[TimerHandle] = attrs.Factory(list)
     is_grace_over: bool = False
-    given_up: list[str] = attrs.Factory(list)
+    dropped: list[str] = attrs.Factory(list)
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
 class Lifecycle:
-    """Moves one queue between its phases."""
+    """Moves one queue between its phases.
 
-    _storage: StorageBoundary
-    _clock: QueueClock
-    _status: RunStatus
-    _binding: Binding
-    _lock: ConsumerLock
-    _listener: StorageListener
-    _standby: Standby
-    _starts_as_standby: bool
-    _encrypting: Encrypting
-    _recovery: Recovery
-    _writer: Writer
-    _worker: Worker
-    _slots: Slots
-    _timers: Timers
-    _services: Services
-    _runners: Runners
-    _outages: Outages
-    _arrivals: Arrivals
-    _dispatcher: Dispatcher
-    _waits: Waits
-    _retention: Retention
-    _notifier: Notifier
-    _faults: Faults
-    _server_wait: ServerWait = attrs.field(init=False)
-    _is_stop_asked: bool = attrs.field(init=False, default=False)
-    _stop: _Stop | None = attrs.field(init=False, default=None)
-    _closing: asyncio.Task[None] | None = attrs.field(init=False, default=None)
-    # The attempts whose handlers a stop or a lost lock could not end. Some of them may have ended since.
-    _abandoned: list[Attempt] = attrs.field(init=False, factory=list)
+    Attributes:
+        standby: waits for the lock.
+        retention: purges old tasks while the queue is started.
+        binding: the event loop that the queue belongs to.
+    """
 
-    def __attrs_post_init__(self) -> None:
+    def __init__(
+        self, parts: Parts, writer: Writer, worker: Worker, dispatcher: Dispatcher, waits: Waits
+    ) -> None:
+        self.standby = Standby(parts.clock, parts.faults)
+        self.retention = Retention(parts, writer)
+        self.binding = Binding(writer)
+        self._parts = parts
+        self._status, self._lock = parts.status, parts.lock
+        self._slots, self._notifier = parts.slots, parts.notifier
+        self._writer = writer
+        self._worker = worker
+        self._dispatcher = dispatcher
+        self._waits = waits
+        self._listener = ConsumerListener(parts, dispatcher, waits, self._lock_lost)
+        self._starts_as_standby = parts.options.standby
         self._server_wait = ServerWait(is_standby=self._starts_as_standby)
+        self._is_stop_asked = False
+        self._stop: _Stop | None = None
+        self._closing: asyncio.Task[None] | None = None
+        # The attempts whose handlers a stop or a lost lock could not end. Some of them may have ended since.
+        self._abandoned: list[Attempt] = []
 
     def can_block(self) -> bool:
         """Whether the event loop may be blocked for a moment, because no handler and no stop needs it."""
-        return self._stop is None and not _any_runs((*self._slots.attempts.values(), *self._abandoned))
+        return self._stop is None and not _still_running((*self._slots.attempts.values(), *self._abandoned))
 
     def _move(self, move: Move) -> None:
         self._status.move(move)
@@ -135,9 +120,12 @@ class Lifecycle:
 
     async def start(self, *, paused: bool) -> None:
         """Become the consumer, or a standby."""
+        if self._stop is not None and self._status.phase is Phase.IDLE:
+            # A simulated crash has overtaken this stop. What is left of it must not act on the new start.
+            await asyncio.wait([self._stop.task])
         self._check_can_start()
         self._writer.adopt_context()
-        self._slots.interruptions.forget_signal()
+        self._parts.interruptions.forget_signal()
         wait = self.server_wait()
         try:
             await wait.retry(partial(self._consume_or_stand_by, paused=paused), self._sleep_between_tries)
@@ -153,7 +141,7 @@ class Lifecycle:
         status = self._status
         if status.is_closing:
             raise QueueClosedError("the queue is being closed; make a new DurableQueue over the same storage")
-        self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
+        self._abandoned = _still_running(self._abandoned)
         if self._abandoned:
             names = ", ".join(repr(attempt.task.id) for attempt in self._abandoned)
             raise QueueStateError(f"handlers that ignored the last stop are still running: tasks {names}")
@@ -173,7 +161,7 @@ class Lifecycle:
         try:
             await asyncio.sleep(seconds)
         finally:
-            self._status.move(Move.END_START)
+            self._status.move(Move.LEAVE_START)
             self._notifier.check_conditions()
 
     async def _consume_or_stand_by(self, *, paused: bool) -> None:
@@ -183,7 +171,7 @@ class Lifecycle:
             if not self._starts_as_standby:
                 raise
             self._move(Move.STAND_BY)
-            self._standby.start(self._take_over, paused=paused)
+            self.standby.start(self._take_over, paused=paused)
 
     async def _consume(self, *, paused: bool) -> None:
         """Take the consumer lock, recover, then start the worker."""
@@ -191,10 +179,11 @@ class Lifecycle:
         self._is_stop_asked = False
         try:
             await self._acquire_lock()
-            await self._encrypting.agree(as_consumer=True)
-            self._status.note_recovery(await self._recovery.run(self._check_lock))
-            await self._recovery.review_arrivals()
-            if self._arrivals.has_requests:
+            await self._parts.encrypting.agree(as_consumer=True)
+            self._status.note_recovery(await recover(self._parts, self._writer, self._check_lock))
+            # Other processes may have inserted waiting tasks while there was no consumer to review them.
+            self._parts.housekeeping.review_later(await self._parts.storage.changes_elsewhere() or ())
+            if self._parts.arrivals.has_requests:
                 # They go before the first claim, because one of them may be to cancel or hold a task.
                 await self._dispatcher.serve()
             self._check_lock()
@@ -204,18 +193,18 @@ class Lifecycle:
         else:
             self._status.move(Move.PAUSE if paused else Move.RUN)
             self._worker.start()
-            self._retention.start()
+            self.retention.start()
         finally:
             if self._status.is_starting:
-                self._status.move(Move.END_START)
+                self._status.move(Move.LEAVE_START)
             self._notifier.check_conditions()
 
     async def _acquire_lock(self) -> None:
         if self._starts_as_standby and self._status.phase is Phase.STARTING:
             # Otherwise wrong keys would be noticed only when this standby is needed.
-            await self._encrypting.check_can_consume()
+            await self._parts.encrypting.check_can_consume()
         acquire = partial(self._writer.exclusive, partial(self._lock.acquire, self._listener))
-        if (mailbox := self._storage.consumer_mailbox) is None:
+        if (mailbox := self._parts.storage.consumer_mailbox) is None:
             await acquire()
         elif self._status.phase is Phase.TAKING_OVER:
             await acquire_after_calls(acquire, mailbox)
@@ -238,20 +227,20 @@ class Lifecycle:
         Args:
             cancelled: the attempts that ran when this queue lost the lock. A coroutine may take a while to end.
         """
-        if _any_runs((*self._abandoned, *cancelled)):
+        if _still_running((*self._abandoned, *cancelled)):
             raise QueueInUseError("handlers from before the lock was lost are still running")
         try:
             await self._consume(paused=True)
         except QueueInUseError:
             # The storage has answered, and a standby makes no write that would end an earlier fault.
-            self._faults.clear(wrote=True, quiet=False)
+            self._parts.faults.clear(wrote=True, quiet=False)
             raise
-        if not self._standby.is_paused:
+        if not self.standby.is_paused:
             self.resume()
 
     def _end_standby(self) -> None:
+        self.standby.stop()
         if self._status.state is RunState.STANDBY:
-            self._standby.stop()
             self._move(Move.END_STANDBY)
 
     # Pause
@@ -265,12 +254,12 @@ class Lifecycle:
 
     def resume(self) -> None:
         """Claim again. A standby that was started paused does so once it takes over."""
-        if self._status.state is RunState.STANDBY and self._standby.is_paused:
-            self._standby.resume()
+        if self._status.state is RunState.STANDBY and self.standby.is_paused:
+            self.standby.resume()
             return
         self._check_is_started(to_be="resumed")
         self._move(Move.RUN)
-        self._timers.claim_again()
+        self._parts.timers.wake_to_claim_threadsafe()
 
     def _check_is_started(self, *, to_be: str) -> None:
         state = self._status.state
@@ -286,12 +275,12 @@ class Lifecycle:
         interrupted, self._is_stop_asked = [], True
         self.notice_stop()
         if self._is_in_use:
-            self._binding.bind()
+            self.binding.bind()
             self._end_standby()
             await self._notifier.until(lambda: not self._status.is_starting)
             # A start that was under way may have made the queue a standby.
             self._end_standby()
-        self._retention.stop()
+        self.retention.stop()
         if self._status.phase is not Phase.IDLE:
             stop = self._stop or self._begin_stop()
             if grace is not None:
@@ -301,13 +290,13 @@ class Lifecycle:
         # Another caller of the same stop may have started the queue again by now.
         if self._status.state is RunState.IDLE:
             self._dispatcher.stop()
-            self._binding.unbind()
+            self.binding.unbind()
         return interrupted
 
     def notice_stop(self) -> None:
         """Note that the caller, in any thread, is about to stop the queue, and whether Ctrl+C is the reason."""
         self._server_wait.end()
-        self._slots.interruptions.notice_ctrl_c()
+        self._parts.interruptions.notice_ctrl_c()
 
     @property
     def _is_in_use(self) -> bool:
@@ -322,12 +311,12 @@ class Lifecycle:
     def _limit_grace(self, stop: _Stop, grace: timedelta) -> None:
         def end_grace() -> None:
             # The runners count real time, which a fake clock may have overtaken.
-            self._runners.set_grace(timedelta(0))
+            self._parts.runners.set_grace(timedelta(0))
             stop.is_grace_over = True
             self._notifier.check_conditions()
 
-        stop.grace_timers.append(self._clock.call_later(grace, end_grace))
-        self._runners.set_grace(grace)
+        stop.grace_timers.append(self._parts.clock.call_later(grace, end_grace))
+        self._parts.runners.set_grace(grace)
         if not grace:
             # A claim may be stored before even this timer fires, and its handler must not be called.
             self._status.move(Move.INTERRUPT)
@@ -335,7 +324,9 @@ class Lifecycle:
     async def _carry_out(self, stop: _Stop) -> list[str]:
         try:
             interrupted = await self._end_handlers(stop)
-            await self._runners.wait_stopped()
+            await self._parts.runners.wait_stopped()
+            if self._abandoned:
+                await self._publish_stopped()
             await self._release_lock_after(stop)
             return interrupted
         finally:
@@ -352,8 +343,9 @@ class Lifecycle:
             if not self._is_all_written():
                 await self._interrupt_handlers()
                 await self._abandon_handlers(stop)
-            return list(dict.fromkeys([*self._slots.requeued, *stop.given_up]))
+            return list(dict.fromkeys([*self._slots.requeued, *stop.dropped]))
         finally:
+            # After handlers were abandoned, these three have been done already, and doing them again changes nothing.
             self._status.move(Move.HALT)
             self._worker.stop()
             self._dispatcher.stop()
@@ -367,7 +359,7 @@ class Lifecycle:
         self._status.move(Move.INTERRUPT)
         slots.interrupt_all()
         await self._notifier.holds_within(self._is_all_written, CLEANUP_GRACE)
-        if any(attempt.is_spared for attempt in slots.attempts.values()):
+        if any(attempt.is_cancel_deferred for attempt in slots.attempts.values()):
             # These handlers were cleaning up after an earlier cancellation, so ours has reached them only now. Those
             # that end at once are still requeued.
             await checkpoint()
@@ -376,29 +368,31 @@ class Lifecycle:
             )
 
     async def _abandon_handlers(self, stop: _Stop) -> None:
-        self._abandoned = self._slots.running
+        self._abandoned = _still_running(self._abandoned) + self._slots.running
         self._status.move(Move.HALT)
-        stop.given_up += self._drop_unwritten_work()
+        stop.dropped += self._drop_unwritten_work()
         # The worker has halted, but the writer still takes calls, and this is one.
-        await note_left_running(self._abandoned, self._writer, self._clock)
+        await note_left_running(self._abandoned, self._writer, self._parts.clock)
 
     def _drop_unwritten_work(self) -> list[str]:
         """Stop the worker without waiting for its writes, and return the ids of the tasks that may be left running."""
         self._dispatcher.stop()
         claimed = self._writer.cancel_batch()
-        given_up = self._slots.give_up_all()
+        dropped = self._slots.drop_all()
         self._worker.stop()
-        return [*given_up, *claimed]
+        return [*dropped, *claimed]
+
+    async def _publish_stopped(self) -> None:
+        """Tell other programs why nothing runs although this queue keeps the lock."""
+        with suppress(TimeoutError):
+            await within(self._parts.clock, CLEANUP_GRACE, self._parts.outages.publish(is_stopped=True), "")
 
     async def _release_lock_after(self, stop: _Stop) -> None:
-        if self._abandoned:
-            # Other programs can then tell why nothing runs although the lock is taken.
-            with suppress(TimeoutError):
-                await within(self._clock, CLEANUP_GRACE, self._outages.publish(is_stopped=True), "")
-        if _any_runs(self._abandoned):
+        """Release the lock now, or arrange for that to happen once nothing relies on the lock."""
+        if _still_running(self._abandoned):
             for attempt in self._abandoned:
                 attempt.when_done(partial(self._writer.exclusive, self._release_lock_if_unused))
-        elif self._writer.is_changing:
+        elif self._writer.has_call_needing_lock:
             # A call has read under the lock, so it must write under the lock too.
             released = self._writer.exclusive(self._lock.release)
             released.add_done_callback(lambda _: self._notifier.check_conditions())
@@ -407,7 +401,7 @@ class Lifecycle:
             await self._lock.release()
 
     async def _release_lock_if_unused(self) -> None:
-        self._abandoned = [attempt for attempt in self._abandoned if attempt.is_running]
+        self._abandoned = _still_running(self._abandoned)
         if self._status.phase is Phase.IDLE and not self._abandoned:
             await self._lock.release()
 
@@ -417,7 +411,7 @@ class Lifecycle:
         """Stop, then end the event streams and the waits."""
         self.notice_stop()
         if self._is_in_use:
-            self._binding.bind()
+            self.binding.bind()
         if self._closing is None:
             self._status.begin_close()
             self._closing = asyncio.Task(self._close(grace), name="durable_queue close")
@@ -436,7 +430,7 @@ class Lifecycle:
 
     # A lost lock, and a simulated crash
 
-    def lock_lost(self, *, stays_open: bool) -> Callable[[], bool]:
+    def _lock_lost(self, stays_open: bool) -> Callable[[], bool]:
         """Stop consuming at once. `QueueStorage.notify_lock_lost` arrives here.
 
         Args:
@@ -446,17 +440,17 @@ class Lifecycle:
             A function for any thread that says whether a handler that could not be cancelled still runs.
         """
         self._lock.lose()
-        # Otherwise no worker runs. The lock was kept for abandoned handlers, was left over from an event loop that has
-        # ended, or belongs to a start, which notices the loss itself.
+        # A worker runs only if the queue is started in this event loop. In every other case there is nothing to stop.
+        # A start that is under way notices the loss in `_check_lock`.
         is_consuming = self._status.state not in (RunState.IDLE, RunState.STANDBY)
         if is_consuming and self._status.loop is asyncio.get_running_loop():
             self._stop_consuming(stands_by=(stays_open or self._starts_as_standby) and self._stop is None)
-        threads, loop, abandoned = self._services.threads, self._status.loop, self._abandoned
+        threads, loop, abandoned = self._parts.services.threads, self._status.loop, self._abandoned
 
         def is_working() -> bool:
             # A coroutine ends with its event loop, and a thread does not.
             has_loop = loop is not None and not loop.is_closed()
-            return threads.is_busy or (has_loop and _any_runs(abandoned))
+            return threads.is_busy or (has_loop and bool(_still_running(abandoned)))
 
         return is_working
 
@@ -464,26 +458,27 @@ class Lifecycle:
         running, is_expected = self._slots.running, self._slots.seems_to_exit
         was_paused = self._status.phase is Phase.PAUSED
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
-        self._abandoned = [attempt for attempt in running if attempt.has_threads]
-        self._status.move(Move.STAND_BY if stands_by else Move.HALT)
-        given_up = self._drop_unwritten_work()
+        in_threads = [attempt for attempt in running if attempt.has_threads]
+        self._abandoned = _still_running(self._abandoned) + in_threads
+        self._status.move(Move.STAND_BY if stands_by else Move.LOSE_LOCK)
+        dropped = self._drop_unwritten_work()
         if self._stop is not None:
-            self._stop.given_up.extend(given_up)
-        self._retention.stop()
+            self._stop.dropped.extend(dropped)
+        self.retention.stop()
         for attempt in running:
-            if attempt in self._abandoned:
+            if attempt in in_threads:
                 attempt.stop(Stopped.GRACE)
             else:
                 attempt.abort()
         self._tell_waiters()
         if stands_by:
-            self._standby.start(partial(self._take_over, running), paused=was_paused)
+            self.standby.start(partial(self._take_over, running), paused=was_paused)
         error = QueueStateError(
             "the queue has lost its lock on the storage, which was closed, out of reach or is consumed by "
             "another queue; "
             + ("it stands by until the lock is free" if stands_by else "start the queue again to go on")
         )
-        self._faults.report_end(error, is_final=not stands_by, is_expected=is_expected)
+        self._parts.faults.report_end(error, is_final=not stands_by, is_expected=is_expected)
 
     async def crash(self) -> None:
         """Leave everything as the end of the process would, for tests."""
@@ -491,15 +486,15 @@ class Lifecycle:
         self._status.move(Move.CRASH)
         running = self._slots.running
         self._drop_unwritten_work()
-        self._retention.stop()
+        self.retention.stop()
         for attempt in running:
             attempt.abort()
         self._tell_waiters()
         await self._lock.release()
 
 
-def _any_runs(attempts: Collection[Attempt]) -> bool:
-    return any(attempt.is_running for attempt in attempts)
+def _still_running(attempts: Collection[Attempt]) -> list[Attempt]:
+    return [attempt for attempt in attempts if attempt.is_running]
 
 
 def _refusal(error: Exception) -> str:

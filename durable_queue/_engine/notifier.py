@@ -70,7 +70,7 @@ class StreamWaiter(Waiter):
 
 
 class Notifier:
-    """Tells those who wait about each stored transaction; the queue itself never waits for them (S11.1).
+    """Tells those who wait about each stored transaction; the queue itself never waits for them.
 
     Attributes:
         conditions: what the callers of `until` wait for.
@@ -127,7 +127,7 @@ class Notifier:
                 waiter.add(end)
 
     def announce(self, changes: ExternalChanges) -> None:
-        """Deliver `TaskEnqueued` for the tasks that others have stored (S19.9)."""
+        """Deliver `TaskEnqueued` for the tasks that others have stored."""
         if self._subscriptions:
             now = self._clock.now()
             for task_id, task_type in changes.arrivals:

@@ -228,7 +228,7 @@ class Registry:
         return found is not None and found.handler is not None
 
     def interruption_of(self, task: StoredTask) -> Interrupted:
-        """Return how an interruption counts for a task (S7.10)."""
+        """Return whether an interruption uses up an attempt of a task, and how many interruptions it may have."""
         found, reruns = self.types.get(task.type), self._rerun_interrupted
         if found is not None and found.rerun_interrupted is not None:
             reruns = found.rerun_interrupted

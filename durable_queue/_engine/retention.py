@@ -7,11 +7,10 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from durable_queue._core.retention import Sweep
-from durable_queue._engine.faults import Faults
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.notifier import Notifier
 from durable_queue._util.checks import instant_before
-from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.clock import TimerHandle
 
 MIN_PURGE_INTERVAL = timedelta(seconds=1)
 
@@ -19,32 +18,17 @@ MAX_PURGE_INTERVAL = timedelta(hours=1)
 
 
 class Retention:
-    """Purges old completed tasks periodically, at a tenth of the retention time (S6.5).
+    """Purges old completed tasks periodically, at a tenth of the retention time. Without one it does nothing."""
 
-    Args:
-        clock: the source of time.
-        keep: how long completed tasks are kept; None keeps them for ever.
-        writer: stores the deletions.
-        notifier: shows the stored transactions, which may free a task that was kept.
-        faults: where a failure of the storage is reported.
-    """
-
-    def __init__(
-        self,
-        clock: QueueClock,
-        keep: timedelta | None,
-        *,
-        writer: Writer,
-        notifier: Notifier,
-        faults: Faults,
-    ) -> None:
-        self._clock = clock
-        self._keep = keep
+    def __init__(self, parts: Parts, writer: Writer) -> None:
+        self._clock = parts.clock
+        self._faults = parts.faults
+        self._keep = parts.options.retention
         self._writer = writer
         self._sweep = Sweep()
-        if keep is not None:
-            notifier.watch_writes(self._sweep.observe)
-        self._faults = faults
+        if self._keep is not None:
+            # A stored transaction may free a task that was kept for its dependents.
+            parts.notifier.watch_writes(self._sweep.observe)
         self._epoch = self._read_epoch()
         self._timer: TimerHandle | None = None
         self._is_due = False

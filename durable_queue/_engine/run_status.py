@@ -9,7 +9,7 @@ The usual way is:
 
 A stop has up to three phases. In STOPPING no task is claimed, and the handlers may finish. If the grace ends before
 they do, the queue passes through INTERRUPTING, where the handlers are cancelled and their outcomes are still written.
-In HALTED nothing more is written for any handler, and the queue only releases its runners and its lock.
+In HALTED no outcome is written. The queue notes which tasks it leaves running, and releases its runners and its lock.
 
 A queue in STANDBY waits for another queue to release the consumer lock. Each try to get the lock is TAKING_OVER.
 A queue stands by if its start was refused and it has ``standby=True``. It may also stand by after it has lost the lock.
@@ -48,23 +48,25 @@ class Move(Enum):
     """What can happen to a queue."""
 
     BEGIN_START = "it begins to take the lock and to recover"
-    END_START = "that has failed or was cancelled"
+    LEAVE_START = "that has failed or was cancelled"
     RUN = "it has recovered, or is resumed"
     PAUSE = "it has recovered and is to wait for a resume, or is paused"
     STAND_BY = "another queue has the lock, and this one is to wait for it"
     END_STANDBY = "a standby is stopped"
     BEGIN_STOP = "a started queue is stopped"
     INTERRUPT = "the grace of the stop is over"
-    HALT = "the worker writes no more: the stop has come that far, or the lock is lost"
+    HALT = "the stop no longer waits for outcomes"
     END_STOP = "the runners and the lock are dealt with"
+    LOSE_LOCK = "the storage has taken the lock away, and the queue does not stand by"
     CRASH = "a test simulates the end of the process"
 
 
 IDLE, STARTING, STANDBY, TAKING_OVER, RUNNING, PAUSED, STOPPING, INTERRUPTING, HALTED = Phase
 
 MOVES: dict[Move, dict[Phase, Phase]] = {
-    Move.BEGIN_START: {IDLE: STARTING, STANDBY: TAKING_OVER},
-    Move.END_START: {STARTING: IDLE, TAKING_OVER: STANDBY},
+    # If a gate or a runner raises while a take-over starts the worker, the standby tries again from where that left it.
+    Move.BEGIN_START: {IDLE: STARTING, STANDBY: TAKING_OVER, PAUSED: TAKING_OVER, RUNNING: TAKING_OVER},
+    Move.LEAVE_START: {STARTING: IDLE, TAKING_OVER: STANDBY},
     Move.RUN: {STARTING: RUNNING, TAKING_OVER: RUNNING, PAUSED: RUNNING, RUNNING: RUNNING},
     Move.PAUSE: {STARTING: PAUSED, TAKING_OVER: PAUSED, RUNNING: PAUSED, PAUSED: PAUSED},
     Move.STAND_BY: {IDLE: STANDBY, RUNNING: STANDBY, PAUSED: STANDBY},
@@ -73,33 +75,18 @@ MOVES: dict[Move, dict[Phase, Phase]] = {
     Move.BEGIN_STOP: {RUNNING: STOPPING, PAUSED: STOPPING},
     # A second caller may stop the queue with a shorter grace, however far the first stop has come.
     Move.INTERRUPT: {STOPPING: INTERRUPTING, INTERRUPTING: INTERRUPTING, HALTED: HALTED, IDLE: IDLE},
-    # A stop that is under way has to end first. Without one, the queue is idle at once.
-    Move.HALT: {
-        STOPPING: HALTED,
-        INTERRUPTING: HALTED,
-        HALTED: HALTED,
-        RUNNING: IDLE,
-        PAUSED: IDLE,
-        IDLE: IDLE,
-    },
+    Move.HALT: {STOPPING: HALTED, INTERRUPTING: HALTED, HALTED: HALTED, IDLE: IDLE},
     Move.END_STOP: {HALTED: IDLE, IDLE: IDLE},
-    # A crash does not end a stop that is under way. That is why the last three moves can find the queue idle.
+    # A stop that is under way has to end first. Without one, the queue is idle at once.
+    Move.LOSE_LOCK: {RUNNING: IDLE, PAUSED: IDLE, STOPPING: HALTED, INTERRUPTING: HALTED, HALTED: HALTED},
+    # A stop goes on after a simulated crash, so INTERRUPT, HALT and END_STOP may find the queue idle.
     Move.CRASH: {STARTING: STARTING}
     | dict.fromkeys([IDLE, RUNNING, PAUSED, STOPPING, INTERRUPTING, HALTED], IDLE),
 }
 """For each move, the phases in which it can happen and the phase that follows."""
 
-_SHOWN_AS = {
-    IDLE: RunState.IDLE,
-    STARTING: RunState.IDLE,
-    STANDBY: RunState.STANDBY,
-    TAKING_OVER: RunState.STANDBY,
-    RUNNING: RunState.RUNNING,
-    PAUSED: RunState.PAUSED,
-    STOPPING: RunState.STOPPING,
-    INTERRUPTING: RunState.STOPPING,
-    HALTED: RunState.STOPPING,
-}
+_SHOWN_AS = {STARTING: IDLE, TAKING_OVER: STANDBY, INTERRUPTING: STOPPING, HALTED: STOPPING}
+"""The phases that have no `RunState` of their own name."""
 
 
 class RunStatus:
@@ -148,7 +135,7 @@ class RunStatus:
     def _enter(self, phase: Phase) -> None:
         # These are attributes instead of properties, because every transaction reads them several times.
         self.phase = phase
-        self.state = _SHOWN_AS[phase]
+        self.state = RunState[_SHOWN_AS.get(phase, phase).name]
         self.is_starting = phase in (STARTING, TAKING_OVER)
         self.is_started = phase in (RUNNING, PAUSED, STOPPING, INTERRUPTING)
         self.may_claim = phase is RUNNING

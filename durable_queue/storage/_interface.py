@@ -210,8 +210,8 @@ class QueueStorage(EarlierNames, ABC):
             stays_open: whether the storage can still be used; the queue then stands by until the lock is free.
 
         Returns:
-            If there is such a queue, a function for any thread that says whether one of its handlers still runs. A
-            `close` should keep the lock that long if it can.
+            If there is such a queue, a function for any thread that says whether a handler still runs which the queue
+            could not cancel, such as one in a thread. A `close` should keep the lock that long if it can.
         """
         listener, self.consumer_listener = self.consumer_listener, None
         return None if listener is None else listener.lock_lost(stays_open=stays_open)

@@ -85,7 +85,7 @@ def advance(
 
 async def _advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta) -> None:
     await _settle(queue)
-    left, standby = delta, engine_of(queue).standby
+    left, standby = delta, engine_of(queue).lifecycle.standby
     has_tried = False
     while True:
         # The polls for other processes fire twice a second; stopping for each would make long spans slow.
@@ -108,7 +108,7 @@ async def _settle(queue: DurableQueue) -> None:
     """Wait until a started queue has done all that its run state allows."""
     engine = engine_of(queue)
     engine.check_can_wait("advance")
-    await engine.standby.wait_for_try()
+    await engine.lifecycle.standby.wait_for_try()
     if queue.run_state is RunState.PAUSED:
         engine.writer.wake()
         await engine.notifier.until(lambda: not engine.slots.attempts and engine.writer.is_idle)

@@ -68,7 +68,8 @@ class LoneBackend(LocalBackend):
         queue = DurableQueue(_OneTaskStorage(step_results), clock=clock, converter=converter)
         # The queue is only there to assemble them.
         self.services = engine_of(queue).services
-        self.services.is_started, self.services.threads = lambda: True, SingleUseThreads()
+        self.services.is_started = lambda: True
+        self.services.use_threads(SingleUseThreads())
         self.new_steps = {}
         self.step_results = step_results
         self.reports: list[ProgressReport] = []

@@ -464,7 +464,7 @@ class Side:
     async def _until_idle(self) -> None:
         while True:
             await settle()
-            purging = engine_of(self.queue).retention._purging
+            purging = engine_of(self.queue).lifecycle.retention._purging
             if engine_of(self.queue).writer.is_idle and (purging is None or purging.done()):
                 break
             # Comes behind the step that is under way.

@@ -66,7 +66,7 @@ class _Service:
             if self._tracebacks:
                 engine_of(inner).log.show_tracebacks()
             if self._grace is None:
-                self._grace = engine_of(inner).stop_grace
+                self._grace = engine_of(inner).options.stop_grace
             try:
                 await (self._run_blocking(queue) if isinstance(queue, BlockingQueue) else self._run(queue))
             except Exception as error:  # noqa: BLE001 - it is printed before the cleanup, which may fail too

@@ -1,6 +1,6 @@
 """One attempt at a task: call its handler, and turn what that returns or raises into an outcome.
 
-The worker makes an `Attempt` when a claim has been stored, and drops it when the outcome has been stored. In between
+`Slots` makes an `Attempt` when a claim has been stored, and drops it when the outcome has been stored. In between
 the attempt runs as one asyncio task, and goes through these phases:
 
     preparing       It reads and decodes the arguments, and asks the cache.
@@ -108,7 +108,7 @@ class Stopped(Enum):
     Attributes:
         TIMEOUT: it has run for longer than the `timeout` of its type.
         FORCE: its task was cancelled with `force`.
-        GRACE: the grace period of a stop is over, or another handler is ending the program.
+        GRACE: the grace period of a stop is over, the lock is lost, or another handler is ending the program.
         HOLD: a hold interrupts it.
     """
 
@@ -119,7 +119,7 @@ class Stopped(Enum):
 
 
 class Owner(Protocol):
-    """What an attempt needs of its worker."""
+    """What an attempt needs of `Slots`, which owns it."""
 
     @property
     def interruptions(self) -> Interruptions:
@@ -150,8 +150,8 @@ class Attempt:
         raised_at: the file and line where the handler's error was raised; None without one.
         early_report: a hand-off report that came before the hand-off was stored, and the future of its answer.
         is_in_thread: whether the handler runs or is about to run in a thread, which cannot be cancelled.
-        is_late: whether it has taken longer than the `timeout` of its type.
-        is_spared: whether a second cancellation is delayed by `CLEANUP_GRACE`.
+        has_timed_out: whether it has taken longer than the `timeout` of its type.
+        is_cancel_deferred: whether a second cancellation is delayed by `CLEANUP_GRACE`.
     """
 
     # These defaults are on the class, because most attempts change few of them.
@@ -162,7 +162,7 @@ class Attempt:
     _awaiting: asyncio.Task[Any] | None = None
 
     # How it was stopped: every reason so far, and the one that decides what an error means.
-    is_late = is_spared = False
+    has_timed_out = is_cancel_deferred = False
     _stop_reasons: tuple[Stopped, ...] = ()
     _stopped_by: Stopped | None = None
     _cancellation: weakref.ref[_CancelMessage] | None = None
@@ -524,7 +524,7 @@ class Attempt:
         if self._backend.has_returned and self._backend.steps is None:
             # Drafting many children takes a while, which is not the handler's time.
             return
-        self.is_late = self.is_running
+        self.has_timed_out = self.is_running
         if self.is_running and self._stopped_by is None:
             self._backend.exceeded = None if self._type is None else self._type.timeout
             self.stop(Stopped.TIMEOUT)
@@ -544,7 +544,7 @@ class Attempt:
         if not is_cleaning_up:
             self._cancel()
         elif self.is_running and not self.is_in_thread:
-            self.is_spared = True
+            self.is_cancel_deferred = True
             self._timers += (self._services.clock.call_later(CLEANUP_GRACE, self._cancel),)
 
     def _cancel(self) -> None:

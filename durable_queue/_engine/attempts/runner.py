@@ -205,6 +205,11 @@ class Runners:
         for runner, host in list(self.all.items()):
             runner.start(host)
 
+    def stop(self) -> None:
+        """End them all at once."""
+        for runner in self.all:
+            runner.stop()
+
     def set_grace(self, grace: timedelta) -> None:
         """Tell them all how long the stop that is under way may take from now."""
         for runner in self.all:

@@ -1,4 +1,4 @@
-"""Where an operation runs: here if the consumer lock is free or ours, else by a request to its holder (S19.3)."""
+"""Where an operation runs: here if the consumer lock is free or ours, else by a request to its holder."""
 
 from __future__ import annotations
 
@@ -9,16 +9,14 @@ from functools import partial
 from typing import TypeVar
 
 import durable_queue.mailbox
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
 from durable_queue._engine.calls.bodies import Bodies
-from durable_queue._engine.calls.operations import OPERATIONS, Operation, Parts, Progress, Query
+from durable_queue._engine.calls.operations import OPERATIONS, Operation, Progress, Query, Target
 from durable_queue._engine.calls.replies import Reply
-from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.faults import Faults, is_locked
+from durable_queue._engine.faults import is_locked
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer
-from durable_queue._engine.run_status import RunStatus
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.errors import (
@@ -35,14 +33,6 @@ PROGRESS_SECONDS = 5.0
 """How long the consumer's answer about progress stays valid."""
 
 
-def query_seconds() -> float:
-    """Return how long the consumer has to answer a query.
-
-    The caller's own write may take `SHORT_TIMEOUT` of that time, and as much again is left for the answer.
-    """
-    return 2 * durable_queue.mailbox.SHORT_TIMEOUT
-
-
 class Dispatcher:
     """Sends this queue's operations, and carries out the requests of others.
 
@@ -50,17 +40,13 @@ class Dispatcher:
         with_contents: the caller of a local change that stores a payload, a result or an error.
     """
 
-    def __init__(
-        self, storage: StorageBoundary, *, status: RunStatus, writer: Writer, faults: Faults, parts: Parts
-    ) -> None:
-        self._storage = storage
-        self._status = status
-        self._writer = writer
-        self._faults = faults
+    def __init__(self, parts: Parts, writer: Writer, target: Target) -> None:
         self._parts = parts
-        self._encrypting = parts.encrypting
+        self._storage, self._status = parts.storage, parts.status
+        self._writer = writer
+        self._target = target
         self._local = Caller(writer)
-        self.with_contents = _CallerWithContents(writer, status, parts.encrypting)
+        self.with_contents = _CallerWithContents(writer, parts)
         self._jobs: dict[str, asyncio.Task[None]] = {}
         self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
@@ -84,7 +70,7 @@ class Dispatcher:
     async def _call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
         caller = self.with_contents if operation.has_contents else self._local
         try:
-            while isinstance(answer := await operation.run(self._parts, caller), Operation):
+            while isinstance(answer := await operation.run(self._target, caller), Operation):
                 operation = answer
                 check_open()
         except QueueInUseError:
@@ -92,21 +78,21 @@ class Dispatcher:
                 raise
         else:
             return answer
-        await operation.prepare_request(self._parts, self._storage)
+        await operation.prepare_request(self._target, self._storage)
         return await self._send(operation, self._serve_if_possible)
 
     async def close(self) -> None:
         """Give the waiting callers a moment for their answers, then one to withdraw before the storage is closed."""
         for _ in range(2):
             if self._calls:
-                await asyncio.wait(self._calls, timeout=query_seconds())
+                await asyncio.wait(self._calls, timeout=durable_queue.mailbox.QUERY_TIMEOUT)
             self._is_closed = True
         self.stop()
 
     async def ask(self, query: Query[T]) -> Reply[T]:
         """Return who else consumes the store, and its answer if that comes in time."""
         mailbox, consumer = self._storage.consumer_mailbox, None
-        if mailbox is None or self._writer.has_lock:
+        if mailbox is None or self._parts.lock.is_ours:
             return Reply()
         waited, is_late = Stopwatch(self._parts.clock), False
 
@@ -114,7 +100,7 @@ class Dispatcher:
             nonlocal is_late
             if is_late:
                 raise TimeoutError
-            is_late = waited.seconds >= query_seconds()
+            is_late = waited.seconds >= durable_queue.mailbox.QUERY_TIMEOUT
             self._wake_other_queue()
 
         try:
@@ -154,7 +140,7 @@ class Dispatcher:
         return self._progress[0].get(task_id)
 
     async def _send(self, operation: Operation[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
-        bodies = await self._writer.read(Bodies.for_caller(operation, self._encrypting))
+        bodies = await self._writer.read(Bodies.for_caller(operation, self._parts.encrypting))
         asking = self._mailbox.ask(
             operation.name,
             bodies.arguments_of(operation),
@@ -167,7 +153,7 @@ class Dispatcher:
         return bodies.answer_in(await self._writer.read(asking), operation)
 
     async def _serve_if_possible(self) -> None:
-        """Carry out the open requests here if their consumer has gone (S19.6)."""
+        """Carry out the open requests here if their consumer has gone."""
         if self._is_closed:
             raise QueueClosedError("the queue was closed before its request was answered")
         if not self._wake_other_queue() and await self._mailbox.consumer() is None:
@@ -198,7 +184,7 @@ class Dispatcher:
         # The first round takes them, and the second carries them out.
         for _ in range(2):
             if self._jobs:
-                await asyncio.wait(self._jobs.values(), timeout=query_seconds() / 2)
+                await asyncio.wait(self._jobs.values(), timeout=durable_queue.mailbox.QUERY_TIMEOUT / 2)
 
     def stop(self) -> None:
         """Leave the unanswered requests to the next holder of the lock."""
@@ -220,7 +206,9 @@ class Dispatcher:
 
     async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await self._faults.retry("request", work, while_=lambda: self._status.is_started, is_write=True)
+            await self._parts.faults.retry(
+                "request", work, while_=lambda: self._status.is_started, is_write=True
+            )
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             # The lock was temporary or is lost; the callers that wait try for it again.
             self._failure = error
@@ -236,14 +224,14 @@ class Dispatcher:
 
     async def _carry_out(self, request_id: str) -> None:
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
-            bodies = Bodies.for_consumer(request, self._encrypting)
+            bodies = Bodies.for_consumer(request, self._parts.encrypting)
             if bodies.lacks_key and not self._status.is_started:
                 # Its caller, or the next consumer, has the key.
                 return
             caller = _Requester(self._writer, self._mailbox, request, bodies)
             with suppress(_OutdatedError):
                 try:
-                    answer = await bodies.operation_in(request).run(self._parts, caller)
+                    answer = await bodies.operation_in(request).run(self._target, caller)
                 except (_OutdatedError, QueueInUseError, QueueClosedError):
                     raise
                 except Exception as error:
@@ -263,17 +251,16 @@ class Dispatcher:
 class _CallerWithContents(Caller):
     """A caller in this process, whose keys are checked in its transaction unless the start has done that."""
 
-    def __init__(self, writer: Writer, status: RunStatus, encrypting: Encrypting) -> None:
+    def __init__(self, writer: Writer, parts: Parts) -> None:
         super().__init__(writer)
-        self._status = status
-        self._encrypting = encrypting
+        self._parts = parts
 
     async def change(
         self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
         async def check_and_decide(tx: Transaction) -> T:
-            if not self._status.is_started:
-                await self._encrypting.agree()
+            if not self._parts.status.is_started:
+                await self._parts.encrypting.agree()
             return await decide(tx)
 
         return await super().change(check_and_decide, on_written)
@@ -287,7 +274,7 @@ class _Requester(Caller):
     """A caller in another process, whose answer is part of the transaction.
 
     The transaction first checks, under the lock, that the request is unchanged. So it takes effect once, whoever has
-    held the lock in between, and also if a write has raised although it was stored (S19.5).
+    held the lock in between, and also if a write has raised although it was stored.
     """
 
     has_recorded = False

@@ -11,6 +11,7 @@ from durable_queue._core.keys import Access, NeedsLockError
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.drafting import Drafter, Drafting, Node
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._options import EnqueueOptions, SharedOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_plain
@@ -41,7 +42,7 @@ def listed_nodes(tasks: Iterable[object], options: Mapping[str, Any]) -> list[No
 
 
 def chained_nodes(tasks: Iterable[object], options: Mapping[str, Any]) -> list[Node]:
-    """Return the nodes of `enqueue_chain`: dependencies and the start time are for the first only (S2.12)."""
+    """Return the nodes of `enqueue_chain`: dependencies and the start time are for the first only."""
     shared = known_options(options, SharedOptions)
     nodes: list[Node] = []
     for index, task in enumerate(tasks, 1):
@@ -59,30 +60,30 @@ def ids_of(nodes: Sequence[Node], id_of: Mapping[str, str]) -> dict[str, str]:
 
 
 def enqueue(
-    nodes: Sequence[Node], drafter: Drafter, writer: Writer, check_open: Callable[[], None]
+    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None]
 ) -> Awaitable[dict[str, str]]:
     """Store the tasks of one call, and return their ids by name, in order."""
-    return (_store_with_hooks if drafter.hooks.sees_enqueues else _store)(nodes, drafter, writer, check_open)
+    return (_store_with_hooks if parts.hooks.sees_enqueues else _store)(nodes, parts, writer, check_open)
 
 
 async def _store_with_hooks(
-    nodes: Sequence[Node], drafter: Drafter, writer: Writer, check_open: Callable[[], None]
+    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None]
 ) -> dict[str, str]:
-    with drafter.enqueueing(nodes) as call:
-        ids = await _store(nodes, drafter, writer, check_open, call.metadata)
+    with parts.drafter.enqueueing(nodes) as call:
+        ids = await _store(nodes, parts, writer, check_open, call.metadata)
         call.ids = list(ids.values())
     return ids
 
 
 async def _store(
     nodes: Sequence[Node],
-    drafter: Drafter,
+    parts: Parts,
     writer: Writer,
     check_open: Callable[[], None],
     metadata: Mapping[str, str] | None = None,
 ) -> dict[str, str]:
     check_open()
-    now = drafter.clock.now()
+    drafter, now = parts.drafter, parts.clock.now()
     drafts = await Drafting(drafter, nodes, now, metadata).collect(check_open)
     if not drafts:
         return {}
@@ -94,7 +95,7 @@ async def _store(
             drafts,
             created_at,
             ids_may_repeat=drafter.id_generator is not None,
-            access=Access.CONSUMER if writer.has_lock else access,
+            access=Access.CONSUMER if parts.lock.is_ours else access,
         )
         return ids_of(nodes, id_of)
 

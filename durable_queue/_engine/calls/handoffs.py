@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-import attrs
-
 from durable_queue._core.children import Ending, NewTasks, conclude_with
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
@@ -15,30 +13,21 @@ from durable_queue._core.operations import find_reported
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.local import calling_task
-from durable_queue._engine.attempts.progress import ProgressBoard, Subject
-from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.attempts.progress import Subject
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer
-from durable_queue._engine.outcome_settings import OutcomeSettings
-from durable_queue._engine.run_status import RunStatus
-from durable_queue._engine.task_log import TaskLog
 from durable_queue._util.checks import check_name
 from durable_queue.errors import DecryptionError, HandOffError, TaskNotFoundError
 from durable_queue.outcomes import Outcome, Parked
 from durable_queue.tasks import StoredTask
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
 class HandOffs:
     """Turns a report into the outcome of the task that it is about."""
 
-    _status: RunStatus
-    _settings: OutcomeSettings
-    _encrypting: Encrypting
-    _writer: Writer
-    _slots: Slots
-    _progress: ProgressBoard
-    _log: TaskLog
+    def __init__(self, parts: Parts, writer: Writer) -> None:
+        self._parts = parts
+        self._writer = writer
 
     async def progress(
         self, task_id: str, fraction: float, message: str | None, reference: str | None
@@ -47,11 +36,11 @@ class HandOffs:
         check_name(task_id, "task_id")
         if reference is not None:
             check_name(reference, "reference")
-        board = self._progress
+        board = self._parts.progress
         latest = board.make_report(fraction, message)
         loop = asyncio.get_running_loop()
         known = board.find_hand_off(task_id)
-        attempt = self._slots.attempts.get(task_id)
+        attempt = self._parts.slots.attempts.get(task_id)
         if known is not None and reference in (None, known[1]):
             # The storage is asked once for each hand-off, however many reports follow.
             board.report(known[0], latest, loop=loop, reference=known[1])
@@ -87,7 +76,7 @@ class HandOffs:
             return outcome_of(task)
 
         while True:
-            attempt = self._slots.attempts.get(task_id)
+            attempt = self._parts.slots.attempts.get(task_id)
             if attempt is not None and attempt.is_running and attempt.hand_off is None:
                 raise HandOffError(f"task {task_id!r} is running and not handed off")
             if attempt is not None and attempt.hands_off:
@@ -101,7 +90,7 @@ class HandOffs:
             except HandOffError:
                 if (
                     attempt is None
-                    or self._slots.attempts.get(task_id) is not attempt
+                    or self._parts.slots.attempts.get(task_id) is not attempt
                     or not attempt.hands_off
                 ):
                     raise
@@ -112,14 +101,14 @@ class HandOffs:
         """Store what a runner has learned about a stored hand-off, unless that has ended or the queue has stopped."""
 
         async def decide(tx: Transaction) -> None:
-            if not self._status.is_started:
+            if not self._parts.status.is_started:
                 return
             try:
                 await self._decide(tx, task_id, reference, lambda _: ending.outcome, ending.new_tasks)
             except DecryptionError as error:
                 conclude(tx, await tx.require(task_id), Parked(reason=str(error)), at=tx.now)
 
-        with self._log.expecting_failure(task_id, raised_at), suppress(HandOffError, TaskNotFoundError):
+        with self._parts.log.expecting_failure(task_id, raised_at), suppress(HandOffError, TaskNotFoundError):
             await self._writer.submit(decide, needs_consumer=True)
 
     async def _report_early(
@@ -135,7 +124,7 @@ class HandOffs:
             return outcome_of(attempt.task)
 
         attempt.keep_early_report(outcome_in, answer)
-        if calling_task(self._progress) == attempt.task.id:
+        if calling_task(self._parts.progress) == attempt.task.id:
             # The handler cannot wait for its own return; retrieve a later error so that asyncio does not log it.
             answer.add_done_callback(lambda done: done.cancelled() or done.exception())
             return True
@@ -153,8 +142,8 @@ class HandOffs:
         if task is None:
             return False
         if task.is_encrypted:
-            raise self._encrypting.error_of(task)
-        jitter, keep = self._settings.draw_jitter(), self._settings.keep_failures
+            raise self._parts.encrypting.error_of(task)
+        jitter, keep = self._parts.settings.draw_jitter(), self._parts.settings.keep_failures
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep
         )

@@ -18,18 +18,14 @@ import attrs
 from durable_queue._core import cancelling, explaining, holding, operations, reopening, scheduling
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.loop.housekeeping import Housekeeping
-from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
-from durable_queue._engine.registry import Registry
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
-from durable_queue.clock import QueueClock
 from durable_queue.errors import DecryptionError, TaskNotFoundError
 from durable_queue.explanations import Explanation, GroupExplanation
 from durable_queue.health import ProgressReport, QueueHealth
@@ -46,16 +42,11 @@ MAX_LEFT = 10
 """How many of the texts that it could not rewrite a rotation names."""
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
-class Parts:
-    """The parts of a queue that operations use."""
+@attrs.frozen(eq=False, repr=False)
+class Target:
+    """The queue in which an operation runs."""
 
-    clock: QueueClock
-    registry: Registry
-    encrypting: Encrypting
-    slots: Slots
-    housekeeping: Housekeeping
-    progress: ProgressBoard
+    parts: Parts
     queries: Queries
     hand_offs: HandOffs
     waits: Waits
@@ -74,9 +65,9 @@ class Operation(Generic[T]):
     answer_type: ClassVar[Any]
     has_contents: ClassVar[bool] = False
 
-    async def run(self, parts: Parts, caller: Caller) -> T | Operation[T]:
+    async def run(self, target: Target, caller: Caller) -> T | Operation[T]:
         """Make at most one transaction, and return the answer or what remains to be done."""
-        return await caller.change(self.decide, lambda _: self.written(parts))
+        return await caller.change(self.decide, lambda _: self.written(target.parts))
 
     async def decide(self, tx: Transaction) -> T | Operation[T]:
         """Put the changes into the transaction, for an operation that does not override `run`."""
@@ -85,7 +76,7 @@ class Operation(Generic[T]):
     def written(self, parts: Parts) -> None:
         """Update what is in memory, once the transaction is stored."""
 
-    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
+    async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
         """Do what only the caller's process can, before the operation is sent."""
 
 
@@ -100,7 +91,7 @@ class Cancel(Operation[bool]):
     task_id: str
     force: bool
 
-    async def run(self, parts: Parts, caller: Caller) -> bool:
+    async def run(self, target: Target, caller: Caller) -> bool:
         cancelled: list[str] = []
 
         async def decide(tx: Transaction) -> bool:
@@ -108,7 +99,7 @@ class Cancel(Operation[bool]):
             return answer
 
         return await caller.change(
-            decide, lambda _: parts.slots.notify_cancelled(cancelled, force=self.force)
+            decide, lambda _: target.parts.slots.notify_cancelled(cancelled, force=self.force)
         )
 
 
@@ -162,10 +153,10 @@ class RetryGroup(Operation[int]):
     policy: RetryPolicy | None
     ending: tuple[str, ...] = ()
 
-    async def run(self, parts: Parts, caller: Caller) -> int | Operation[int]:
+    async def run(self, target: Target, caller: Caller) -> int | Operation[int]:
         with suppress(TaskNotFoundError):
-            await parts.waits.wait_all(self.ending, None)
-        return await super().run(parts, caller)
+            await target.waits.wait_all(self.ending, None)
+        return await super().run(target, caller)
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
         count, ending = await reopening.reopen_group(
@@ -198,7 +189,7 @@ class Hold(Operation[int]):
     group: str | None
     interrupt: bool = False
 
-    async def run(self, parts: Parts, caller: Caller) -> int:
+    async def run(self, target: Target, caller: Caller) -> int:
         running: list[str] = []
 
         async def decide(tx: Transaction) -> int:
@@ -206,7 +197,7 @@ class Hold(Operation[int]):
             return count
 
         return await caller.change(
-            decide, (lambda _: parts.slots.interrupt_for_hold(running)) if self.interrupt else None
+            decide, (lambda _: target.parts.slots.interrupt_for_hold(running)) if self.interrupt else None
         )
 
 
@@ -241,7 +232,7 @@ class Purge(Operation[int]):
     after: StoredTask | None = None
     is_request: bool = False
 
-    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
+    async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
         self.is_request = True
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
@@ -302,18 +293,18 @@ class CompleteHandOff(Operation[bool]):
     # The type of the reported value. It is not sent to another process.
     given: Any = attrs.field(init=False, default=Any)
 
-    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
-        if parts.registry.types and (task := await storage.get(self.task_id)):
-            self._check(parts, task)
+    async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
+        if target.parts.registry.types and (task := await storage.get(self.task_id)):
+            self._check(target, task)
 
-    def _check(self, parts: Parts, task: StoredTask) -> None:
-        if task_type := parts.registry.types.get(task.type):
+    def _check(self, target: Target, task: StoredTask) -> None:
+        if task_type := target.parts.registry.types.get(task.type):
             task_type.check_reported(self.result, self.given)
 
-    async def run(self, parts: Parts, caller: Caller) -> bool:
-        check = partial(self._check, parts)
+    async def run(self, target: Target, caller: Caller) -> bool:
+        check = partial(self._check, target)
         outcome = Completed(result_text=self.result, result_facts=self.result_facts)
-        return await parts.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller, check)
+        return await target.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller, check)
 
 
 @attrs.define(repr=False, eq=False)
@@ -328,17 +319,17 @@ class FailHandOff(Operation[bool]):
     may_retry: bool | None = None
     delay: timedelta | None = None
 
-    async def prepare_request(self, parts: Parts, storage: QueueStorage) -> None:
+    async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
         # Only here is the error whole, with its cause and the attributes that are not JSON.
         task = await storage.get(self.task_id)
-        if task is not None and (task_type := parts.registry.types.get(task.type)):
+        if task is not None and (task_type := target.parts.registry.types.get(task.type)):
             self.may_retry = None if task_type.retry_if is None else task_type.may_retry(self.error)
             self.delay = task_type.delay_for(self.error)
 
-    async def run(self, parts: Parts, caller: Caller) -> bool:
+    async def run(self, target: Target, caller: Caller) -> bool:
         def outcome_of(task: StoredTask) -> Outcome:
-            task_type = parts.registry.types.get(task.type)
-            outcome = failed_outcome(task, task_type, self.error, at=parts.clock.now())
+            task_type = target.parts.registry.types.get(task.type)
+            outcome = failed_outcome(task, task_type, self.error, at=target.parts.clock.now())
             # An error from another process has no frames.
             return attrs.evolve(
                 outcome,
@@ -347,7 +338,7 @@ class FailHandOff(Operation[bool]):
                 delay=outcome.delay if self.delay is None else self.delay,
             )
 
-        return await parts.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
+        return await target.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
 
 
 @attrs.define(repr=False, eq=False)
@@ -372,8 +363,8 @@ class Reencrypt(Operation[int]):
     after_result: str | None = None
     left: tuple[str, ...] = ()
 
-    async def run(self, parts: Parts, caller: Caller) -> int | Operation[int]:
-        return await caller.change(lambda tx: self._next_batch(tx, parts.encrypting))
+    async def run(self, target: Target, caller: Caller) -> int | Operation[int]:
+        return await caller.change(lambda tx: self._next_batch(tx, target.parts.encrypting))
 
     async def _next_batch(self, tx: Transaction, encrypting: Encrypting) -> int | Operation[int]:
         from durable_queue._encryption.requests import rewritten_body  # noqa: PLC0415 - as below
@@ -419,8 +410,8 @@ class Explain(Query[Explanation]):
 
     task_id: str
 
-    async def run(self, parts: Parts, caller: Caller) -> Explanation:
-        return await parts.queries.explain(explaining.explain, self.task_id)
+    async def run(self, target: Target, caller: Caller) -> Explanation:
+        return await target.queries.explain(explaining.explain, self.task_id)
 
 
 @attrs.define(repr=False, eq=False)
@@ -430,17 +421,17 @@ class ExplainGroup(Query[GroupExplanation]):
 
     group: str
 
-    async def run(self, parts: Parts, caller: Caller) -> GroupExplanation:
-        return await parts.queries.explain(explaining.explain_group, self.group)
+    async def run(self, target: Target, caller: Caller) -> GroupExplanation:
+        return await target.queries.explain(explaining.explain_group, self.group)
 
 
 @attrs.define(repr=False, eq=False)
 class Health(Query[QueueHealth]):
     name, answer_type = "health", QueueHealth
 
-    async def run(self, parts: Parts, caller: Caller) -> QueueHealth:
+    async def run(self, target: Target, caller: Caller) -> QueueHealth:
         # The caller counts the tasks itself, which would hold up the consumer's writes.
-        return parts.queries.health()
+        return target.queries.health()
 
 
 @attrs.define(repr=False, eq=False)
@@ -448,8 +439,8 @@ class Progress(Query[dict[str, ProgressReport]]):
     name, answer_type = "progress", dict[str, ProgressReport]
     has_contents = True
 
-    async def run(self, parts: Parts, caller: Caller) -> dict[str, ProgressReport]:
-        return parts.progress.latest()
+    async def run(self, target: Target, caller: Caller) -> dict[str, ProgressReport]:
+        return target.parts.progress.latest()
 
 
 OPERATIONS: dict[str, type[Operation[Any]]] = {

@@ -9,26 +9,18 @@ from typing import Any, TypeVar
 
 import attrs
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.explaining import Situation
 from durable_queue._core.failures import parked_failure, reason_of, status_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.calls.replies import Reply
-from durable_queue._engine.faults import Faults
-from durable_queue._engine.limits.keyed import KeyedReady
-from durable_queue._engine.limits.limiter import Limiter, Obstacle
-from durable_queue._engine.limits.meter import Meter
+from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
-from durable_queue._engine.loop.claimer import Claimer
-from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES, FailedWrites
-from durable_queue._engine.loop.outages import Outages
-from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.run_status import RunStatus
 from durable_queue._ordering import order_key
 from durable_queue._util.storage_faults import fault_of, with_cause
-from durable_queue.clock import QueueClock, later
+from durable_queue.clock import later
 from durable_queue.explanations import ExplanationReason, ReasonKind
 from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
@@ -38,23 +30,12 @@ from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 T = TypeVar("T")
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
 class Queries:
     """Reads for the application; see the methods of the same names in `DurableQueue`."""
 
-    _storage: StorageBoundary
-    _clock: QueueClock
-    _status: RunStatus
-    _registry: Registry
-    _writer: Writer
-    _slots: Slots
-    _claimer: Claimer
-    _limiter: Limiter
-    _keyed: KeyedReady
-    _meter: Meter
-    _failed: FailedWrites
-    _faults: Faults
-    _outages: Outages
+    def __init__(self, parts: Parts, writer: Writer) -> None:
+        self._parts = parts
+        self._writer = writer
 
     async def get_tasks(
         self,
@@ -67,11 +48,11 @@ class Queries:
         """Return tasks in order; an unreadable one among them raises."""
 
         async def read() -> list[StoredTask]:
-            await self._faults.report_unreadable(self._storage)
-            tasks = await self._storage.list_tasks(
+            await self._parts.faults.report_unreadable(self._parts.storage)
+            tasks = await self._parts.storage.list_tasks(
                 wanted, newest_first=newest_first, limit=limit, after=after
             )
-            for error in await self._faults.report_unreadable(self._storage):
+            for error in await self._parts.faults.report_unreadable(self._parts.storage):
                 raise error
             return tasks
 
@@ -81,7 +62,7 @@ class Queries:
     async def records_of(self, ids: Awaitable[Collection[str]], limit: int | None) -> list[StoredTask]:
         """Return, in order, the readable records of the first ids that a query finds."""
         first = sorted(await self._writer.read(ids))[:limit]
-        return sorted((await self._writer.read(self._storage.get_many(first))).values(), key=order_key)
+        return sorted((await self._writer.read(self._parts.storage.get_many(first))).values(), key=order_key)
 
     async def dead_letters(
         self, limit: int, after: DeadLetter | None, reason: DeadReason | None
@@ -134,41 +115,44 @@ class Queries:
             situation = attrs.evolve(
                 situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
             )
-        return await self._writer.read(rule(Transaction(self._storage, situation.now), subject, situation))
+        return await self._writer.read(
+            rule(Transaction(self._parts.storage, situation.now), subject, situation)
+        )
 
     def _situation(self) -> Situation:
-        now = self._clock.now()
-        limits = self._slots.limits()
+        parts = self._parts
+        now = parts.clock.now()
+        limits = parts.slots.limits()
 
         def obstacles(task: StoredTask) -> list[ExplanationReason]:
-            found = limits.obstacles(self._keyed.known(task))
-            return [_reason(obstacle, now, microseconds(self._clock)) for obstacle in found]
+            found = limits.obstacles(parts.keyed.known(task))
+            return [_reason(obstacle, now, microseconds(parts.clock)) for obstacle in found]
 
         def failure_if_parked(task: StoredTask) -> TaskFailure | None:
-            reason = self._registry.reason_to_park(task)
+            reason = parts.registry.reason_to_park(task)
             return None if reason is None else parked_failure(task, reason, at=now)
 
         return Situation(
             now=now,
-            run_state=self._status.state,
-            slots=self._slots.count,
-            free_slots=self._slots.count - self._claimer.slots_used,
-            running=self._slots.attempts.keys(),
+            run_state=parts.status.state,
+            slots=parts.slots.count,
+            free_slots=parts.slots.count - parts.failed.slots_used,
+            running=parts.slots.attempts.keys(),
             storage=self._common_failure(),
-            has_handler=self._registry.has_handler,
+            has_handler=parts.registry.has_handler,
             parked_failure=failure_if_parked,
             obstacles=obstacles,
-            has_keyed_rate=self._limiter.has_keyed_rate,
-            outage=self._outages.reason_for,
+            has_keyed_rate=parts.limiter.has_keyed_rate,
+            outage=parts.outages.reason_for,
             refused_writes=self._refused_writes(),
         )
 
     def _common_failure(self) -> ExplanationReason | None:
         """Return the failure of the storage that concerns every task; not one that other tasks pass by."""
-        faults, refused = self._faults, self._failed.by_task.values()
+        faults, refused = self._parts.faults, self._parts.failed.by_task.values()
         if faults.consecutive and not faults.is_for_task:
             return _storage_reason(faults.consecutive, faults.fault)
-        has_all_slots = len(refused) >= self._slots.count
+        has_all_slots = len(refused) >= self._parts.slots.count
         for single in refused:
             if has_all_slots or single.failures < MAX_WRITE_FAILURES:
                 return _storage_reason(single.failures, single.fault)
@@ -176,33 +160,34 @@ class Queries:
 
     def _refused_writes(self) -> dict[str, ExplanationReason]:
         """Return, by task id, the failure that keeps a claim or an outcome unwritten."""
-        faults, refused = self._faults, {}
+        faults, refused = self._parts.faults, {}
         if faults.consecutive and not faults.is_for_task:
-            ended = (id_ for id_, attempt in self._slots.attempts.items() if not attempt.is_running)
+            ended = (id_ for id_, attempt in self._parts.slots.attempts.items() if not attempt.is_running)
             refused = dict.fromkeys(
                 ended, _storage_reason(faults.consecutive, faults.fault, is_for_task=True)
             )
-        for task_id, single in self._failed.by_task.items():
+        for task_id, single in self._parts.failed.by_task.items():
             refused[task_id] = _storage_reason(single.failures, single.fault, is_for_task=True)
         return refused
 
     def health(self) -> QueueHealth:
         """Return the state of the queue as far as it is in memory."""
+        parts = self._parts
         failures, fault = max(
-            [(self._faults.consecutive, self._faults.fault)]
-            + [(single.failures, single.fault) for single in self._failed.by_task.values()]
+            [(parts.faults.consecutive, parts.faults.fault)]
+            + [(single.failures, single.fault) for single in parts.failed.by_task.values()]
         )
         return QueueHealth(
-            at=self._clock.now(),
-            run_state=self._status.state,
-            slots_used=self._claimer.slots_used,
-            slots_allowed=self._slots.count,
-            throughput=self._meter.throughput(),
-            durations=self._meter.durations(),
+            at=parts.clock.now(),
+            run_state=parts.status.state,
+            slots_used=parts.failed.slots_used,
+            slots_allowed=parts.slots.count,
+            throughput=parts.meter.throughput(),
+            durations=parts.meter.durations(),
             storage_failures=failures,
             storage_fault=fault if failures else None,
-            recovery=self._status.recovery,
-            outage=self._outages.oldest(),
+            recovery=parts.status.recovery,
+            outage=parts.outages.oldest(),
         )
 
     async def whole_health(self, reply: Reply[QueueHealth]) -> QueueHealth:
@@ -226,9 +211,9 @@ class Queries:
 
     async def survey(self) -> tuple[dict[str, Any], str | None]:
         """Return the fields of `QueueHealth` that come from the storage; or none of them, and the fault."""
-        now = self._clock.now()
+        now = self._parts.clock.now()
         try:
-            found = attrs.asdict(await self._storage.survey(now))
+            found = attrs.asdict(await self._parts.storage.survey(now))
             since, _ = found.pop("ready_since"), found.pop("running")
             return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}, None
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage

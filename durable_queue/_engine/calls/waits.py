@@ -1,4 +1,4 @@
-"""Waiting for tasks to end. The consumer learns it from its own transactions; other queues read (S19.8)."""
+"""Waiting for tasks to end. The consumer learns it from its own transactions; other queues read."""
 
 from __future__ import annotations
 
@@ -8,21 +8,15 @@ from contextlib import nullcontext, suppress
 from datetime import timedelta
 from typing import Any, TypeVar
 
-import attrs
-
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
 from durable_queue._engine.faults import is_locked
-from durable_queue._engine.limits.limiter import Limiter
-from durable_queue._engine.loop.slots import Slots
-from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.notifier import Notifier, Waiter
-from durable_queue._engine.run_status import RunStatus
+from durable_queue._engine.notifier import Waiter
 from durable_queue._util.pause import Pause
-from durable_queue.clock import QueueClock, within
+from durable_queue.clock import within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
 from durable_queue.explanations import ReasonKind
 from durable_queue.health import DrainResult, RunState
@@ -40,23 +34,19 @@ _SLICES = 10
 _NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
 class Waits:
     """The callers of `wait`, `wait_all`, `as_completed`, `result` and `drain`."""
 
-    _storage: StorageBoundary
-    _clock: QueueClock
-    _status: RunStatus
-    _writer: Writer
-    _worker: Worker
-    _slots: Slots
-    _timers: Timers
-    _limiter: Limiter
-    _notifier: Notifier
-    _poller: asyncio.Task[None] | None = attrs.field(init=False, default=None)
+    def __init__(self, parts: Parts, writer: Writer, worker: Worker) -> None:
+        self._parts = parts
+        self._writer = writer
+        self._worker = worker
+        self._storage, self._clock = parts.storage, parts.clock
+        self._status, self._notifier = parts.status, parts.notifier
+        self._poller: asyncio.Task[None] | None = None
 
     async def drain(self, horizon: timedelta, timeout: timedelta | None, *, retries: bool) -> DrainResult:
-        """Return what remains once nothing runs and nothing becomes ready within the horizon (S7.8)."""
+        """Return what remains once nothing runs and nothing becomes ready within the horizon."""
         status, writer, worker, began = self._status, self._writer, self._worker, self._clock.monotonic()
         if status.state is not RunState.RUNNING:
             raise QueueStateError(f"the queue is {status.state.value}; only a started one can be drained")
@@ -68,9 +58,9 @@ class Waits:
             if not (worker.is_idle and writer.is_idle) or more_seen_at == writer.transactions:
                 return False
             # A postponed task is never waited for, and only the records tell it from others.
-            due = None if self._timers.has_postponed else self._timers.next_due
+            due = None if self._parts.timers.has_postponed else self._parts.timers.next_due
             waits = (
-                self._limiter.seconds_left(),
+                self._parts.limiter.seconds_left(),
                 None if due is None else (due - self._clock.now()).total_seconds(),
             )
             left = horizon.total_seconds() - (self._clock.monotonic() - began)
@@ -78,7 +68,7 @@ class Waits:
 
         async def has_more() -> bool:
             nonlocal more_seen_at
-            left = self.left_of(horizon, began) if self._timers.has_postponed else None
+            left = self.left_of(horizon, began) if self._parts.timers.has_postponed else None
             more_seen_at = (
                 writer.transactions if await self._has_scheduled(retries=retries, horizon=left) else None
             )
@@ -91,7 +81,8 @@ class Waits:
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
             if not (
-                (retries or (horizon and self._timers.has_postponed)) and await writer.exclusive(has_more)
+                (retries or (horizon and self._parts.timers.has_postponed))
+                and await writer.exclusive(has_more)
             ):
                 break
         survey = await writer.exclusive(lambda: self._storage.survey(self._clock.now()))
@@ -103,7 +94,7 @@ class Waits:
 
     async def _has_scheduled(self, *, retries: bool, horizon: timedelta | None) -> bool:
         """Whether a task that is not postponed will start within a horizon, or with `retries` a failed one ever."""
-        limits, now = self._slots.limits(), self._clock.now()
+        limits, now = self._parts.slots.limits(), self._clock.now()
         for status in CLAIMABLE_STATUSES if horizon else [TaskStatus.RETRY_SCHEDULED]:
             async for page in pages(self._storage, status):
                 for task in page:
@@ -149,7 +140,7 @@ class Waits:
         return await self.wait_all(ids, timeout)
 
     async def refuse_handler(self, ids: Sequence[str], timeout: timedelta | None, began: float) -> None:
-        """Raise QueueStateError for a handler of this store, which could wait for its own slot (S7.7)."""
+        """Raise QueueStateError for a handler of this store, which could wait for its own slot."""
         if (backend := calling_backend()) is None:
             return
         # Another process has its own queue and storage objects, so only the record tells.

@@ -1,4 +1,4 @@
-"""The ready tasks of the types with a limit for each key: which of them a transaction may claim (S14.10 to S14.14)."""
+"""The ready tasks of the types with a limit for each key: which of them a transaction may claim."""
 
 from __future__ import annotations
 
@@ -62,6 +62,10 @@ class KeyedReady:
         """Return these tasks as one transaction sees them."""
         self._drop_if_outdated(tx.now)
         return KeyedClaims(self, tx, limits)
+
+    def remember_walk(self, name: str, keys: dict[ReadyKey, str]) -> None:
+        """Keep the keys that a walk over the ready tasks of a type has computed, so that the next walk need not."""
+        self.walked[name] = keys
 
     def known(self, task: StoredTask) -> StoredTask:
         """Return a record with its key, as far as that can be told without a read."""
@@ -273,5 +277,5 @@ class _Search:
                 key = known.get(place) or await find_key(tx, task, ready.registry.types[task.type])
                 computed[place] = key
                 by_key[key].append(changed(task, limit_key=key))
-        ready.walked[self._name] = computed
+        ready.remember_walk(self._name, computed)
         self._stored.update(by_key)

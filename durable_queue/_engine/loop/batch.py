@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 import attrs
 
@@ -45,17 +45,21 @@ class Batching:
 
     def __init__(self, *, is_atomic: bool) -> None:
         self.most_outcomes = OUTCOMES_PER_WRITE if is_atomic else 1
-        self._shares = is_atomic
+        self._is_atomic = is_atomic
 
     def has_room(self, tx: Transaction) -> bool:
         """Whether the housekeeping or claims may be added to a transaction."""
-        return self._shares or not tx.records
+        return self._is_atomic or not tx.records
 
     def most_claims(self, free_slots: int) -> int:
         """Return how many claims one write takes."""
-        return free_slots if self._shares else 1
+        return free_slots if self._is_atomic else 1
+
+    def is_half_stored(self, tx: Transaction, stored: Collection[str]) -> bool:
+        """Whether a failed write has been carried out in part, given the ids whose changes the storage has."""
+        return not self._is_atomic and 0 < len(stored) < len(tx.records)
 
     def takes_calls(self, batch: Batch | None) -> bool:
         """Whether calls may share a write with each other and with a batch."""
         # A single is written alone, to learn whether the storage refuses that very record.
-        return self._shares and (batch is None or not batch.is_single)
+        return self._is_atomic and (batch is None or not batch.is_single)

@@ -8,9 +8,13 @@ in one of two ways:
 
 A started queue holds the lock. `Lifecycle` acquires it at the start and releases it at the stop. The storage may take
 it away in between, because the storage was closed or its server was out of reach. `Lifecycle` then calls `lose`.
+A stopped queue goes on holding the lock while a handler runs that the stop could not end.
 
 A queue that is not started borrows the lock for a single transaction, so that calls such as `cancel` work without a
 consumer. Only `Writer` borrows the lock and gives it back.
+
+A loan can end in two unusual ways. A simulated crash releases a borrowed lock. And if the event loop ends in the middle
+of the transaction, nobody gives the lock back, so it counts as held until the next stop.
 """
 
 from __future__ import annotations
@@ -102,8 +106,8 @@ class ConsumerLock:
                 if self.state is LockState.RETURNING:
                     self.state = LockState.FREE
 
-    def forget_loan(self) -> None:
-        """Note that the transaction which has borrowed the lock will never end, because its event loop has gone."""
+    def keep_orphaned_loan(self) -> None:
+        """Hold a borrowed lock from now on, because the event loop of its transaction has ended."""
         if self.is_on_loan:
             self.state = LockState.HELD if self.is_ours else LockState.FREE
 

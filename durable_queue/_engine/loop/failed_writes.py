@@ -11,7 +11,8 @@ Writing them alone shows whether the storage refuses one record or all of them. 
 written.
 
 A fault is first taken for a transient one. The waiting single stays first in line and nothing new is claimed, so the
-order of tasks is kept. After `MAX_WRITE_FAILURES` the record itself may be the cause, and other work goes on beside it.
+order of tasks is kept. After `MAX_WRITE_FAILURES`, counting that of the batch, the record itself may be the
+cause. Then other work goes on beside it.
 
 Some failures say nothing about a single record: a failed read, or a lock of another program. Then the batch is not
 split. Its outcomes return to the line of ended attempts, and the whole worker *backs off* until the delay is over.
@@ -21,14 +22,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-
-import attrs
+from functools import partial
 
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.claims import HITS_PER_WRITE, ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.faults import Faults
-from durable_queue._engine.loop.batch import Batch
+from durable_queue._engine.loop.batch import Batch, Batching
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
@@ -41,7 +41,6 @@ MAX_WRITE_FAILURES = 3
 """How often a write of the worker may fail before other tasks start ahead of it."""
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
 class FailedWrites:
     """The batches that the storage has refused, and when each is tried again.
 
@@ -51,24 +50,38 @@ class FailedWrites:
         is_backing_off: whether all work of the worker waits for the delay.
     """
 
-    _storage: StorageBoundary
-    _clock: QueueClock
-    _faults: Faults
-    _notifier: Notifier
-    _timers: Timers
-    _slots: Slots
-    _ready: ReadyCache
-    _housekeeping: Housekeeping
-    singles: deque[Batch] = attrs.field(init=False, factory=deque)
-    waiting: list[Batch] = attrs.field(init=False, factory=list)
-    is_backing_off: bool = attrs.field(init=False, default=False)
-    _timer: TimerHandle | None = attrs.field(init=False, default=None)
-    # The single that `take_waiting` has returned last.
-    _taken: Batch | None = attrs.field(init=False, default=None)
-    _was_refused: bool = attrs.field(init=False, default=False)
-    _turns_without_hits: int = attrs.field(init=False, default=0)
-    # For explanations. Unlike `waiting`, it keeps a single while that is being tried again.
-    _unwritten: set[Batch] = attrs.field(init=False, factory=set)
+    def __init__(
+        self,
+        storage: StorageBoundary,
+        clock: QueueClock,
+        faults: Faults,
+        notifier: Notifier,
+        *,
+        batching: Batching,
+        timers: Timers,
+        slots: Slots,
+        ready: ReadyCache,
+        housekeeping: Housekeeping,
+    ) -> None:
+        self.singles: deque[Batch] = deque()
+        self.waiting: list[Batch] = []
+        self.is_backing_off = False
+        self._storage, self._clock, self._faults, self._notifier = storage, clock, faults, notifier
+        self._batching, self._timers = batching, timers
+        # These get back what an unwritten batch has taken from them.
+        self._slots, self._ready, self._housekeeping = slots, ready, housekeeping
+        self._timer: TimerHandle | None = None
+        # The single that `take_waiting` has returned last.
+        self._taken: Batch | None = None
+        self._was_refused = False
+        self._turns_without_hits = 0
+        # For explanations. Unlike `waiting`, it keeps a single while that is being tried again.
+        self._unwritten: set[Batch] = set()
+
+    @property
+    def slots_used(self) -> int:
+        """How many slots are taken, by attempts and by the claims that wait here."""
+        return len(self._slots.attempts) + len(self.claims)
 
     @property
     def claims(self) -> list[str]:
@@ -88,10 +101,10 @@ class FailedWrites:
         """Whether a new claim, or a repeated one, would overtake a write whose fault may be transient."""
         return (single is None or single is not self._taken) and self.waiting[0].failures < MAX_WRITE_FAILURES
 
-    def skips_hits(self) -> bool:
-        """Count a turn to claim, and return whether the hits of the cache have to be claimed like other tasks in it.
+    def take_turn_without_hits(self) -> bool:
+        """Return whether cached tasks must be claimed one by one in this turn. Each call uses up one such turn.
 
-        A refused write may have had many hits. Only a claim of its own shows which of them the storage refuses.
+        A refused write may have completed many cached tasks. Only a claim of its own shows which one is refused.
         """
         skips = self._turns_without_hits > 0
         self._turns_without_hits -= skips
@@ -120,7 +133,9 @@ class FailedWrites:
     async def find_stored(
         self, tx: Transaction, batch: Batch, error: Exception, on_error: Callable[[Exception], object]
     ) -> set[str]:
-        """Return the ids that a failed write has stored, however long that takes. Nothing else is written meanwhile.
+        """Return the ids that a failed write has stored, however long that takes.
+
+        If the storage has half of the write, the rest is written here. Nothing else is written meanwhile.
 
         Args:
             tx: the transaction of the write.
@@ -137,8 +152,7 @@ class FailedWrites:
             is_write = False
             try:
                 stored = await tx.stored_ids()
-                is_half_stored = not self._storage.is_atomic and 0 < len(stored) < len(tx.records)
-                if not is_half_stored or batch.failures >= MAX_WRITE_FAILURES:
+                if not self._batching.is_half_stored(tx, stored) or batch.failures >= MAX_WRITE_FAILURES:
                     return stored
                 # Write the rest, so that no dependent starts before its dependency's result.
                 await self._notifier.until(self._is_due)
@@ -150,21 +164,23 @@ class FailedWrites:
                 self.report(batch, again, is_write=is_write)
                 await self._notifier.until(self._is_due)
 
-    def split(self, batch: Batch, *, can_succeed_alone: bool, is_locked: bool) -> None:
+    def split(self, batch: Batch, *, was_shared_with_calls: bool, is_locked: bool) -> None:
         """Divide a refused batch into single outcomes and claims; one that was alone already waits for the delay.
 
         Args:
             batch: what the storage has not stored.
-            can_succeed_alone: whether it has shared its write with public calls.
+            was_shared_with_calls: whether it has shared its write with public calls.
             is_locked: whether each single write would wait for another program's lock in turn.
         """
         self._housekeeping.restore()
         self._turns_without_hits = HITS_PER_WRITE
-        singles = [Batch([attempt], (), True, batch.failures, batch.fault) for attempt in batch.attempts]
-        singles += [Batch([], [task], True, batch.failures, batch.fault) for task in batch.claimed]
+        single = partial(Batch, is_single=True, failures=batch.failures, fault=batch.fault)
+        singles = [single([attempt]) for attempt in batch.attempts] + [
+            single([], [task]) for task in batch.claimed
+        ]
         if is_locked or batch.is_single or not singles:
             self.retry_later(batch)
-        elif can_succeed_alone or len(singles) > 1:
+        elif was_shared_with_calls or len(singles) > 1:
             self.singles += singles
         else:
             self.retry_later(singles[0])
@@ -214,5 +230,5 @@ class FailedWrites:
     def _end_delay(self) -> None:
         self._timer, self.is_backing_off = None, False
         # No timer was armed for the tasks that have become due during the delay.
-        self._timers.expect_ready()
+        self._timers.wake_to_claim()
         self._notifier.check_conditions()

@@ -43,11 +43,11 @@ class Housekeeping:
 
     def __init__(
         self,
-        *,
         status: RunStatus,
         registry: Registry,
         settings: OutcomeSettings,
         timers: Timers,
+        *,
         ready: ReadyCache,
         keyed: KeyedReady,
     ) -> None:

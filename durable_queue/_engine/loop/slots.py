@@ -4,7 +4,7 @@ An attempt gets its slot when its claim is stored, and keeps the slot until its 
 first running and then ended. An ended attempt waits in line until a batch takes it, and returns to the front of the
 line if that batch is not written.
 
-A stop or a lost lock gives up the attempts that are left. Their tasks stay running in the storage, until the next start
+A stop or a lost lock drops the attempts that are left. Their tasks stay running in the storage, until the next start
 recovers them. An outcome that such an attempt brings later is dropped.
 """
 
@@ -23,6 +23,7 @@ from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.limits.tuner import SlotTuner
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue._engine.task_log import log_not_interrupted
 from durable_queue.adaptive import AdaptiveConcurrency
@@ -38,6 +39,7 @@ class Slots:
 
     Attributes:
         count: how many slots there are.
+        most: the largest value of `count`.
         tuner: changes `count`; None if the application has fixed it.
         attempts: those that hold a slot, by task id.
         ended: those of them that have an outcome which no batch has taken.
@@ -52,6 +54,7 @@ class Slots:
         wanted: int | AdaptiveConcurrency,
         *,
         status: RunStatus,
+        registry: Registry,
         services: Services,
         runners: Runners,
         meter: Meter,
@@ -61,7 +64,7 @@ class Slots:
         prepare_exit: Callable[[Attempt], Awaitable[bool]],
         wake: Callable[[], None],
     ) -> None:
-        self.count = wanted if isinstance(wanted, int) else wanted.min
+        self.count, self.most = (wanted, wanted) if isinstance(wanted, int) else (wanted.min, wanted.max)
         self.tuner = (
             None if isinstance(wanted, int) else SlotTuner(wanted, services.clock, meter, self._set_count)
         )
@@ -73,7 +76,7 @@ class Slots:
         self.prepare_exit = prepare_exit
         self._status = status
         self._services = services
-        self._types = services.drafter.registry.types
+        self._types = registry.types
         self._runners = runners
         self._meter = meter
         self._timers = timers
@@ -82,20 +85,13 @@ class Slots:
         self._suspension: TimerHandle | None = None
 
     def start(self) -> None:
-        """Start all that attempts need."""
+        """Forget what the last stop has requeued."""
         self.requeued.clear()
-        self._services.limiter.start()
-        self._services.cache.start()
-        self._runners.start()
 
     def stop(self) -> None:
-        """Stop all that attempts need, and drop the outcomes that no batch has taken."""
-        self._services.limiter.stop()
-        for runner in self._runners.all:
-            runner.stop()
+        """Cancel the timers, and drop the outcomes that no batch has taken."""
         if self.tuner is not None:
             self.tuner.stop()
-        self._services.progress.clear()
         self.ended.clear()
         if self._suspension is not None:
             self._suspension.cancel()
@@ -117,7 +113,7 @@ class Slots:
 
     def _set_count(self, count: int) -> None:
         self.count = count
-        self._timers.claim_again()
+        self._timers.wake_to_claim_threadsafe()
 
     # From a claim to the write of its outcome
 
@@ -155,7 +151,7 @@ class Slots:
     def attempt_ended(self, attempt: Attempt) -> None:
         """Put an attempt in line for the next write."""
         if self.attempts.get(attempt.task.id) is not attempt:
-            # The attempt was given up, so its outcome is dropped.
+            # A stop or a lost lock has dropped the attempt.
             pass
         elif attempt.outcome is None:
             # The program is exiting. The next start recovers the task.
@@ -187,7 +183,7 @@ class Slots:
             attempt.on_written()
         self._meter.record([(attempt.task, attempt.outcome) for attempt in attempts])
 
-    def give_up_all(self) -> list[str]:
+    def drop_all(self) -> list[str]:
         """Free every slot without a write, and return the ids of their tasks. No handler is stopped."""
         ids = list(self.attempts)
         for attempt in self.attempts.values():

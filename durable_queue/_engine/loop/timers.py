@@ -86,7 +86,7 @@ class Timers:
         self._is_due_known = self._is_expiry_known = False
         self._nothing_ready_at = self._nothing_expired_at = None
         self.arm_poll()
-        self.expect_ready()
+        self.wake_to_claim()
 
     def stop(self) -> None:
         """Cancel the timers."""
@@ -96,20 +96,24 @@ class Timers:
         self._deadlines.clear()
         self.may_be_ready = self.needs_housekeeping = self.has_changed = self._is_poll_due = False
 
-    def expect_ready(self) -> None:
-        """Make the worker try to claim."""
+    def wake_to_claim(self) -> None:
+        """Wake the worker, and have it try to claim."""
         self.generation += 1
         self.may_be_ready = True
         self._wake()
 
-    def claim_again(self) -> None:
-        """Do what `expect_ready` does, from any thread."""
+    def wake_to_claim_threadsafe(self) -> None:
+        """Do what `wake_to_claim` does, from any thread."""
         if self._status.loop is not None:
-            call_in(self._status.loop, self.expect_ready)
+            call_in(self._status.loop, self.wake_to_claim)
 
     def note_may_be_ready(self) -> None:
-        """Make the worker try to claim, from inside one of its transactions."""
+        """Have the worker try to claim, without waking it; for use inside one of its transactions."""
         self.may_be_ready = True
+
+    def was_woken_since(self, generation: int) -> bool:
+        """Whether a task may have become ready since `generation` had this value."""
+        return self.generation != generation
 
     def note_postponed(self) -> None:
         """Note that `next_due` may be the time of a postponed task."""

@@ -13,29 +13,12 @@ When nothing is left to write, the writer calls `refresh`, which arms the timers
 
 from __future__ import annotations
 
-import attrs
-
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.children import conclude_with
-from durable_queue._core.claims import ReadyCache
 from durable_queue._core.dependencies import leaves_inputs, settle
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.attempts.progress import ProgressBoard
-from durable_queue._engine.faults import Faults
-from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.limits.limiter import Limiter
-from durable_queue._engine.limits.meter import Meter
-from durable_queue._engine.loop.batch import Batch, Batching
+from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.claimer import Claimer
-from durable_queue._engine.loop.failed_writes import FailedWrites
-from durable_queue._engine.loop.housekeeping import Housekeeping
-from durable_queue._engine.loop.outages import Outages
-from durable_queue._engine.loop.slots import Slots
-from durable_queue._engine.loop.timers import Timers
-from durable_queue._engine.outcome_settings import OutcomeSettings
-from durable_queue._engine.run_status import RunStatus
-from durable_queue._engine.task_log import TaskLog
-from durable_queue.clock import QueueClock
+from durable_queue._engine.loop.parts import Parts
 from durable_queue.events import TaskFailed, TaskRetryScheduled
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
 
@@ -43,95 +26,87 @@ REFRESH_EVERY = 0.1
 """Seconds between two checks for due tasks in a queue that is never idle."""
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
 class Worker:
     """Decides what a started queue writes, apart from calls."""
 
-    _storage: StorageBoundary
-    _clock: QueueClock
-    _status: RunStatus
-    _settings: OutcomeSettings
-    _batching: Batching
-    _slots: Slots
-    _claimer: Claimer
-    _ready: ReadyCache
-    _limiter: Limiter
-    _housekeeping: Housekeeping
-    _timers: Timers
-    _failed: FailedWrites
-    _faults: Faults
-    _outages: Outages
-    _meter: Meter
-    _progress: ProgressBoard
-    _hooks: Hooks
-    _log: TaskLog
-    _refresh_at: float = attrs.field(init=False, default=0.0)
+    def __init__(self, parts: Parts, claimer: Claimer) -> None:
+        self._parts = parts
+        self._claimer = claimer
+        self._refresh_at = 0.0
 
     def start(self) -> None:
         """Begin to take part in transactions."""
+        parts = self._parts
         # The write that has met a lost lock may have reported its failure after the last stop.
-        self._failed.clear()
-        self._housekeeping.start()
-        self._slots.start()
-        self._housekeeping.note_unseen_changes()
+        parts.failed.clear()
+        parts.housekeeping.start()
+        parts.slots.start()
+        parts.limiter.start()
+        parts.services.cache.start()
+        parts.runners.start()
+        parts.housekeeping.note_unseen_changes()
 
     def stop(self) -> None:
         """Drop all timers and all unwritten work. The next start recovers that work."""
-        self._timers.stop()
-        self._outages.clear()
-        self._slots.stop()
-        if self._hooks.observer is not None:
-            self._hooks.observer.stopped()
-        self._claimer.clear()
-        self._failed.clear()
+        parts = self._parts
+        parts.timers.stop()
+        parts.limiter.stop()
+        parts.outages.clear()
+        parts.runners.stop()
+        parts.slots.stop()
+        if parts.hooks.observer is not None:
+            parts.hooks.observer.stopped()
+        for part in (parts.ready, parts.keyed, parts.progress, parts.failed):
+            part.clear()
 
     @property
     def is_idle(self) -> bool:
         """Whether no attempt is under way or unwritten, and no task is known to be ready."""
-        failed = self._failed
+        parts, failed = self._parts, self._parts.failed
         return not (
-            self._slots.attempts or failed.waiting or self._timers.may_be_ready or failed.is_backing_off
+            parts.slots.attempts or failed.waiting or parts.timers.may_be_ready or failed.is_backing_off
         )
 
     def take_batch(self) -> Batch | None:
         """Return the work that is due, or None."""
-        status, failed, timers = self._status, self._failed, self._timers
+        parts = self._parts
+        status, failed, timers = parts.status, parts.failed, parts.timers
         if not status.is_started or failed.is_backing_off or status.process.in_forked_child:
             return None
         if failed.singles:
             return failed.take_single()
         has_work = (
-            bool(self._slots.ended)
+            bool(parts.slots.ended)
             or timers.needs_housekeeping
             or (timers.may_be_ready and self._claimer.free_slots() > 0)
         )
         if failed.waiting and (single := failed.take_waiting(has_other_work=has_work)):
             return single
         if has_work:
-            return Batch(self._slots.take_ended(self._batching.most_outcomes))
-        if not self._slots.attempts:
+            return Batch(parts.slots.take_ended(parts.batching.most_outcomes))
+        if not parts.slots.attempts:
             # There is time for a fresh read before the next claim.
-            self._ready.clear()
+            parts.ready.clear()
         return None
 
     async def decide(self, batch: Batch, tx: Transaction) -> None:
         """Put a batch into a transaction."""
-        generation = self._timers.generation
+        generation = self._parts.timers.generation
         finished = await self._conclude_attempts(batch, tx)
         if self._is_housekeeping_due(batch, tx):
-            finished |= {task.id: task for task in await self._housekeeping.run(tx)}
+            finished |= {task.id: task for task in await self._parts.housekeeping.run(tx)}
         if self._may_have_cascade(finished, tx):
             await self._settle_dependents(finished, tx)
         await self._claimer.claim_into(tx, batch, generation)
         if tx.used_runs:
-            await self._housekeeping.plan_next_runs(tx)
+            await self._parts.housekeeping.plan_next_runs(tx)
 
     async def _conclude_attempts(self, batch: Batch, tx: Transaction) -> dict[str, StoredTask]:
         """Put the outcomes into the transaction, and return the tasks that have ended for good, by id."""
-        if batch.attempts and self._limiter.holds_back:
+        if batch.attempts and self._parts.limiter.holds_back:
             # Tasks of the same types may be waiting for these attempts to end.
-            self._timers.note_may_be_ready()
-        settings, finished = self._settings, {}
+            self._parts.timers.note_may_be_ready()
+        settings, finished = self._parts.settings, {}
         for attempt in batch.attempts:
             task, outcome, at, jitter = attempt.conclusion(tx, settings.draw_jitter)
             task = await conclude_with(
@@ -148,14 +123,14 @@ class Worker:
         return finished
 
     def _is_housekeeping_due(self, batch: Batch, tx: Transaction) -> bool:
-        may_have_work = self._timers.needs_housekeeping or self._timers.next_expiry is not None
-        return may_have_work and not batch.is_single and self._batching.has_room(tx)
+        may_have_work = self._parts.timers.needs_housekeeping or self._parts.timers.next_expiry is not None
+        return may_have_work and not batch.is_single and self._parts.batching.has_room(tx)
 
     def _may_have_cascade(self, finished: dict[str, StoredTask], tx: Transaction) -> bool:
         """Whether other tasks may be affected. Most tasks are known to have no dependents, which saves a read."""
         return (
             bool(tx.by_dependency)
-            or not self._ready.childless.issuperset(finished)
+            or not self._parts.ready.childless.issuperset(finished)
             or any(map(leaves_inputs, finished.values()))
         )
 
@@ -164,77 +139,81 @@ class Worker:
         needed = [
             task
             for task_id, task in finished.items()
-            if task_id not in self._ready.childless or task_id in tx.by_dependency or leaves_inputs(task)
+            if task_id not in self._parts.ready.childless
+            or task_id in tx.by_dependency
+            or leaves_inputs(task)
         ]
         await settle(tx, needed, alone=not tx.new)
 
     def observe(self, tx: Transaction) -> None:
         """Follow a stored transaction, whether or not the worker had a part in it."""
+        parts = self._parts
         self._record_ends(tx)
-        self._slots.observe(tx)
-        if self._hooks.observer is not None:
-            self._hooks.observer.stored(tx)
-        if self._progress.entries:
-            self._progress.observe(tx)
-        if self._status.is_started:
-            self._timers.observe(tx)
+        parts.slots.observe(tx)
+        if parts.hooks.observer is not None:
+            parts.hooks.observer.stored(tx)
+        if parts.progress.entries:
+            parts.progress.observe(tx)
+        if parts.status.is_started:
+            parts.timers.observe(tx)
         self._claimer.observe(tx)
 
     def _record_ends(self, tx: Transaction) -> None:
         """Count the hand-offs that have ended, and log the tasks that have failed or were parked."""
+        parts = self._parts
         for task_id, task, event, _ in tx.journal:
             if task is None:
                 continue
             if task.hand_off_reference is not None and task.status is not TaskStatus.RUNNING:
-                self._outages.discard_unwatched(task_id)
-                self._meter.record_hand_off(task, event)
+                parts.outages.discard_unwatched(task_id)
+                parts.meter.record_hand_off(task, event)
             if event is TaskFailed or event is TaskRetryScheduled:
-                self._log.attempt_failed(task)
+                parts.log.attempt_failed(task)
             if event is TaskFailed:
-                attempt = self._slots.attempts.get(task_id)
-                self._log.task_failed(
-                    task, attempt.raised_at if attempt else self._log.raised_elsewhere.get(task_id)
+                attempt = parts.slots.attempts.get(task_id)
+                parts.log.task_failed(
+                    task, attempt.raised_at if attempt else parts.log.raised_elsewhere.get(task_id)
                 )
             elif task.held and task.hold_reason == "parked" and not self._is_running_here(task):
-                self._log.parked(task)
+                parts.log.parked(task)
 
     def _is_running_here(self, task: StoredTask) -> bool:
-        return task.status is TaskStatus.RUNNING and task.id in self._slots.attempts
+        return task.status is TaskStatus.RUNNING and task.id in self._parts.slots.attempts
 
     def finish(self, batch: Batch, tx: Transaction) -> None:
         """Free the slots of the stored outcomes, and call the handlers of the stored claims."""
-        failed = self._failed
-        if self._faults.is_failing:
-            self._faults.clear(wrote=bool(tx.records), quiet=bool(failed.waiting or failed.singles))
-        self._housekeeping.written()
+        parts, failed = self._parts, self._parts.failed
+        if parts.faults.is_failing:
+            parts.faults.clear(wrote=bool(tx.records), quiet=bool(failed.waiting or failed.singles))
+        parts.housekeeping.written()
         if batch.is_single:
             failed.written(batch)
         if batch.attempts:
-            self._slots.free(batch.attempts)
+            parts.slots.free(batch.attempts)
             self._claimer.after_outcomes(batch.claimed)
         for claimed in batch.claimed:
             # A call in the same transaction may have changed the record, for example with a cancel request.
-            self._slots.begin(tx.records.get(claimed.id) or claimed)
+            parts.slots.begin(tx.records.get(claimed.id) or claimed)
 
     @property
     def is_refresh_overdue(self) -> bool:
         """Whether a busy queue has to `refresh` now, so that it notices the tasks that have become due."""
-        return self._status.is_started and self._clock.monotonic() >= self._refresh_at
+        return self._parts.status.is_started and self._parts.clock.monotonic() >= self._refresh_at
 
     async def refresh(self) -> None:
         """Report unreadable records, check what has become due, and arm the timers."""
-        status = self._status
-        self._refresh_at = self._clock.monotonic() + REFRESH_EVERY
-        if not status.is_started or self._failed.is_backing_off or status.process.in_forked_child:
+        parts, status = self._parts, self._parts.status
+        self._refresh_at = parts.clock.monotonic() + REFRESH_EVERY
+        if not status.is_started or parts.failed.is_backing_off or status.process.in_forked_child:
             return
-        self._housekeeping.check_clock(self._clock)
+        parts.housekeeping.check_clock(parts.clock)
         try:
-            await self._faults.report_unreadable(self._storage)
-            await self._timers.read_bounds()
-            while self._outages.has_changed and status.is_started:
-                await self._outages.publish()
+            await parts.faults.report_unreadable(parts.storage)
+            await parts.timers.read_bounds()
+            while parts.outages.has_changed and status.is_started:
+                await parts.outages.publish()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-            self._failed.back_off(error)
+            parts.failed.back_off(error)
         else:
             if status.is_started:
-                self._timers.arm(can_claim=self._claimer.free_slots() > 0)
+                parts.timers.arm(can_claim=self._claimer.free_slots() > 0)

@@ -1,4 +1,4 @@
-"""The only place that writes tasks. It runs one transaction at a time.
+"""The loop that writes tasks. It runs one transaction at a time.
 
 A transaction has two parts: the worker's *batch* of outcomes and claims, and the public *calls* such as `enqueue`.
 Both are decided first, then stored with one `apply`, and only then published. While a write is under way, new outcomes
@@ -7,18 +7,21 @@ and calls collect for the next one. So writes grow with the load, and a lone tas
 Transactions run in the writer's own asyncio task, which exists only while there is work. Cancelling a caller ends that
 caller's wait, and never a write.
 
-When `apply` raises, one of three things has happened:
+A `WriteConflictError` from `apply` means that another queue has changed what the transaction has read. Nothing is
+stored, and the transaction is decided again.
 
-1. Another queue has changed what the transaction has read, which is a `WriteConflictError`. Nothing is stored, and the
-   transaction is decided again.
-2. The write is stored and only the answer was lost. The writer finds that out by reading the records back, and goes on
-   as if `apply` had returned. Nothing else is written until the storage has answered these reads. Calls wait for that
-   for five seconds at most, and then get the storage's error.
-3. The write is not stored. Each outcome, claim and call is then written alone, so that one bad record holds up nothing
-   else. An outcome or a claim that fails alone waits in `FailedWrites` and is tried again.
+After any other error the writer reads the records back. If the write had a batch, the storage is asked until it
+answers, and nothing else is written meanwhile. Calls wait for that answer for five seconds at most, and then raise.
+The answer is one of these:
 
-A call that fails in a write of its own raises the storage's error, whether or not that write turns out to be stored.
-If another program has locked the whole storage, all waiting calls raise at once, because each would wait for that lock.
+1. The write is stored, and only the reply was lost. The writer goes on as if `apply` had returned.
+2. The write is not stored. Each outcome, claim and call is then written alone, so that one bad record holds up nothing
+   else. An outcome or a claim that fails alone waits in `FailedWrites`, and is tried again after a delay.
+3. A storage that is not atomic has stored half of it. `FailedWrites` then writes the rest of the batch.
+
+A call that fails in a write of its own raises the storage's error, even if that write turns out to be stored. Two
+errors are special. After a locked record, the call is tried again for five seconds. After a lock on the whole storage,
+all waiting calls raise at once, because each would wait for the same lock.
 """
 
 from __future__ import annotations
@@ -27,29 +30,19 @@ import asyncio
 import contextvars
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeVar
 
 import attrs
 
-from durable_queue._boundary import StorageBoundary
-from durable_queue._core.claims import ReadyCache
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
-from durable_queue._engine.faults import Faults, is_locked
-from durable_queue._engine.loop.arrivals import Arrivals
-from durable_queue._engine.loop.batch import Batch, Batching
+from durable_queue._engine.faults import is_locked
+from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.blockage import Blockage
-from durable_queue._engine.loop.consumer_lock import ConsumerLock
-from durable_queue._engine.loop.failed_writes import FailedWrites
-from durable_queue._engine.loop.housekeeping import Housekeeping
-from durable_queue._engine.loop.slots import Slots
-from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.run_status import RunStatus
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.changes import WriteConflictError
-from durable_queue.clock import QueueClock
 from durable_queue.errors import (
     QueueClosedError,
     QueueStateError,
@@ -59,7 +52,6 @@ from durable_queue.errors import (
 from durable_queue.tasks import TaskStatus
 
 T = TypeVar("T")
-_Exclusive: TypeAlias = tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]
 
 CALLS_PER_WRITE = 256
 """How many public calls share one write at most."""
@@ -86,7 +78,6 @@ class _Call:
     locked_since: float | None = None
 
 
-@attrs.define(kw_only=True, eq=False, repr=False)
 class Writer:
     """Runs the transactions of one queue.
 
@@ -96,30 +87,19 @@ class Writer:
         transactions: how many have begun.
     """
 
-    _storage: StorageBoundary
-    _clock: QueueClock
-    _status: RunStatus
-    _lock: ConsumerLock
-    _batching: Batching
-    _worker: Worker
-    _slots: Slots
-    _timers: Timers
-    _ready: ReadyCache
-    _housekeeping: Housekeeping
-    _failed: FailedWrites
-    _arrivals: Arrivals
-    _faults: Faults
-    _notifier: Notifier
-    context: contextvars.Context = attrs.field(init=False, factory=contextvars.copy_context)
-    batch: Batch | None = attrs.field(init=False, default=None)
-    transactions: int = attrs.field(init=False, default=0)
-    _sequences: Sequences = attrs.field(init=False, factory=Sequences)
-    # The calls that wait for a transaction, and those of the transaction under way.
-    _calls: deque[_Call] = attrs.field(init=False, factory=deque)
-    _taken: list[_Call] = attrs.field(init=False, factory=list)
-    _exclusive: deque[_Exclusive] = attrs.field(init=False, factory=deque)
-    _task: asyncio.Task[None] | None = attrs.field(init=False, default=None)
-    _blockage: Blockage | None = attrs.field(init=False, default=None)
+    def __init__(self, parts: Parts, worker: Worker) -> None:
+        self._parts = parts
+        self._worker = worker
+        self.context = contextvars.copy_context()
+        self.batch: Batch | None = None
+        self.transactions = 0
+        self._sequences = Sequences()
+        # The calls that wait for a transaction, and those of the transaction under way.
+        self._calls: deque[_Call] = deque()
+        self._taken: list[_Call] = []
+        self._exclusive: deque[tuple[Callable[[], Awaitable[Any]], asyncio.Future[Any]]] = deque()
+        self._task: asyncio.Task[None] | None = None
+        self._blockage: Blockage | None = None
 
     @property
     def is_idle(self) -> bool:
@@ -127,12 +107,7 @@ class Writer:
         return self._task is None
 
     @property
-    def has_lock(self) -> bool:
-        """Whether a transaction may change stored tasks."""
-        return self._lock.is_ours
-
-    @property
-    def is_changing(self) -> bool:
+    def has_call_needing_lock(self) -> bool:
         """Whether the transaction under way has a call that relies on the consumer lock."""
         return any(call.needs_consumer for call in self._taken)
 
@@ -167,7 +142,7 @@ class Writer:
         try:
             return await future
         finally:
-            if self._lock.is_on_loan and not future.cancelled():
+            if self._parts.lock.is_on_loan and not future.cancelled():
                 # The caller may now tell another process to start, which needs the lock.
                 await self.exclusive(checkpoint)
 
@@ -185,7 +160,7 @@ class Writer:
         try:
             return await answer
         except StorageClosedError as error:
-            if not self._status.is_closing:
+            if not self._parts.status.is_closing:
                 raise
             raise QueueClosedError(_CLOSED) from error
 
@@ -215,7 +190,7 @@ class Writer:
         """Forget the task of an event loop that the queue no longer belongs to."""
         if self._task is not None and self._task.get_loop() is not asyncio.get_running_loop():
             self._task = None
-            self._lock.forget_loan()
+            self._parts.lock.keep_orphaned_loan()
 
     # The writer's task
 
@@ -226,14 +201,14 @@ class Writer:
             if self._task is asyncio.current_task():
                 # Something else than `cancel_batch` has cancelled this task, so the program may be exiting.
                 if self.batch is not None:
-                    self._failed.restore(self.batch)
+                    self._parts.failed.restore(self.batch)
                     self.batch = None
-                self._slots.suspend_claims()
+                self._parts.slots.suspend_claims()
             raise
         finally:
             if self._task is asyncio.current_task():
                 self._restart()
-            self._notifier.check_conditions()
+            self._parts.notifier.check_conditions()
 
     async def _work_until_idle(self) -> None:
         worker = self._worker
@@ -246,14 +221,14 @@ class Writer:
             batch = self.batch = worker.take_batch()
             if batch is not None or self._calls:
                 await self._transact()
-                if batch is not None and batch.claimed and self._slots.ended and not self._calls:
-                    await self._slots.let_begin(batch.claimed)
+                if batch is not None and batch.claimed and self._parts.slots.ended and not self._calls:
+                    await self._parts.slots.let_begin(batch.claimed)
                 has_yielded = is_refreshed = False
                 if worker.is_refresh_overdue:
                     await worker.refresh()
             elif self._exclusive:
                 continue
-            elif not has_yielded and not self._timers.has_changed:
+            elif not has_yielded and not self._parts.timers.has_changed:
                 # The handlers and callers of the last transaction run in this turn, and often bring the next one.
                 has_yielded = True
                 await checkpoint()
@@ -288,11 +263,11 @@ class Writer:
         while self._calls and len(calls) < CALLS_PER_WRITE:
             calls.append(call := self._calls.popleft())
             needs_consumer |= call.needs_consumer
-        borrows = needs_consumer and not self._lock.is_ours
+        borrows = needs_consumer and not self._parts.lock.is_ours
         try:
             if borrows:
                 await self._borrow_lock(calls)
-            if self._batching.takes_calls(self.batch):
+            if self._parts.batching.takes_calls(self.batch):
                 await self._write(self.batch, calls)
             else:
                 await self._write(self.batch, [])
@@ -304,14 +279,14 @@ class Writer:
         finally:
             calls.clear()
             if borrows:
-                await self._lock.give_back()
-        self._arrivals.publish()
-        if self._notifier.conditions:
-            self._notifier.check_conditions()
+                await self._parts.lock.give_back()
+        self._parts.arrivals.publish()
+        if self._parts.notifier.conditions:
+            self._parts.notifier.check_conditions()
 
     async def _borrow_lock(self, calls: list[_Call]) -> None:
         try:
-            await self._lock.borrow()
+            await self._parts.lock.borrow()
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:
                 if call.needs_consumer:
@@ -328,7 +303,7 @@ class Writer:
                 for call in calls:
                     self._fail(call.future, conflict)
                 if not calls:
-                    self._failed.back_off(conflict)
+                    self._parts.failed.back_off(conflict)
                 return
             batch = self._worker.take_batch()
             if calls:
@@ -345,7 +320,7 @@ class Writer:
             The conflict, if the transaction has to be decided again. Otherwise None, and the batch and the calls are
             dealt with: they are stored, have failed, or wait for another try.
         """
-        tx = Transaction(self._storage, self._clock.now(), conflicting, self._sequences)
+        tx = Transaction(self._parts.storage, self._parts.clock.now(), conflicting, self._sequences)
         if batch is not None:
             tx = await self._decide_batch(tx, batch)
             if not tx.records:
@@ -353,15 +328,16 @@ class Writer:
         decided = await self._decide_calls(tx, calls) if calls else []
         if tx.records or tx.requests:
             try:
-                await self._storage.apply(tx.changes())
+                await self._parts.storage.apply(tx.changes())
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
+                # Only calls and new tasks have preconditions. Any other conflict is a fault of the storage.
                 if isinstance(error, WriteConflictError) and (decided or tx.new):
                     return self._undo_for(error, batch)
-                if not await self._is_stored_after_all(tx, batch, decided, error):
+                if not await self._read_back(tx, batch, decided, error):
                     await self._retry_in_parts(batch, decided, error)
                     return None
             else:
-                if self._faults.is_failing:
+                if self._parts.faults.is_failing:
                     self._note_working(tx)
             self._publish(tx)
         self._finish(tx, batch, decided)
@@ -373,8 +349,8 @@ class Writer:
         try:
             await self._worker.decide(batch, tx)
         except Exception as error:  # noqa: BLE001 - the worker outlives any error of an adapter
-            self._failed.report(batch, error, is_write=False)
-            self._failed.retry_later(batch)
+            self._parts.failed.report(batch, error, is_write=False)
+            self._parts.failed.retry_later(batch)
             return tx.only([])
         if not tx.records:
             self._worker.finish(batch, tx)
@@ -391,7 +367,7 @@ class Writer:
             try:
                 call.answer = await call.decide(tx)
                 if tx.used_runs:
-                    await self._housekeeping.plan_next_runs(tx)
+                    await self._parts.housekeeping.plan_next_runs(tx)
                 decided.append(call)
             except Exception as error:  # noqa: BLE001 - handed to the caller
                 self._fail(call.future, error)
@@ -401,17 +377,17 @@ class Writer:
 
     def _note_working(self, tx: Transaction) -> None:
         """End the fault of a request that was being retried. The worker ends its own faults in `finish`."""
-        if (tx.requests or tx.forgotten) and not self._failed.waiting:
-            self._faults.clear(wrote=True, quiet=False)
+        if (tx.requests or tx.forgotten) and not self._parts.failed.waiting:
+            self._parts.faults.clear(wrote=True, quiet=False)
 
     def _publish(self, tx: Transaction) -> None:
         """Show what is stored to the worker, to subscribers, and to the consumer if that is another queue."""
         # This comes first, so that a task from elsewhere is announced before it is started.
-        self._arrivals.publish()
+        self._parts.arrivals.publish()
         self._worker.observe(tx)
-        self._notifier.publish(tx)
+        self._parts.notifier.publish(tx)
         # A storage notices other connections, but not another queue that writes through the same object.
-        if not self._lock.is_ours and (consumer := self._storage.listener):
+        if not self._parts.lock.is_ours and (consumer := self._parts.storage.listener):
             new = [(task.id, task.type) for task in tx.records.values() if task and task.id in tx.new]
             consumer.announce(ExternalChanges(new[:MAX_ARRIVALS], len(new[MAX_ARRIVALS:])))
             consumer.wake(
@@ -434,15 +410,18 @@ class Writer:
     def _undo_for(self, conflict: WriteConflictError, batch: Batch | None) -> WriteConflictError:
         """Give the worker its batch back, and return the conflict."""
         if batch is not None:
-            self._failed.restore(batch)
+            self._parts.failed.restore(batch)
             self.batch = None
         return conflict
 
-    async def _is_stored_after_all(
+    async def _read_back(
         self, tx: Transaction, batch: Batch | None, calls: list[_Call], error: Exception
     ) -> bool:
-        """Read the records of a failed write back, and return whether all of them are stored."""
-        self._ready.clear()
+        """Find out what a failed write has stored, and return whether that is all of it.
+
+        On the way, calls that will get no further try are failed, and the stored part of a half write is published.
+        """
+        self._parts.ready.clear()
         self._fail_calls_if_locked(error)
         if batch is None:
             stored = await self._find_stored_calls(tx, calls, error)
@@ -450,7 +429,7 @@ class Writer:
             stored = await self._find_stored_batch(tx, batch, error)
         if stored and len(stored) == len(tx.records):
             return True
-        if stored and not self._storage.is_atomic:
+        if self._parts.batching.is_half_stored(tx, stored):
             self._publish(tx.only(entry for entry in tx.journal if entry[0] in stored))
         return False
 
@@ -461,7 +440,7 @@ class Writer:
         except Exception:  # noqa: BLE001 - the callers get the first error
             for call in calls:
                 self._fail(call.future, error)
-            self._housekeeping.note_unseen_changes()
+            self._parts.housekeeping.note_unseen_changes()
             return set()
         if len(calls) == 1:
             self._refuse(calls[0], error)
@@ -480,7 +459,7 @@ class Writer:
             self._fail_calls_if_locked(again)
 
         try:
-            return await self._failed.find_stored(tx, batch, error, on_error)
+            return await self._parts.failed.find_stored(tx, batch, error, on_error)
         finally:
             blockage.end()
             # After `cancel_batch`, the next task of the writer may have begun a blockage of its own.
@@ -490,14 +469,15 @@ class Writer:
     async def _retry_in_parts(self, batch: Batch | None, calls: list[_Call], error: Exception) -> None:
         """Write each outcome, claim and call of a refused write alone, unless it was alone already."""
         if batch is not None:
-            self._failed.split(batch, can_succeed_alone=bool(calls), is_locked=is_locked(error))
+            self._parts.failed.split(batch, was_shared_with_calls=bool(calls), is_locked=is_locked(error))
             self.batch = None
         if len(calls) > 1 or (batch is not None and not batch.is_single):
             await self._write_one_by_one(calls)
 
     async def _write_one_by_one(self, calls: list[_Call]) -> None:
-        while self._failed.singles:
-            await self._write(self._failed.take_single(), [])
+        """Write the singles of a batch that was just split, and then some calls, each in a transaction of its own."""
+        while self._parts.failed.singles:
+            await self._write(self._parts.failed.take_single(), [])
         for call in calls:
             await self._write(None, [call])
 
@@ -511,7 +491,7 @@ class Writer:
         """Fail a call. One that has met a locked record is tried again for a while, beside other writes."""
 
         def try_again() -> None:
-            if self._status.is_closing:
+            if self._parts.status.is_closing:
                 self._fail(call.future, error)
             else:
                 self._calls.append(call)
@@ -526,7 +506,7 @@ class Writer:
             self._fail(call.future, error)
 
     def _fail(self, future: asyncio.Future[Any], error: Exception) -> None:
-        if self._status.is_closing and isinstance(error, StorageClosedError):
+        if self._parts.status.is_closing and isinstance(error, StorageClosedError):
             error = QueueClosedError(_CLOSED)
         if not future.done():
             future.set_exception(error)

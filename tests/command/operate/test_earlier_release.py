@@ -40,11 +40,15 @@ queue.close()
 # The caller waits longer for the answer than a second, which a loaded machine may take.
 WHY = """
 import sys
-try:
-    from durable_queue._engine.calls import dispatch
-except ImportError:
-    from durable_queue._engine import dispatch
-dispatch.query_seconds, dispatch.QUESTION_SECONDS = lambda: 60, 60
+from durable_queue import mailbox
+if hasattr(mailbox, "QUERY_TIMEOUT"):
+    mailbox.QUERY_TIMEOUT = 60
+else:
+    try:
+        from durable_queue._engine.calls import dispatch
+    except ImportError:
+        from durable_queue._engine import dispatch
+    dispatch.QUERY_SECONDS = dispatch.QUESTION_SECONDS = 60
 from durable_queue.__main__ import main
 sys.exit(main(["why", "q.db", "second"]))
 """

@@ -196,7 +196,7 @@ def stopped_with_the_lock(scene):
     scene.start().block()
     scene.queue.stop(grace=timedelta(0))
     until(lambda: scene.queue.consumer().is_stopped)
-    scene.monkeypatch.setattr("durable_queue._engine.calls.dispatch.query_seconds", lambda: 0)
+    scene.monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0)
     return Truth(
         scene.subject(delay=HOUR), "has stopped", is_stuck=True, is_broken=True, own_words="not started"
     )

@@ -39,7 +39,7 @@ def test_a_question_that_cannot_be_written_is_not_blamed_on_the_consumer(paused,
 
 
 def test_a_consumer_that_cannot_write_its_answer_tells_why(cli, monkeypatch):
-    monkeypatch.setattr("durable_queue._engine.calls.dispatch.query_seconds", lambda: 0.05)
+    monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0.05)
     monkeypatch.setattr("durable_queue.mailbox.REQUEST_TIMEOUT", 0.05)
     store(task("a"))
     storage = SqliteQueueStorage("q.db", synchronous="NORMAL")

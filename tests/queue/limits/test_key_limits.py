@@ -282,7 +282,7 @@ async def test_a_hand_off_of_a_runner_counts_for_its_key(make, either):
     assert held.started == [100]
 
     engine_of(queue).limiter.close_hand_off(attrs.evolve(record, hand_off_reference="stored meanwhile"))
-    engine_of(queue).timers.claim_again()
+    engine_of(queue).timers.wake_to_claim_threadsafe()
     await settle()
     assert held.started == [100, 1]
 

@@ -1,0 +1,163 @@
+"""The parts of a queue that keep its state.
+
+Each part owns its state. Others may read its public attributes, but they change it only through its methods.
+None of these parts acts by itself. The worker, the writer, the lifecycle and the public calls are given `Parts`, and
+drive them; see `engine.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from typing import TYPE_CHECKING, Literal
+
+import attrs
+import cattrs
+
+from durable_queue._boundary import StorageBoundary
+from durable_queue._core.claims import ReadyCache
+from durable_queue._engine.attempts.attempt import Attempt
+from durable_queue._engine.attempts.interruptions import Interruptions
+from durable_queue._engine.attempts.local import Services
+from durable_queue._engine.attempts.progress import ProgressBoard
+from durable_queue._engine.attempts.runner import Runners
+from durable_queue._engine.drafting import Drafter
+from durable_queue._engine.encrypting import Encrypting, encryption_layer
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.hooks import Hooks
+from durable_queue._engine.limits.keyed import KeyedReady
+from durable_queue._engine.limits.limiter import Limiter
+from durable_queue._engine.limits.meter import Meter
+from durable_queue._engine.loop.arrivals import Arrivals
+from durable_queue._engine.loop.batch import Batching
+from durable_queue._engine.loop.consumer_lock import ConsumerLock
+from durable_queue._engine.loop.failed_writes import FailedWrites
+from durable_queue._engine.loop.housekeeping import Housekeeping
+from durable_queue._engine.loop.outages import Outages
+from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.outcome_settings import OutcomeSettings
+from durable_queue._engine.registry import Registry
+from durable_queue._engine.run_status import RunStatus
+from durable_queue._engine.task_log import TaskLog
+from durable_queue.adaptive import AdaptiveConcurrency
+from durable_queue.clock import QueueClock
+from durable_queue.storage import QueueStorage
+
+if TYPE_CHECKING:
+    from durable_queue.encryption import Keys
+
+
+@attrs.frozen(kw_only=True, eq=False, repr=False)
+class Options:
+    """The arguments of a `DurableQueue`, after they have been checked."""
+
+    clock: QueueClock
+    hooks: Hooks
+    settings: OutcomeSettings
+    encryption: Keys | None
+    converter: cattrs.Converter | None
+    id_generator: Callable[[], str] | None
+    max_concurrent_tasks: int | AdaptiveConcurrency
+    max_interruptions: int | None
+    on_unknown_type: Literal["fail", "hold"] | None
+    rerun_interrupted: bool
+    storage_retry_delay: timedelta
+    retention: timedelta | None
+    stop_grace: timedelta | None
+    standby: bool
+    log_tracebacks: bool
+
+
+class Parts:
+    """Makes the parts of one queue, each after those that it uses.
+
+    Args:
+        given_storage: the application's storage.
+        options: the other arguments of the queue.
+        wake: has the writer look for work.
+        take_requests: has the requests of other programs carried out.
+        prepare_exit: awaited before a handler's SystemExit leaves the event loop.
+    """
+
+    def __init__(
+        self,
+        given_storage: QueueStorage,
+        options: Options,
+        *,
+        wake: Callable[[], None],
+        take_requests: Callable[[], None],
+        prepare_exit: Callable[[Attempt], Awaitable[bool]],
+    ) -> None:
+        def wake_if_started() -> None:
+            if status.is_started:
+                wake()
+
+        clock, hooks, settings = options.clock, options.hooks, options.settings
+        self.options, self.clock, self.hooks, self.settings = options, clock, hooks, settings
+        self.status = status = RunStatus()
+        self.notifier = notifier = Notifier(clock)
+
+        # The storage
+        layer = encryption_layer(given_storage, options.encryption)
+        self.storage = storage = StorageBoundary(layer or given_storage)
+        self.encrypting = encrypting = Encrypting(storage, layer)
+        self.batching = Batching(is_atomic=storage.is_atomic)
+        self.faults = faults = Faults(clock, options.storage_retry_delay, notifier.emit, hooks)
+        self.timers = timers = Timers(storage, clock, status, wake_if_started)
+        self.arrivals = Arrivals(storage, notifier, status=status, timers=timers, on_requests=take_requests)
+        self.lock = ConsumerLock(storage, faults, self.arrivals)
+
+        # Types and their limits
+        self.registry = registry = Registry(
+            options.converter,
+            max_interruptions=options.max_interruptions,
+            on_unknown_type=options.on_unknown_type,
+            rerun_interrupted=options.rerun_interrupted,
+            why_encrypted=encrypting.error_of,
+        )
+        self.drafter = drafter = Drafter(registry, clock, options.id_generator, hooks)
+        self.limiter = limiter = Limiter(clock, registry, timers.wake_to_claim_threadsafe)
+        self.log = TaskLog(
+            registry, is_confidential=layer is not None, shows_tracebacks=options.log_tracebacks
+        )
+
+        # Attempts
+        self.runners = Runners()
+        self.outages = Outages(storage, clock, wake_if_started)
+        self.meter = Meter(clock.monotonic)
+        self.interruptions = Interruptions(registry.interruption_of)
+        self.progress = ProgressBoard(clock, notifier.emit, lambda: self.slots.attempts)
+        self.services = Services(
+            storage, clock, faults, limiter, self.progress, drafter, encrypting, lambda: status.is_started
+        )
+        self.slots = slots = Slots(
+            options.max_concurrent_tasks,
+            status=status,
+            registry=registry,
+            services=self.services,
+            runners=self.runners,
+            meter=self.meter,
+            timers=timers,
+            notifier=notifier,
+            interruptions=self.interruptions,
+            prepare_exit=prepare_exit,
+            wake=wake,
+        )
+
+        # What the worker has yet to write
+        self.ready = ready = ReadyCache(storage, slots.most, slots.attempts)
+        self.keyed = keyed = KeyedReady(registry, limiter.keyed_types)
+        self.housekeeping = Housekeeping(status, registry, settings, timers, ready=ready, keyed=keyed)
+        self.failed = FailedWrites(
+            storage,
+            clock,
+            faults,
+            notifier,
+            batching=self.batching,
+            timers=timers,
+            slots=slots,
+            ready=ready,
+            housekeeping=self.housekeeping,
+        )

@@ -1,0 +1,87 @@
+"""Who may change the state of the engine, and who may know about earlier releases."""
+
+import ast
+import re
+
+import pytest
+
+from durable_queue import DurableQueue, MemoryQueueStorage
+from durable_queue.queue import engine_of
+from tests.architecture.sources import MODULES, imports
+
+LIBRARY = {name: file for name, file in MODULES.items() if name.startswith("durable_queue.")}
+
+
+def names_of_parts():
+    """The names under which the parts of a new engine hold one another, without a leading underscore."""
+    names, seen, left = set(), set(), [engine_of(DurableQueue(MemoryQueueStorage()))]
+    while left:
+        part = left.pop()
+        for name in getattr(part, "__dict__", None) or type(part).__slots__:
+            value = getattr(part, name, None)
+            if type(value).__module__.startswith("durable_queue._engine") and not hasattr(value, "_name_"):
+                names.add(name.lstrip("_"))
+                if id(value) not in seen:
+                    seen.add(id(value))
+                    left.append(value)
+    return names
+
+
+def assignments_to(parts, source):
+    """The targets in a source text that are an attribute of one of these parts, or an item of such an attribute."""
+    found = []
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            target = node.value if isinstance(node, ast.Subscript) else node
+            if isinstance(target, ast.Attribute):
+                holder = ast.unparse(target.value).rpartition(".")[2].lstrip("_")
+                if holder in parts:
+                    found.append(ast.unparse(node))
+    return found
+
+
+def test_no_part_of_the_engine_assigns_to_another():
+    parts = names_of_parts()
+    found = {
+        name: assignments
+        for name, file in LIBRARY.items()
+        if name.startswith(("durable_queue._engine", "durable_queue.queue"))
+        and (assignments := assignments_to(parts, file.read_text("utf-8")))
+    }
+
+    assert {"writer", "slots", "timers", "status", "lock", "standby"} <= parts
+    assert found == {}
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["self._writer.batch = None", "timers.may_be_ready |= True", "del self._parts.slots.attempts[task_id]"],
+)
+def test_such_an_assignment_is_found(line):
+    assert assignments_to(names_of_parts(), line)
+
+
+def test_the_library_reaches_into_a_queue_through_one_function():
+    queue = DurableQueue(MemoryQueueStorage())
+    private = [name for name in (*vars(queue), *vars(DurableQueue)) if re.match("_[a-z]", name)]
+    access = re.compile(rf"(?<!durable_)(?:queue|asynchronous|inner)\.(?:{'|'.join(private)})\b")
+    found = [(name, use) for name, file in LIBRARY.items() for use in access.findall(file.read_text("utf-8"))]
+
+    assert found == [("durable_queue.queue", "queue._engine")]
+
+
+def test_only_the_edges_of_the_library_know_about_earlier_releases():
+    importers = {
+        name.removeprefix("durable_queue.")
+        for name, file in LIBRARY.items()
+        if any(one.startswith("durable_queue._compat") for one in imports(file))
+    }
+
+    assert importers == {
+        "_boundary",
+        "_display",
+        "mailbox",
+        "storage._forwarding",
+        "storage._interface",
+        "tasks",
+    }
