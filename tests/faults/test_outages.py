@@ -18,14 +18,15 @@ posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows keeps others
 
 # For a fault that would hit more than the storage, if it were in the process of the tests.
 IN_CHILD = """
-    import asyncio, logging, sys
+    import logging, sys
     from pathlib import Path
+    from tests import settling
     from tests.faults import injectors
     from tests.faults.outage import check_outage
 
     # A task of the load that is meant to fail has its line in the log.
     logging.getLogger().addHandler(logging.NullHandler())
-    asyncio.run(check_outage(Path(sys.argv[1]), getattr(injectors, sys.argv[2])))
+    settling.run(check_outage(Path(sys.argv[1]), getattr(injectors, sys.argv[2])))
 """
 
 
