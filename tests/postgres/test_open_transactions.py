@@ -358,7 +358,6 @@ async def test_a_handler_that_outlives_its_consumer_does_not_repeat_the_effect(
     assert [await outcomes.get(), await outcomes.get()] == ["paid", "refused"]
 
 
-@patient
 async def test_explain_says_that_an_outcome_waits_for_an_open_transaction(program, connect):
     """S15.7."""
 
