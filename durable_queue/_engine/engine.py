@@ -9,14 +9,13 @@ This module adds the upper layer, which acts on that state:
 - `dispatcher`, `queries`, `waits` and `hand_offs` serve the methods of `DurableQueue`.
 - `lifecycle` starts and stops the queue.
 
-No part assigns to an attribute of another. A part that has to call one which is made after it gets a callback.
+No part assigns to an attribute of another. The lower layer calls the upper one only through three abstract methods.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING
 
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.local import calling_task
@@ -40,23 +39,14 @@ from durable_queue._util.loops import call_in
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.storage import Capability, QueueStorage
 
-if TYPE_CHECKING:
-    pass
-
 
 class Engine(Parts):
     """All parts of one queue. Code outside `DurableQueue` gets it from `durable_queue.queue.engine_of`."""
 
     def __init__(self, storage: QueueStorage, options: Options, *, owner: object) -> None:
-        # While a started engine works, its queue must not be collected. A finalizer of that might close the storage.
+        # The queue must not be collected while its engine works, because its finalizer might close the storage.
         self._owner = owner
-        super().__init__(
-            storage,
-            options,
-            wake=self._wake,
-            take_requests=self._take_requests,
-            prepare_exit=self._prepare_exit,
-        )
+        super().__init__(storage, options)
         worker = Worker(self, Claimer(self))
         self.writer = writer = Writer(self, worker)
 
@@ -132,7 +122,7 @@ class Engine(Parts):
         if self.status.is_started:
             self.runners.start()
 
-    # The callbacks of the lower layer
+    # What the lower layer calls
 
     def _wake(self) -> None:
         self.writer.wake()

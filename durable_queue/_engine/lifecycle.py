@@ -380,6 +380,7 @@ class Lifecycle:
         claimed = self._writer.cancel_batch()
         dropped = self._slots.drop_all()
         self._worker.stop()
+        self.retention.stop()
         return [*dropped, *claimed]
 
     async def _publish_stopped(self) -> None:
@@ -464,7 +465,6 @@ class Lifecycle:
         dropped = self._drop_unwritten_work()
         if self._stop is not None:
             self._stop.dropped.extend(dropped)
-        self.retention.stop()
         for attempt in running:
             if attempt in in_threads:
                 attempt.stop(Stopped.GRACE)
@@ -486,7 +486,6 @@ class Lifecycle:
         self._status.move(Move.CRASH)
         running = self._slots.running
         self._drop_unwritten_work()
-        self.retention.stop()
         for attempt in running:
             attempt.abort()
         self._tell_waiters()

@@ -23,22 +23,6 @@ async def recover(parts: Parts, writer: Writer, check_lock: Callable[[], None]) 
         writer: stores the changes.
         check_lock: raises if the queue has lost the consumer lock.
     """
-    at, began = parts.clock.now(), parts.clock.monotonic()
-    statuses = await _recover_running(parts, writer, check_lock)
-    await parts.faults.report_unreadable(parts.storage)
-    return RecoveryReport(
-        at=at,
-        duration=timedelta(seconds=parts.clock.monotonic() - began),
-        retried=statuses[TaskStatus.PENDING] + statuses[TaskStatus.RETRY_SCHEDULED],
-        failed=statuses[TaskStatus.FAILED],
-        cancelled=statuses[TaskStatus.CANCELLED],
-    )
-
-
-async def _recover_running(
-    parts: Parts, writer: Writer, check_lock: Callable[[], None]
-) -> Counter[TaskStatus]:
-    """Conclude the interrupted tasks and take on the open hand-offs; return how many tasks got each status."""
 
     async def recover_page(tx: Transaction, after: StoredTask | None) -> tuple[Page, list[TaskStatus]]:
         recovered = await recover_batch(
@@ -52,15 +36,25 @@ async def _recover_running(
         check_lock()
         return recovered
 
+    at, began = parts.clock.now(), parts.clock.monotonic()
     statuses: Counter[TaskStatus] = Counter()
     after = None
     parts.outages.clear()
     while True:
         (tasks, after), became = await writer.submit(partial(recover_page, after=after))
         statuses.update(became)
+        # Those that are handed off stay running, and this queue has to watch them.
         for task in tasks:
             parts.timers.add_deadline(task)
             runner = parts.runners.by_type.get(task.type)
             parts.outages.check_watched(task, runner, is_registered=task.type in parts.registry.types)
         if after is None:
-            return statuses
+            break
+    await parts.faults.report_unreadable(parts.storage)
+    return RecoveryReport(
+        at=at,
+        duration=timedelta(seconds=parts.clock.monotonic() - began),
+        retried=statuses[TaskStatus.PENDING] + statuses[TaskStatus.RETRY_SCHEDULED],
+        failed=statuses[TaskStatus.FAILED],
+        cancelled=statuses[TaskStatus.CANCELLED],
+    )

@@ -7,6 +7,7 @@ drive them; see `engine.py`.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Literal
@@ -70,30 +71,10 @@ class Options:
     log_tracebacks: bool
 
 
-class Parts:
-    """Makes the parts of one queue, each after those that it uses.
+class Parts(ABC):
+    """Makes the parts of one queue, each after those that it uses."""
 
-    Args:
-        given_storage: the application's storage.
-        options: the other arguments of the queue.
-        wake: has the writer look for work.
-        take_requests: has the requests of other programs carried out.
-        prepare_exit: awaited before a handler's SystemExit leaves the event loop.
-    """
-
-    def __init__(
-        self,
-        given_storage: QueueStorage,
-        options: Options,
-        *,
-        wake: Callable[[], None],
-        take_requests: Callable[[], None],
-        prepare_exit: Callable[[Attempt], Awaitable[bool]],
-    ) -> None:
-        def wake_if_started() -> None:
-            if status.is_started:
-                wake()
-
+    def __init__(self, given_storage: QueueStorage, options: Options) -> None:
         clock, hooks, settings = options.clock, options.hooks, options.settings
         self.options, self.clock, self.hooks, self.settings = options, clock, hooks, settings
         self.status = status = RunStatus()
@@ -105,8 +86,10 @@ class Parts:
         self.encrypting = encrypting = Encrypting(storage, layer)
         self.batching = Batching(is_atomic=storage.is_atomic)
         self.faults = faults = Faults(clock, options.storage_retry_delay, notifier.emit, hooks)
-        self.timers = timers = Timers(storage, clock, status, wake_if_started)
-        self.arrivals = Arrivals(storage, notifier, status=status, timers=timers, on_requests=take_requests)
+        self.timers = timers = Timers(storage, clock, status, self._wake_if_started)
+        self.arrivals = Arrivals(
+            storage, notifier, status=status, timers=timers, on_requests=self._take_requests
+        )
         self.lock = ConsumerLock(storage, faults, self.arrivals)
 
         # Types and their limits
@@ -125,7 +108,7 @@ class Parts:
 
         # Attempts
         self.runners = Runners()
-        self.outages = Outages(storage, clock, wake_if_started)
+        self.outages = Outages(storage, clock, self._wake_if_started)
         self.meter = Meter(clock.monotonic)
         self.interruptions = Interruptions(registry.interruption_of)
         self.progress = ProgressBoard(clock, notifier.emit, lambda: self.slots.attempts)
@@ -142,8 +125,8 @@ class Parts:
             timers=timers,
             notifier=notifier,
             interruptions=self.interruptions,
-            prepare_exit=prepare_exit,
-            wake=wake,
+            prepare_exit=self._prepare_exit,
+            wake=self._wake,
         )
 
         # What the worker has yet to write
@@ -161,3 +144,19 @@ class Parts:
             ready=ready,
             housekeeping=self.housekeeping,
         )
+
+    def _wake_if_started(self) -> None:
+        if self.status.is_started:
+            self._wake()
+
+    @abstractmethod
+    def _wake(self) -> None:
+        """Have the writer look for work."""
+
+    @abstractmethod
+    def _take_requests(self) -> None:
+        """Have the requests of other programs carried out."""
+
+    @abstractmethod
+    def _prepare_exit(self, attempt: Attempt) -> Awaitable[bool]:
+        """Stop the other attempts before a handler's SystemExit leaves the event loop; return whether to raise it."""

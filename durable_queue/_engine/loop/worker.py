@@ -95,8 +95,8 @@ class Worker:
         finished = await self._conclude_attempts(batch, tx)
         if self._is_housekeeping_due(batch, tx):
             finished |= {task.id: task for task in await self._parts.housekeeping.run(tx)}
-        if self._may_have_cascade(finished, tx):
-            await self._settle_dependents(finished, tx)
+        if (needed := self._may_affect_others(finished, tx)) or tx.by_dependency:
+            await settle(tx, needed, alone=not tx.new)
         await self._claimer.claim_into(tx, batch, generation)
         if tx.used_runs:
             await self._parts.housekeeping.plan_next_runs(tx)
@@ -126,24 +126,15 @@ class Worker:
         may_have_work = self._parts.timers.needs_housekeeping or self._parts.timers.next_expiry is not None
         return may_have_work and not batch.is_single and self._parts.batching.has_room(tx)
 
-    def _may_have_cascade(self, finished: dict[str, StoredTask], tx: Transaction) -> bool:
-        """Whether other tasks may be affected. Most tasks are known to have no dependents, which saves a read."""
-        return (
-            bool(tx.by_dependency)
-            or not self._parts.ready.childless.issuperset(finished)
-            or any(map(leaves_inputs, finished.values()))
-        )
-
-    async def _settle_dependents(self, finished: dict[str, StoredTask], tx: Transaction) -> None:
+    def _may_affect_others(self, finished: dict[str, StoredTask], tx: Transaction) -> list[StoredTask]:
+        """Return the finished tasks that may have dependents or unused inputs. Leaving out the others saves a read."""
+        childless = self._parts.ready.childless
         # A task of this very transaction may depend on one that had no dependents until now.
-        needed = [
+        return [
             task
             for task_id, task in finished.items()
-            if task_id not in self._parts.ready.childless
-            or task_id in tx.by_dependency
-            or leaves_inputs(task)
+            if task_id not in childless or task_id in tx.by_dependency or leaves_inputs(task)
         ]
-        await settle(tx, needed, alone=not tx.new)
 
     def observe(self, tx: Transaction) -> None:
         """Follow a stored transaction, whether or not the worker had a part in it."""

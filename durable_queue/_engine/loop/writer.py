@@ -200,9 +200,7 @@ class Writer:
         except BaseException:
             if self._task is asyncio.current_task():
                 # Something else than `cancel_batch` has cancelled this task, so the program may be exiting.
-                if self.batch is not None:
-                    self._parts.failed.restore(self.batch)
-                    self.batch = None
+                self._give_batch_back(self.batch)
                 self._parts.slots.suspend_claims()
             raise
         finally:
@@ -332,7 +330,8 @@ class Writer:
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 # Only calls and new tasks have preconditions. Any other conflict is a fault of the storage.
                 if isinstance(error, WriteConflictError) and (decided or tx.new):
-                    return self._undo_for(error, batch)
+                    self._give_batch_back(batch)
+                    return error
                 if not await self._read_back(tx, batch, decided, error):
                     await self._retry_in_parts(batch, decided, error)
                     return None
@@ -407,12 +406,10 @@ class Writer:
 
     # A write that has raised
 
-    def _undo_for(self, conflict: WriteConflictError, batch: Batch | None) -> WriteConflictError:
-        """Give the worker its batch back, and return the conflict."""
+    def _give_batch_back(self, batch: Batch | None) -> None:
         if batch is not None:
             self._parts.failed.restore(batch)
             self.batch = None
-        return conflict
 
     async def _read_back(
         self, tx: Transaction, batch: Batch | None, calls: list[_Call], error: Exception
