@@ -14,10 +14,10 @@ A weak adapter is one that has only the thirteen required methods, or lacks some
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import datetime
-from typing import ParamSpec, TypeVar, cast
+from typing import Any, ParamSpec, TypeVar, cast
 
 from durable_queue._compat import adapters
 from durable_queue._ordering import dependencies_first, is_eligible, order_key
@@ -127,9 +127,9 @@ class StorageBoundary(ForwardingStorage):
 
     # Adapters for earlier releases
 
-    async def apply(self, changes: Sequence[Change]) -> None:
-        # Every task is written several times, so this leaves out the detour through `forward`.
-        await (adapters.apply(self.inner, changes) if self._is_earlier else self.inner.apply(changes))
+    def apply(self, changes: Sequence[Change]) -> Coroutine[Any, Any, None]:
+        # Every task is written several times, so this neither goes through `forward` nor adds a coroutine of its own.
+        return adapters.apply(self.inner, changes) if self._is_earlier else self.inner.apply(changes)
 
     def earlier_announcements(self) -> deque[ExternalChanges]:
         """Return the list that an earlier adapter appends to instead of calling `StorageListener.announce`."""

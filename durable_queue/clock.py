@@ -22,7 +22,7 @@ from durable_queue._times import check_instant as check_instant
 from durable_queue._times import check_span as check_span
 from durable_queue._times import later as later
 
-__all__ = ["FAKE_START", "Duration", "FakeQueueClock", "QueueClock", "SystemQueueClock"]
+__all__ = ["FAKE_START", "Duration", "FakeQueueClock", "QueueClock", "SystemQueueClock", "TimerHandle"]
 
 LONGEST_WAIT = MAX_WAIT
 """An earlier name of `MAX_WAIT`."""

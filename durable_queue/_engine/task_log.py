@@ -20,13 +20,10 @@ class TaskLog:
         registry: knows how an interruption counts for a task.
         is_confidential: whether the queue encrypts. The path in a PayloadError, which has keys of dicts, is left out.
         shows_tracebacks: whether each failed attempt is logged with its text and traceback.
-
-    Attributes:
-        raised_elsewhere: by task id, the file and line of an error whose outcome a runner is storing.
     """
 
     def __init__(self, registry: Registry, *, is_confidential: bool, shows_tracebacks: bool) -> None:
-        self.raised_elsewhere: dict[str, str | None] = {}
+        self._raised_elsewhere: dict[str, str | None] = {}
         self._registry = registry
         self._is_confidential = is_confidential
         self._shows_tracebacks = shows_tracebacks
@@ -39,11 +36,11 @@ class TaskLog:
     @contextmanager
     def expecting_failure(self, task_id: str, raised_at: str | None) -> Iterator[None]:
         """Remember where a task has raised an error in another process, while its outcome is stored."""
-        self.raised_elsewhere[task_id] = raised_at
+        self._raised_elsewhere[task_id] = raised_at
         try:
             yield
         finally:
-            self.raised_elsewhere.pop(task_id, None)
+            self._raised_elsewhere.pop(task_id, None)
 
     def attempt_failed(self, task: StoredTask) -> None:
         """Log the text and the traceback of an attempt that has just failed, if the application has asked for that."""
@@ -68,8 +65,10 @@ class TaskLog:
 
         Args:
             task: its record.
-            raised_at: the file and line of the error, where they are known.
+            raised_at: the file and line of the error, if an attempt of this queue knows them.
         """
+        self.attempt_failed(task)
+        raised_at = raised_at or self._raised_elsewhere.get(task.id)
         # The failure of a leaf ends every task above it. The lines about the leaf and the root say all.
         is_between = task.parent_id is not None and kind_of(task.last_failure) == "dependency"
         # A retried parent fails again without an attempt of its own.

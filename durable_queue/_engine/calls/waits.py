@@ -55,7 +55,7 @@ class Waits:
         def is_over() -> bool:
             if status.state is not RunState.RUNNING:
                 return True
-            if not (worker.is_idle and writer.is_idle) or more_seen_at == writer.transactions:
+            if not (writer.is_idle and worker.is_idle) or more_seen_at == writer.transactions:
                 return False
             # A postponed task is never waited for, and only the records tell it from others.
             due = None if self._parts.timers.has_postponed else self._parts.timers.next_due

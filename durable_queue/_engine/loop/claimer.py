@@ -113,14 +113,9 @@ class Claimer:
             return [claim(tx, task)]
         return []
 
-    def observe(self, tx: Transaction) -> None:
-        """Keep what is known of the ready tasks up to date with a stored transaction."""
-        if tx.stopping:
-            self._successors.add(tx.stopping)
-        if self._parts.status.is_started:
-            self._parts.ready.observe(tx)
-            if self._parts.keyed.types:
-                self._parts.keyed.observe(tx)
+    def note_stopping(self, stopping: list[tuple[str, str]]) -> None:
+        """Have new tasks wait for the cancelled handlers that still run with their keys; see `Transaction.stopping`."""
+        self._successors.add(stopping)
 
     def after_outcomes(self, claimed: Sequence[StoredTask]) -> None:
         """Let tasks start that have waited for a cancelled handler with their key, if that handler has ended."""

@@ -43,25 +43,17 @@ class ConsumerLock:
 
     Attributes:
         state: how this queue has the lock.
+        is_ours: whether this queue may change stored tasks.
+        is_on_loan: whether another queue has to wait until this one has given a borrowed lock back.
         loop: the event loop in which the lock was last acquired, or None.
     """
 
     def __init__(self, storage: StorageBoundary, faults: Faults, arrivals: Arrivals) -> None:
-        self.state = LockState.FREE
+        self._enter(LockState.FREE)
         self.loop: asyncio.AbstractEventLoop | None = None
         self._storage = storage
         self._faults = faults
         self._arrivals = arrivals
-
-    @property
-    def is_ours(self) -> bool:
-        """Whether this queue may change stored tasks."""
-        return self.state in _OURS
-
-    @property
-    def is_on_loan(self) -> bool:
-        """Whether another queue has to wait until this one has given a borrowed lock back."""
-        return self.state in _ON_LOAN
 
     async def acquire(self, listener: StorageListener) -> None:
         """Hold the lock from now on. A stop that has abandoned handlers may have kept it.
@@ -73,19 +65,20 @@ class ConsumerLock:
             await self._storage.acquire_consumer()
             self._arrivals.clear()
             self._storage.listen(listener)
-        self.state, self.loop = LockState.HELD, asyncio.get_running_loop()
+        self._enter(LockState.HELD)
+        self.loop = asyncio.get_running_loop()
 
     async def release(self) -> None:
         """Release the lock if this queue has it."""
         if self.is_ours:
-            self.state = LockState.FREE
+            self._enter(LockState.FREE)
             self._storage.listen(None)
             await self._release_in_storage()
 
     def lose(self) -> None:
         """Note that the storage has taken the lock away."""
         if self.state is LockState.HELD:
-            self.state = LockState.FREE
+            self._enter(LockState.FREE)
 
     async def borrow(self) -> None:
         """Take the lock for one transaction.
@@ -94,22 +87,23 @@ class ConsumerLock:
             QueueInUseError: another queue has the lock.
         """
         await self._storage.borrow_consumer()
-        self.state = LockState.BORROWED
+        self._enter(LockState.BORROWED)
 
     async def give_back(self) -> None:
         """Release the lock if it is borrowed."""
         if self.state is LockState.BORROWED:
-            self.state = LockState.RETURNING
+            self._enter(LockState.RETURNING)
             try:
                 await self._release_in_storage()
             finally:
-                if self.state is LockState.RETURNING:
-                    self.state = LockState.FREE
+                # A start may have acquired the lock meanwhile.
+                if not self.is_ours:
+                    self._enter(LockState.FREE)
 
     def keep_orphaned_loan(self) -> None:
         """Hold a borrowed lock from now on, because the event loop of its transaction has ended."""
         if self.is_on_loan:
-            self.state = LockState.HELD if self.is_ours else LockState.FREE
+            self._enter(LockState.HELD if self.is_ours else LockState.FREE)
 
     async def _release_in_storage(self) -> None:
         # There is no second try. If only the answer was lost, another queue may have the lock of this object by then.
@@ -121,6 +115,8 @@ class ConsumerLock:
         except Exception as error:  # noqa: BLE001 - the caller's own work has succeeded
             self._faults.report_unreleased_lock(error)
 
-
-_OURS = (LockState.HELD, LockState.BORROWED)
-_ON_LOAN = (LockState.BORROWED, LockState.RETURNING)
+    def _enter(self, state: LockState) -> None:
+        # These are attributes instead of properties, because every transaction reads them.
+        self.state = state
+        self.is_ours = state in (LockState.HELD, LockState.BORROWED)
+        self.is_on_loan = state in (LockState.BORROWED, LockState.RETURNING)

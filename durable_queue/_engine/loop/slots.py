@@ -45,6 +45,7 @@ class Slots:
         ended: those of them that have an outcome which no batch has taken.
         requeued: the ids of the tasks that a stop has interrupted and requeued since the start.
         is_exiting: whether a handler's SystemExit is about to leave the event loop.
+        seems_to_exit: whether the program has just shown a sign of ending, so that nothing is claimed for a moment.
         interruptions: tells whether a signal has caused a handler's error.
         prepare_exit: an attempt awaits this before its handler's SystemExit leaves the event loop.
     """
@@ -71,7 +72,7 @@ class Slots:
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
         self.requeued: list[str] = []
-        self.is_exiting = False
+        self.is_exiting = self.seems_to_exit = False
         self.interruptions = interruptions
         self.prepare_exit = prepare_exit
         self._status = status
@@ -95,7 +96,7 @@ class Slots:
         self.ended.clear()
         if self._suspension is not None:
             self._suspension.cancel()
-            self._suspension = None
+            self._suspension, self.seems_to_exit = None, False
 
     @property
     def running(self) -> list[Attempt]:
@@ -215,11 +216,6 @@ class Slots:
 
     # When the program seems to exit
 
-    @property
-    def seems_to_exit(self) -> bool:
-        """Whether the program has just shown a sign of ending, such as a handler's SystemExit."""
-        return self._suspension is not None
-
     def begin_exit(self) -> None:
         """Claim nothing, because a handler's SystemExit is about to leave the event loop."""
         self.is_exiting = True
@@ -231,9 +227,10 @@ class Slots:
 
     def suspend_claims(self) -> None:
         """Claim nothing for a moment, because the program may be exiting."""
-        if self._status.is_started and self._suspension is None:
+        if self._status.is_started and not self.seems_to_exit:
+            self.seems_to_exit = True
             self._suspension = self._services.clock.call_later(SUSPENSION, self._end_suspension)
 
     def _end_suspension(self) -> None:
-        self._suspension = None
+        self._suspension, self.seems_to_exit = None, False
         self._wake()

@@ -70,9 +70,9 @@ class Worker:
     def take_batch(self) -> Batch | None:
         """Return the work that is due, or None."""
         parts = self._parts
-        status, failed, timers = parts.status, parts.failed, parts.timers
-        if not status.is_started or failed.is_backing_off or status.process.in_forked_child:
+        if not parts.status.is_started or parts.failed.is_backing_off or parts.status.process.in_forked_child:
             return None
+        failed, timers = parts.failed, parts.timers
         if failed.singles:
             return failed.take_single()
         has_work = (
@@ -140,14 +140,19 @@ class Worker:
         """Follow a stored transaction, whether or not the worker had a part in it."""
         parts = self._parts
         self._record_ends(tx)
-        parts.slots.observe(tx)
+        if parts.slots.attempts:
+            parts.slots.observe(tx)
         if parts.hooks.observer is not None:
             parts.hooks.observer.stored(tx)
         if parts.progress.entries:
             parts.progress.observe(tx)
+        if tx.stopping:
+            self._claimer.note_stopping(tx.stopping)
         if parts.status.is_started:
             parts.timers.observe(tx)
-        self._claimer.observe(tx)
+            parts.ready.observe(tx)
+            if parts.keyed.types:
+                parts.keyed.observe(tx)
 
     def _record_ends(self, tx: Transaction) -> None:
         """Count the hand-offs that have ended, and log the tasks that have failed or were parked."""
@@ -158,14 +163,12 @@ class Worker:
             if task.hand_off_reference is not None and task.status is not TaskStatus.RUNNING:
                 parts.outages.discard_unwatched(task_id)
                 parts.meter.record_hand_off(task, event)
-            if event is TaskFailed or event is TaskRetryScheduled:
-                parts.log.attempt_failed(task)
             if event is TaskFailed:
                 attempt = parts.slots.attempts.get(task_id)
-                parts.log.task_failed(
-                    task, attempt.raised_at if attempt else parts.log.raised_elsewhere.get(task_id)
-                )
-            elif task.held and task.hold_reason == "parked" and not self._is_running_here(task):
+                parts.log.task_failed(task, None if attempt is None else attempt.raised_at)
+            elif event is TaskRetryScheduled:
+                parts.log.attempt_failed(task)
+            if task.held and task.hold_reason == "parked" and not self._is_running_here(task):
                 parts.log.parked(task)
 
     def _is_running_here(self, task: StoredTask) -> bool:
