@@ -173,7 +173,7 @@ class _Backend(RemoteBackend):
                     worker.log_event(self._topic, (self.task.hand_off_reference, *news))
                     sent = news
 
-        worker.status.loop.add_callback(report)
+        worker.loop.add_callback(report)
         value = self.run_handler(call.handler, call.task, call.middleware, _pack_outcome)
         if is_late():
             return RemoteError(timeout_error(self._timeout))
