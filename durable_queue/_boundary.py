@@ -1,7 +1,7 @@
 """The one place where the library meets an application's storage.
 
-A queue wraps its storage once, in a `StorageBoundary`. The rules and the engine use only that wrapper, so they can be
-written for one kind of storage. The wrapper does four things:
+A queue puts one `StorageBoundary` around its storage, outside any layer of encryption. The rules and the engine use
+only that wrapper, so they can be written for one kind of storage. The wrapper does four things:
 
 - It reads the storage's capabilities once.
 - It translates calls for an adapter that was written for an earlier release.
@@ -141,7 +141,9 @@ class StorageBoundary(ForwardingStorage):
         return await super().purge_entries(not_after, limit) if Capability.CACHE in self.capabilities else 0
 
     async def get_keys_in_use(self) -> KeysInUse:
-        return await super().get_keys_in_use() if Capability.ENCRYPTION in self.capabilities else KeysInUse()
+        # The storage is asked again, because missing this capability would let a queue without keys start.
+        knows_keys = Capability.ENCRYPTION in adapters.capabilities_of(self.inner)
+        return await super().get_keys_in_use() if knows_keys else KeysInUse()
 
     def order_updates(self, updates: dict[str, StoredTask]) -> Iterable[StoredTask]:
         """Return the updated records of one write, in an order in which it is safe to store them.

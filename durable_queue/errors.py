@@ -77,8 +77,8 @@ FailureKind: TypeAlias = Literal[
 timeout. The others are the queue's own, and "payload" includes a result or children that cannot be stored.
 "parked_and_held" is that of a parked parent that is also held on request."""
 
+# It ends the stored traceback of a "payload" failure, so that the kind is known on an adapter that drops `kind`.
 PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
-"""Ends the stored traceback of a "payload" failure, so that its kind is known on an adapter that drops `kind`."""
 
 
 class DurableQueueError(Exception):

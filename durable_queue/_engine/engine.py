@@ -9,7 +9,8 @@ This module adds the upper layer, which acts on that state:
 - `dispatcher`, `queries`, `waits` and `hand_offs` serve the methods of `DurableQueue`.
 - `lifecycle` starts and stops the queue.
 
-No part assigns to an attribute of another. The lower layer calls the upper one only through three abstract methods.
+No part assigns to an attribute of another. The lower layer reaches the upper one only through three abstract
+methods, and through callbacks that are registered with it.
 """
 
 from __future__ import annotations

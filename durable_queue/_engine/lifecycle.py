@@ -17,8 +17,9 @@ because another consumer would run the same task beside that handler.
 
 **A lost lock** means that another queue may already run the same tasks, so nothing more may be written for them. The
 queue drops its unwritten outcomes at once. It cancels its coroutines, and asks its threads to stop. Their tasks stay
-running in the storage, and the next consumer recovers them. If a stop is under way, that stop ends as usual. Otherwise
-the queue becomes a standby if the storage is still open or the queue has ``standby=True``, and else it is idle.
+running in the storage, and the next consumer recovers them. A stop that is under way waits no longer, and reports
+these tasks as interrupted. Without a stop, the queue becomes a standby if the storage is still open or the queue has
+``standby=True``. In every other case it is idle.
 """
 
 from __future__ import annotations

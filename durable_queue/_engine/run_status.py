@@ -5,7 +5,7 @@ The other parts of the engine read the status to learn whether they may work.
 
 The usual way is:
 
-    IDLE -> STARTING -> RUNNING <-> PAUSED -> STOPPING -> HALTED -> IDLE
+    IDLE -> STARTING -> RUNNING or PAUSED -> STOPPING -> HALTED -> IDLE
 
 A stop has up to three phases. In STOPPING no task is claimed, and the handlers may finish. If the grace ends before
 they do, the queue passes through INTERRUPTING, where the handlers are cancelled and their outcomes are still written.

@@ -123,7 +123,7 @@ class Trial:
 
     def _check(self, queue: DurableQueue) -> None:
         engine = engine_of(queue)
-        if engine.clock is not self._clock or engine.storage.identity != self._storage.identity:
+        if engine.clock is not self._clock or engine.storage.inner.identity != self._storage.identity:
             raise ValueError(
                 "make_queue must pass on the storage and the clock: DurableQueue(storage, clock=clock)"
             )

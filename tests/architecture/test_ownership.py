@@ -10,11 +10,12 @@ from durable_queue.queue import engine_of
 from tests.architecture.sources import MODULES, imports
 
 LIBRARY = {name: file for name, file in MODULES.items() if name.startswith("durable_queue.")}
+MUTATORS = {"add", "append", "clear", "discard", "extend", "pop", "popleft", "remove", "setdefault", "update"}
 
 
 def names_of_parts():
     """The names under which the parts of a new engine hold one another, without a leading underscore."""
-    names, seen, left = set(), set(), [engine_of(DurableQueue(MemoryQueueStorage()))]
+    names, seen, left = {"engine", "parts", "ready"}, set(), [engine_of(DurableQueue(MemoryQueueStorage()))]
     while left:
         part = left.pop()
         for name in getattr(part, "__dict__", None) or type(part).__slots__:
@@ -28,15 +29,22 @@ def names_of_parts():
 
 
 def assignments_to(parts, source):
-    """The targets in a source text that are an attribute of one of these parts, or an item of such an attribute."""
+    """The places in a source text that set an attribute of one of these parts, or change a collection in one."""
     found = []
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
-            target = node.value if isinstance(node, ast.Subscript) else node
-            if isinstance(target, ast.Attribute):
-                holder = ast.unparse(target.value).rpartition(".")[2].lstrip("_")
-                if holder in parts:
-                    found.append(ast.unparse(node))
+        match node:
+            case ast.Attribute(holder, _, ast.Store() | ast.Del()):
+                pass
+            case ast.Subscript(ast.Attribute(holder), _, ast.Store() | ast.Del()):
+                pass
+            case ast.Call(ast.Attribute(ast.Attribute(holder, name), method)) if (
+                method in MUTATORS and name not in parts
+            ):
+                pass
+            case _:
+                continue
+        if ast.unparse(holder).rpartition(".")[2].lstrip("_") in parts:
+            found.append(ast.unparse(node))
     return found
 
 
@@ -45,7 +53,7 @@ def test_no_part_of_the_engine_assigns_to_another():
     found = {
         name: assignments
         for name, file in LIBRARY.items()
-        if name.startswith(("durable_queue._engine", "durable_queue.queue"))
+        if name.startswith(("durable_queue._engine", "durable_queue.queue", "durable_queue.testing"))
         and (assignments := assignments_to(parts, file.read_text("utf-8")))
     }
 
@@ -55,7 +63,13 @@ def test_no_part_of_the_engine_assigns_to_another():
 
 @pytest.mark.parametrize(
     "line",
-    ["self._writer.batch = None", "timers.may_be_ready |= True", "del self._parts.slots.attempts[task_id]"],
+    [
+        "self._writer.batch = None",
+        "timers.may_be_ready |= True",
+        "del self._parts.slots.attempts[task_id]",
+        "parts.slots.ended.append(attempt)",
+        "engine.writer = None",
+    ],
 )
 def test_such_an_assignment_is_found(line):
     assert assignments_to(names_of_parts(), line)

@@ -8,7 +8,6 @@ from contextlib import closing
 
 import pytest
 
-from durable_queue.queue import engine_of
 from durable_queue_sqlite import SqliteEnqueuer
 from tests.docs.pages import ROOT
 from tests.encryption import service, support
@@ -47,7 +46,7 @@ def use_everything(queue, path, backup):
     assert queue.explain(handed[1]).failure.error == SECRET
     queue.explain_group("all")
     queue.wait(queue.retry(ids[1]), timeout=60)
-    queue.call(engine_of(queue).storage.inner.backup(backup))
+    queue.call(queue._storage.backup(backup))
 
 
 @pytest.mark.parametrize(

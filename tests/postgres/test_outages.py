@@ -376,8 +376,9 @@ async def test_a_deposed_consumer_only_enqueues(open_postgres, postgres, schema,
     assert (len(await second.get_all()), await second.changes_elsewhere()) == (2, [])
 
 
+@no_come_back
 async def test_a_deposed_consumer_is_refused_until_it_releases_the_lock(
-    no_come_back, open_postgres, postgres, schema, stack
+    open_postgres, postgres, schema, stack
 ):
     """Neither a new try for the lock nor its failure lets a write through that was decided under the old one."""
     first, second = [await stack.enter_async_context(open_postgres()) for _ in range(2)]

@@ -24,7 +24,6 @@ import gevent
 
 import durable_queue._runners.process.pool  # noqa: F401 - or it would be imported after the late patch
 from durable_queue import BlockingQueue, DurableQueue, RunState, TaskContext, task
-from durable_queue.queue import engine_of
 from durable_queue.testing import make_context
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations.maintenance import Backup
@@ -108,7 +107,7 @@ def check_processes(queue):
 
 def check_heartbeats(queue):
     """The loop that keeps the consumer lock goes on while no greenlet does."""
-    [background] = engine_of(queue).storage.inner._opened._backgrounds
+    [background] = queue._storage._opened._backgrounds
     has_run = monkey.get_original("_thread", "allocate_lock")()
     has_run.acquire()
     background.loop.call_soon_threadsafe(has_run.release)

@@ -14,7 +14,7 @@ A queue that is not started borrows the lock for a single transaction, so that c
 consumer. Only `Writer` borrows the lock and gives it back.
 
 A loan can end in two unusual ways. A simulated crash releases a borrowed lock. And if the event loop ends in the middle
-of the transaction, nobody gives the lock back, so it counts as held until the next stop.
+of the transaction, nobody gives the lock back, so it counts as held until the queue has been started and stopped.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ A fault is first taken for a transient one. The waiting single stays first in li
 order of tasks is kept. After `MAX_WRITE_FAILURES`, counting that of the batch, the record itself may be the
 cause. Then other work goes on beside it.
 
-Some failures say nothing about a single record: a failed read, or a lock of another program. Then the batch is not
+Some failures say nothing about a single record: a failed read, or a lock on the whole storage. Then the batch is not
 split. Its outcomes return to the line of ended attempts, and the whole worker *backs off* until the delay is over.
 """
 

@@ -1,8 +1,8 @@
 """The parts of a queue that keep its state.
 
 Each part owns its state. Others may read its public attributes, but they change it only through its methods.
-None of these parts acts by itself. The worker, the writer, the lifecycle and the public calls are given `Parts`, and
-drive them; see `engine.py`.
+None of these parts runs a transaction. The worker, the writer, the lifecycle and the public calls are given `Parts`,
+and drive them; see `engine.py`.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ The worker has no loop of its own. The writer calls it in four steps:
 4. `finish` frees the slots of the stored outcomes, and begins the attempts of the stored claims.
 
 If the write fails, the writer hands the batch to `FailedWrites`, and a later `take_batch` returns its work again.
-When nothing is left to write, the writer calls `refresh`, which arms the timers.
+The writer calls `refresh`, which arms the timers, when nothing is left to write. A busy writer does so every
+`REFRESH_EVERY` seconds.
 """
 
 from __future__ import annotations

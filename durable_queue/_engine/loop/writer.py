@@ -8,7 +8,7 @@ Transactions run in the writer's own asyncio task, which exists only while there
 caller's wait, and never a write.
 
 A `WriteConflictError` from `apply` means that another queue has changed what the transaction has read. Nothing is
-stored, and the transaction is decided again.
+stored, and the transaction is decided again. Without calls or new tasks, a conflict counts as any other error.
 
 After any other error the writer reads the records back. If the write had a batch, the storage is asked until it
 answers, and nothing else is written meanwhile. Calls wait for that answer for five seconds at most, and then raise.
@@ -17,7 +17,8 @@ The answer is one of these:
 1. The write is stored, and only the reply was lost. The writer goes on as if `apply` had returned.
 2. The write is not stored. Each outcome, claim and call is then written alone, so that one bad record holds up nothing
    else. An outcome or a claim that fails alone waits in `FailedWrites`, and is tried again after a delay.
-3. A storage that is not atomic has stored half of it. `FailedWrites` then writes the rest of the batch.
+3. A storage that is not atomic has stored half of it. `FailedWrites` then writes the rest of the batch. After
+   three failures it gives up on that, and the writer goes on as in 2.
 
 A call that fails in a write of its own raises the storage's error, even if that write turns out to be stored. Two
 errors are special. After a locked record, the call is tried again for five seconds. After a lock on the whole storage,

@@ -117,8 +117,8 @@ async def test_a_lock_that_is_lost_during_a_stop_leaves_a_thread_abandoned(make_
     note.release()
     await flaky.release_consumer()
 
-    assert await stopping == [task_id]
     try:
+        assert await stopping == [task_id]
         with pytest.raises(QueueStateError, match="handlers that ignored the last stop are still running"):
             await queue.start()
     finally:
