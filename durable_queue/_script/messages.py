@@ -9,8 +9,8 @@ from pathlib import PurePath
 
 import attrs
 
-from durable_queue._display import describe_count, describe_time, label, short_id, visible
 from durable_queue._engine.registry import Registry
+from durable_queue._operator.display import describe_count, describe_time, label, short_id, visible
 from durable_queue._script.marks import ROOT_KEY
 from durable_queue._script.stored_run import StoredRun
 from durable_queue.errors import DurableQueueError, QueueStateError

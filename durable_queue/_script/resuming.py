@@ -7,7 +7,7 @@ from functools import cached_property
 
 import attrs
 
-from durable_queue._display import describe_count
+from durable_queue._operator.display import describe_count
 from durable_queue._script.marks import Identity, identity_in
 from durable_queue._script.messages import Messages, keeping_outdated, replacing_outdated, say
 from durable_queue._script.stored_run import StoredRun

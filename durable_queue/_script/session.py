@@ -11,7 +11,7 @@ from functools import partial
 from types import ModuleType
 from typing import Any, TypeVar, cast
 
-from durable_queue._display import describe_explanation, label, visible
+from durable_queue._operator.display import describe_explanation, label, visible
 from durable_queue._script import marks, messages
 from durable_queue._script.functions import register_functions
 from durable_queue._script.internals import Internals

@@ -16,7 +16,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
-from durable_queue import _display
+from durable_queue._operator import display
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskStateError
 from durable_queue.queue import DurableQueue
@@ -92,7 +92,7 @@ class Dashboard:
             )
             if "done" in query:
                 context["notice"] = (
-                    f"{query.verb('done').participle} {_display.describe_count(query.count(), 'task')}."
+                    f"{query.verb('done').participle} {display.describe_count(query.count(), 'task')}."
                 )
             return self._render(read.__name__, context)
 
@@ -144,7 +144,7 @@ class Dashboard:
 
     def _label(self, task: StoredTask) -> str:
         name = self._source.name_of(task) or (task.schedule.name if task.schedule else None)
-        return _display.label(task if name == task.name else attrs.evolve(task, name=name))
+        return display.label(task if name == task.name else attrs.evolve(task, name=name))
 
 
 def _with_whole_path(scope: Scope) -> Scope:

@@ -10,7 +10,7 @@ from itertools import accumulate
 
 import jinja2
 
-from durable_queue import _display
+from durable_queue._operator import display
 from durable_queue._sentences import describe_statuses
 from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout
@@ -25,7 +25,7 @@ def environment() -> jinja2.Environment:
     templates = jinja2.Environment(
         loader=jinja2.PackageLoader("durable_queue.web"),
         autoescape=True,
-        finalize=lambda value: value if hasattr(value, "__html__") else _display.visible(str(value)),
+        finalize=lambda value: value if hasattr(value, "__html__") else display.visible(str(value)),
         undefined=jinja2.StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
@@ -35,20 +35,20 @@ def environment() -> jinja2.Environment:
         url=url, Status=TaskStatus, VERBS=VERBS, WIDTH=_layout.WIDTH, HEIGHT=_layout.HEIGHT
     )
     templates.filters.update(
-        children=_display.describe_family,
-        counted=_display.describe_count,
+        children=display.describe_family,
+        counted=display.describe_count,
         duration=_duration,
         fit=_fit,
         indented=_indented,
-        message=_display.message_of,
-        metadata=_display.metadata_of,
+        message=display.message_of,
+        metadata=display.metadata_of,
         number="{:,}".format,
-        payload=_display.payload_of,
+        payload=display.payload_of,
         relative=_relative,
-        result=_display.result_of,
-        short_id=_display.short_id,
+        result=display.result_of,
+        short_id=display.short_id,
         statuses=describe_statuses,
-        time=_display.describe_time,
+        time=display.describe_time,
         word=lambda status: "retry scheduled" if status is TaskStatus.RETRY_SCHEDULED else str(status),
     )
     return templates
@@ -58,7 +58,7 @@ def _duration(duration: timedelta) -> str:
     milliseconds = max(0, duration / timedelta(milliseconds=1))
     if milliseconds < 999.5:
         return f"{milliseconds:.{1 if milliseconds < 10 else 0}f} ms"
-    return _display.describe_duration(duration, with_zero=False)
+    return display.describe_duration(duration, with_zero=False)
 
 
 def _relative(ahead: timedelta) -> str:
@@ -72,7 +72,7 @@ def _relative(ahead: timedelta) -> str:
 
 def _fit(text: str, width: int) -> str:
     """Shorten a string in the middle to about so many narrow letters; the names in a fan differ at their ends."""
-    text = _display.visible(text)
+    text = display.visible(text)
     sizes = [2 if unicodedata.east_asian_width(one) in "WF" else 1.3 if one.isupper() else 1 for one in text]
     if sum(sizes) <= width:
         return text

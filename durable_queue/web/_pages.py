@@ -9,9 +9,9 @@ from typing import Any, TypeAlias
 
 from starlette.exceptions import HTTPException
 
-from durable_queue import _display
 from durable_queue._core.family import ancestors_of, families_of, holders_of, tops_of
-from durable_queue._finding import QueueRecords, find_by_key
+from durable_queue._operator import display
+from durable_queue._operator.finding import QueueRecords, find_by_key
 from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
@@ -115,8 +115,8 @@ class Pages:
         unfolded = query.optional("fold")
         return {
             "task": task,
-            "undecrypted": _display.why_undecrypted(queue, task),
-            "sentence": explanation and _display.describe_explanation(explanation, graph.tasks, style),
+            "undecrypted": display.why_undecrypted(queue, task),
+            "sentence": explanation and display.describe_explanation(explanation, graph.tasks, style),
             "cause": cause,
             "explanation": explanation,
             "ancestors": await ancestors_of(records, task),
@@ -132,7 +132,7 @@ class Pages:
     async def payload(self, queue: DurableQueue, query: Query, _: bool) -> Context:
         """The payload, the result and the metadata of a task."""
         task = await _require(queue, query)
-        return {"task": task, "undecrypted": _display.why_undecrypted(queue, task)}
+        return {"task": task, "undecrypted": display.why_undecrypted(queue, task)}
 
     async def groups(self, queue: DurableQueue, query: Query, _: bool) -> Context:
         """The groups by name, with their counts."""
@@ -159,7 +159,7 @@ class Pages:
         amount = (
             f"more than {_MAX_COUNTED:,} tasks"
             if count > _MAX_COUNTED
-            else _display.describe_count(count, "task")
+            else display.describe_count(count, "task")
         )
         return {"verb": verb, "selection": selection, "tasks": tasks, "count": count, "amount": amount}
 
@@ -219,7 +219,7 @@ async def _by_id(queue: DurableQueue, text: str) -> StoredTask | None:
             return await queue.get_task(text)
     if task := await queue.get_task(text):
         return task
-    found = await queue.find_tasks(text) if _display.SHORT_ID.fullmatch(text) else []
+    found = await queue.find_tasks(text) if display.SHORT_ID.fullmatch(text) else []
     found = found or await find_by_key(queue, text)
     return found[0] if len(found) == 1 else None
 

@@ -20,7 +20,7 @@ from durable_queue._command.jobs.leftovers import TASK_VARIABLE, owner_environme
 from durable_queue._command.jobs.logs import describe_begin, open_log, write_mark
 from durable_queue._command.jobs.process import NotStartedError, Processes, describe_status
 from durable_queue._command.jobs.start_errors import describe_script_error
-from durable_queue._display import describe_duration, quoted
+from durable_queue._operator.display import describe_duration, quoted
 
 PYTHON_PLACEHOLDER = "{python}"
 """An argument that stands for the interpreter that runs the command."""

@@ -11,7 +11,7 @@ from datetime import timedelta
 from pathlib import PurePath
 from typing import Any
 
-from durable_queue._display import quoted, visible
+from durable_queue._operator.display import quoted, visible
 from durable_queue.clock import MAX_WAIT
 from durable_queue.tasks import DependencyFailurePolicy
 

@@ -30,7 +30,7 @@ from durable_queue._command.jobs.job_values import (
     suggestion,
 )
 from durable_queue._command.jobs.toml_lines import KeyLines, KeyPath, explain_error
-from durable_queue._display import quoted
+from durable_queue._operator.display import quoted
 from durable_queue.tasks import DependencyFailurePolicy
 
 _SIZE_LIMIT = 64 * 2**20

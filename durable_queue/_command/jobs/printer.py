@@ -14,7 +14,7 @@ from typing import Self, TextIO, TypeAlias
 import attrs
 
 from durable_queue._command.terminal import ERASE_LINE, Terminal
-from durable_queue._display import visible
+from durable_queue._operator.display import visible
 
 _QUOTE = "  | "
 

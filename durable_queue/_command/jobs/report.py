@@ -16,7 +16,7 @@ from durable_queue._command.jobs.plan import Action, Plan, Run
 from durable_queue._command.jobs.printer import Line, Printable, Quote
 from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.terminal import columns_of, cut, pad
-from durable_queue._display import describe_count, describe_duration, describe_time
+from durable_queue._operator.display import describe_count, describe_duration, describe_time
 from durable_queue.events import (
     QueueEvent,
     QueueStorageFailure,

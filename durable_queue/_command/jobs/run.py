@@ -46,7 +46,7 @@ from durable_queue._command.jobs.report import (
 from durable_queue._command.jobs.store import RunStore, release_others
 from durable_queue._command.jobs.stored_run import database_of, job_name, log_folder, payload_of
 from durable_queue._command.terminal import Terminal, can_be_pasted, command_line
-from durable_queue._display import describe_count, describe_duration
+from durable_queue._operator.display import describe_count, describe_duration
 from durable_queue._util.system_load import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
 from durable_queue.tasks import ACTIVE_STATUSES

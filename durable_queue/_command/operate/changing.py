@@ -35,7 +35,7 @@ from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core import holding
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import reach, walk
-from durable_queue._display import describe_count
+from durable_queue._operator.display import describe_count
 
 _T = TypeVar("_T")
 

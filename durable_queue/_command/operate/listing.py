@@ -32,7 +32,7 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import ancestors_of, families_of, family_of, tops_of
-from durable_queue._display import (
+from durable_queue._operator.display import (
     ENCRYPTED,
     describe_time,
     message_of,

@@ -19,7 +19,7 @@ from durable_queue._command.operate.shell_jobs import (
     decode_line,
 )
 from durable_queue._command.operate.store import CommandError, Store
-from durable_queue._display import visible
+from durable_queue._operator.display import visible
 
 _POLL_SECONDS = 0.2
 _BLOCK = 65536

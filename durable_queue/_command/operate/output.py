@@ -18,7 +18,7 @@ from durable_queue._command.operate.shell_jobs import (
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._core.family import MAX_CHILDREN, Family
 from durable_queue._core.transitions import is_parked_parent
-from durable_queue._display import (
+from durable_queue._operator.display import (
     SHORT_ID_LENGTH,
     describe_count,
     describe_duration,

@@ -18,7 +18,7 @@ from durable_queue._command.operate.keys import KEY_OPTION
 from durable_queue._command.operate.opening import store_at
 from durable_queue._command.operate.output import Output, warn
 from durable_queue._command.operate.store import CommandError, Store
-from durable_queue._display import describe_count, why_undecrypted
+from durable_queue._operator.display import describe_count, why_undecrypted
 
 _COMMANDS: dict[str, Callable[[Store, Namespace, Output], Awaitable[int]]] = {
     "backup": upkeep.backup,

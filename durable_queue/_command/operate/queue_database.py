@@ -15,7 +15,7 @@ from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import Output
 from durable_queue._command.operate.store import CommandError, Store, as_argument
 from durable_queue._command.terminal import shell_line
-from durable_queue._display import visible
+from durable_queue._operator.display import visible
 from durable_queue.mailbox import Mailbox
 
 if TYPE_CHECKING:

@@ -20,8 +20,8 @@ from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import Output, name_of, state_of
 from durable_queue._command.operate.shell_jobs import given_name, is_job
 from durable_queue._command.terminal import can_be_pasted, command_line
-from durable_queue._display import describe_time, quoted, short_id, visible
-from durable_queue._finding import find_by_key
+from durable_queue._operator.display import describe_time, quoted, short_id, visible
+from durable_queue._operator.finding import find_by_key
 from durable_queue.queue import engine_of
 from durable_queue.storage import QueueStorage, TaskFilter
 

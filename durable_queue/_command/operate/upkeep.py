@@ -10,7 +10,7 @@ from typing import Any
 from durable_queue import DurableQueueError, TaskStatus
 from durable_queue._command.operate.output import Output, describe_counts, describe_size
 from durable_queue._command.operate.store import Store
-from durable_queue._display import describe_count, describe_duration, describe_stopped
+from durable_queue._operator.display import describe_count, describe_duration, describe_stopped
 from durable_queue._util.storage_faults import describe_failed_write
 
 

@@ -14,7 +14,7 @@ from durable_queue._command.address import Address
 from durable_queue._command.operate.opening import store_at
 from durable_queue._command.operate.output import warn
 from durable_queue._command.operate.store import CommandError
-from durable_queue._display import visible
+from durable_queue._operator.display import visible
 
 _HOST = "127.0.0.1"
 

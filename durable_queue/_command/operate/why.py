@@ -48,7 +48,7 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import Store
 from durable_queue._core.family import owners_of
-from durable_queue._display import describe_count, describe_explanation, describe_stopped, visible
+from durable_queue._operator.display import describe_count, describe_explanation, describe_stopped, visible
 from durable_queue._sentences import Style, named_ids
 from durable_queue._util.storage_faults import advice_on_fault
 from durable_queue.tasks import ACTIVE_STATUSES

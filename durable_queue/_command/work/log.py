@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from datetime import timedelta
 
-from durable_queue._display import describe_duration
+from durable_queue._operator.display import describe_duration
 from durable_queue.events import (
     EventsMissed,
     QueueEvent,
