@@ -1,42 +1,96 @@
-"""Find a task by the key that a person has typed; shared by the command and the dashboard."""
+"""What a text that a person has typed means: an id, a name, the end of an id, or a key."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import re
+import unicodedata
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 
 import attrs
 
 from durable_queue._core.family import tops_of
 from durable_queue._engine.drafting import keyed_id
+from durable_queue._operator.display import SHORT_ID, label
 from durable_queue.errors import CorruptRecordError
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 
+MIN_SUFFIX = 4
+"""The shortest end of an id that names a task; a shorter one could match by accident."""
+
+_ESCAPE = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u[02][0-9a-f]{3})")
 _SAMPLE = 50
 
 
 @attrs.frozen
 class QueueRecords:
-    """Reads records through a queue, one at a time."""
+    """Reads records through a queue, which may be running."""
 
     _queue: DurableQueue
 
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         """Return the readable tasks among these ids, by id."""
-        found = {}
-        for task_id in ids:
-            with suppress(CorruptRecordError):
-                if task := await self._queue.get_task(task_id):
-                    found[task_id] = task
-        return found
+        engine = engine_of(self._queue)
+        engine.binding.bind()
+        found = await engine.writer.read(engine.storage.get_many(ids))
+        return {task_id: found[task_id] for task_id in ids if task_id in found}
 
     async def get_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
         """Return the ids of the tasks that depend on any of these."""
         return await engine_of(self._queue).storage.get_dependent_ids(ids)
 
 
-async def find_by_key(queue: DurableQueue, text: str) -> list[StoredTask]:
+@attrs.frozen
+class Finder:
+    """Finds the tasks that a text may mean.
+
+    Attributes:
+        group: limits all but a whole id to this group.
+        takes_any_suffix: whether any `MIN_SUFFIX` or more characters may be the end of an id, or only a short id.
+        takes_keys: whether the text may be a key.
+        find_other_names: returns the tasks that have a name somewhere else than in the field `name`.
+    """
+
+    _queue: DurableQueue
+    group: str | None = None
+    takes_any_suffix: bool = True
+    takes_keys: bool = True
+    find_other_names: Callable[[str], Awaitable[list[StoredTask]]] | None = None
+
+    async def find(self, text: str) -> list[StoredTask]:
+        """Return the tasks of the first meaning that matches any. A task can be typed as it is printed."""
+        found = await self.find_by_id_or_name(text)
+        # A control character is printed as an escape.
+        unescaped = _ESCAPE.sub(lambda one: one[0].encode().decode("unicode_escape"), text)
+        if not found and unescaped != text and unescaped.strip():
+            found = await self.find_by_id_or_name(unescaped)
+        # A task without a name is printed as its type and its short id.
+        if not found and (end := text.partition(" ")[2].strip()):
+            found = [task for task in await self.find_by_id_or_name(end) if label(task) == text]
+        if not found and self.takes_keys:
+            found = self._in_group(await _find_by_key(self._queue, text))
+        return found
+
+    async def find_by_id_or_name(self, text: str) -> list[StoredTask]:
+        """Return the task with this id, or else some with this name, or else some whose id ends so."""
+        queue = self._queue
+        if task := await queue.get_task(text):
+            return [task]
+        composed = unicodedata.normalize("NFC", text)
+        for name in dict.fromkeys([text, composed]):
+            if named := await queue.get_tasks(name=name, group=self.group, newest_first=True, limit=10):
+                return named
+        if self.find_other_names and (named := await self.find_other_names(composed)):
+            return named
+        is_suffix = len(text) >= MIN_SUFFIX if self.takes_any_suffix else SHORT_ID.fullmatch(text)
+        return self._in_group(await queue.find_tasks(text)) if is_suffix else []
+
+    def _in_group(self, tasks: list[StoredTask]) -> list[StoredTask]:
+        return [task for task in tasks if self.group in (None, task.group)]
+
+
+async def _find_by_key(queue: DurableQueue, text: str) -> list[StoredTask]:
     """Return the task meant by ``TYPE:KEY``, or else those with this key among the likely types.
 
     An id is made from type and key, and no storage lists its types. Those of the oldest and newest tasks of each status

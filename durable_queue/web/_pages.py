@@ -11,7 +11,7 @@ from starlette.exceptions import HTTPException
 
 from durable_queue._core.family import ancestors_of, families_of, holders_of, tops_of
 from durable_queue._operator import display
-from durable_queue._operator.finding import QueueRecords, find_by_key
+from durable_queue._operator.finding import Finder, QueueRecords
 from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
@@ -57,15 +57,15 @@ class Pages:
         """The list, with counts and health."""
         selection = query.selection()
         after = query.place("after") if "after" in query else None
-        if selection.name and not is_refresh and (found := await _by_id(queue, selection.name)):
-            raise HTTPException(303, headers={"Location": url("task", id=found.id)})
-        may_ask = is_refresh or await _answers_at_once(queue)
-        health, progress = await asyncio.gather(self._get_health(queue, may_ask), _progress(queue, may_ask))
         tasks, damage = [], None
         try:
+            if selection.name and not is_refresh:
+                await _open_if_one_task(queue, selection.name)
             tasks = await selection.page(queue, PAGE_SIZE + 1, after)
         except CorruptRecordError as error:
             damage = str(error)
+        may_ask = is_refresh or await _answers_at_once(queue)
+        health, progress = await asyncio.gather(self._get_health(queue, may_ask), _progress(queue, may_ask))
         is_whole = after is None and len(tasks) <= PAGE_SIZE
         counts = (await self._get_counts(queue, [selection.group]))[selection.group]
         present = {status for status in selection.statuses if counts[status]}
@@ -212,16 +212,11 @@ async def _verbs_for(
     return verbs
 
 
-async def _by_id(queue: DurableQueue, text: str) -> StoredTask | None:
-    """Return the task with this id, or the only one with this short id or key unless the text is also a name."""
-    with suppress(CorruptRecordError):
-        if await queue.get_tasks(name=text, limit=1):
-            return await queue.get_task(text)
-    if task := await queue.get_task(text):
-        return task
-    found = await queue.find_tasks(text) if display.SHORT_ID.fullmatch(text) else []
-    found = found or await find_by_key(queue, text)
-    return found[0] if len(found) == 1 else None
+async def _open_if_one_task(queue: DurableQueue, text: str) -> None:
+    """Redirect to the page of the only task that a text means. A name stays a filter of the list."""
+    match await Finder(queue, takes_any_suffix=False).find(text):
+        case [task] if task.id == text or task.name != text:
+            raise HTTPException(303, headers={"Location": url("task", id=task.id)})
 
 
 async def _answers_at_once(queue: DurableQueue) -> bool:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import difflib
 import os
-import re
-import unicodedata
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
@@ -21,18 +19,13 @@ from durable_queue._command.operate.output import Output, name_of, state_of
 from durable_queue._command.operate.shell_jobs import given_name, is_job
 from durable_queue._command.terminal import can_be_pasted, command_line
 from durable_queue._operator.display import describe_time, quoted, short_id, visible
-from durable_queue._operator.finding import find_by_key
+from durable_queue._operator.finding import MIN_SUFFIX, Finder
 from durable_queue.queue import engine_of
 from durable_queue.storage import QueueStorage, TaskFilter
 
 _T = TypeVar("_T")
 
 PAGE = 200
-
-MIN_SUFFIX = 4
-"""The shortest end of an id that names a task; a shorter one could match by accident."""
-
-_ESCAPE = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u[02][0-9a-f]{3})")
 
 
 class CommandError(Exception):
@@ -207,17 +200,7 @@ class Store(ABC):
 
     async def find(self, text: str) -> StoredTask:
         """Return the task with this id, name, end of an id or key; CommandError unless there is exactly one."""
-        found = await self._matches(text)
-        # A control character is printed as an escape, and so it is typed.
-        if not found and _ESCAPE.search(text):
-            found = await self._matches(
-                _ESCAPE.sub(lambda one: one[0].encode().decode("unicode_escape"), text)
-            )
-        # The type and the id, as a task without a name is printed.
-        if not found and (end := text.partition(" ")[2].strip()):
-            found = [task for task in await self._matches(end) if name_of(task) == text]
-        if not (found or self.is_jobs_file):
-            found = [task for task in await find_by_key(self.queue, text) if self.group in (None, task.group)]
+        found = await self._finder.find(text)
         if len(found) == 1:
             return found[0]
         if found:
@@ -235,23 +218,20 @@ class Store(ABC):
             self.command("list"),
         )
 
-    async def _matches(self, text: str) -> list[StoredTask]:
-        if task := await self.queue.get_task(text):
-            return [task]
-        composed = unicodedata.normalize("NFC", text)
-        for name in dict.fromkeys([text, composed]):
-            if named := await self.queue.get_tasks(name=name, group=self.group, newest_first=True, limit=10):
-                return named
-        # Jobs of release 0.1 have their name only in the payload.
+    @property
+    def _finder(self) -> Finder:
+        return Finder(
+            self.queue, self.group, takes_keys=not self.is_jobs_file, find_other_names=self._old_jobs
+        )
+
+    async def _old_jobs(self, name: str) -> list[StoredTask]:
+        """Return the jobs with this name that release 0.1 has stored; they have it only in their payload."""
         newest = await self.page(newest_first=True, limit=1)
         if newest and is_job(newest[0]):
             group = newest[0].group or ""
             if not all(task.name for task in await self.queue.get_tasks(group=group, limit=1)):
-                run = await self.records.get_by_group(group)
-                if named := [task for task in run if given_name(task) == composed]:
-                    return named
-        found = await self.queue.find_tasks(text) if len(text) >= MIN_SUFFIX else []
-        return [task for task in found if self.group in (None, task.group)]
+                return [task for task in await self.records.get_by_group(group) if given_name(task) == name]
+        return []
 
     async def names(self, ids: Collection[str]) -> dict[str, str]:
         """Return what to call each of these tasks; a deleted one has its short id."""
@@ -270,8 +250,8 @@ class Store(ABC):
         for task_id in ids:
             task = await self.queue.get_task(task_id)
             given = (given_name(task) or "") if task else ""
-            is_unique = can_be_pasted(given) and [one.id for one in await self._matches(given)] == [task_id]
-            words.append(given if is_unique else task_id)
+            found = await self._finder.find_by_id_or_name(given) if can_be_pasted(given) else []
+            words.append(given if [one.id for one in found] == [task_id] else task_id)
         if any(word.startswith("-") for word in words):
             return command_line(name, *options, *self._options, "--", self._argument, *map(visible, words))
         return self.command(name, *words, *options)
