@@ -14,9 +14,10 @@ from urllib.parse import urlencode
 import attrs
 from starlette.exceptions import HTTPException
 
+from durable_queue._operator.selection import STATES, Selection
 from durable_queue._util.checks import check_name
 from durable_queue.tasks import StoredTask
-from durable_queue.web._selection import ALL_VERBS, STATES, Selection, Verb
+from durable_queue.web._verbs import ALL_VERBS, VERBS, Verb
 
 T = TypeVar("T")
 
@@ -56,6 +57,10 @@ class Query:
     def verb(self, name: str = "verb") -> Verb:
         """Return a change."""
         return self._choice(name, ALL_VERBS)
+
+    def verb_for_all(self) -> Verb:
+        """Return a change that can be made to a whole selection."""
+        return self._choice("verb", VERBS)
 
     def count(self) -> int:
         """Return the number of changed tasks."""

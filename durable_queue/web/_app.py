@@ -17,6 +17,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
 from durable_queue._operator import display
+from durable_queue._operator.changing import change_many
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskStateError
 from durable_queue.queue import DurableQueue
@@ -24,7 +25,6 @@ from durable_queue.tasks import StoredTask
 from durable_queue.web._address import Query, url
 from durable_queue.web._html import environment
 from durable_queue.web._pages import Context, Pages
-from durable_queue.web._selection import change_all
 from durable_queue.web._source import Source
 
 SECURITY_HEADERS = {
@@ -110,8 +110,8 @@ class Dashboard:
                 count = int(answer) if isinstance(answer, int) else 1
                 page, shown = ("schedules", None) if "schedule" in query else ("task", shown or task_id)
                 return RedirectResponse(url(page, id=shown, done=verb.name, count=count), 303)
-            selection, newest = query.selection(), query.place("newest")
-            outcome = await self._source.change(lambda queue: change_all(queue, verb, selection, newest))
+            change, selection, newest = query.verb_for_all().change, query.selection(), query.place("newest")
+            outcome = await self._source.change(lambda queue: change_many(queue, change, selection, newest))
         finally:
             self._pages.expire()
         if outcome.refusals or outcome.error:

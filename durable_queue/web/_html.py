@@ -15,7 +15,7 @@ from durable_queue._sentences import describe_statuses
 from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout
 from durable_queue.web._address import url
-from durable_queue.web._selection import VERBS
+from durable_queue.web._verbs import VERBS
 
 _MAX_JSON = 200_000
 

@@ -22,7 +22,7 @@ from durable_queue.tasks import StoredTask, TaskStatus
 from durable_queue.web._address import Query, url
 from durable_queue.web._graph import Graph
 from durable_queue.web._layout import draw
-from durable_queue.web._selection import CANCEL_CHILDREN, FRESH, RELEASE, RETRY, VERBS, Verb
+from durable_queue.web._verbs import CANCEL_CHILDREN, FRESH, RELEASE, RETRY, VERBS, Verb
 
 Context: TypeAlias = dict[str, Any]
 
@@ -72,7 +72,7 @@ class Pages:
         verbs = [
             verb
             for verb in VERBS.values()
-            if (any(map(verb.applies_to, tasks)) if is_whole else verb.statuses & present)
+            if (any(map(verb.change.applies_to, tasks)) if is_whole else verb.change.statuses & present)
         ]
         if RELEASE in verbs and health and health.held == 0 and not any(task.held for task in tasks):
             verbs.remove(RELEASE)
@@ -147,10 +147,10 @@ class Pages:
 
     async def confirm(self, queue: DurableQueue, query: Query, _: bool) -> Context:
         """What a change to all matching tasks would be applied to."""
-        verb, selection = query.verb(), query.selection()
+        verb, selection = query.verb_for_all(), query.selection()
         tasks: list[StoredTask] = []
         count = 0
-        async for task in selection.targets(queue, verb):
+        async for task in selection.targets(queue, verb.change):
             count += 1
             if count <= 10:
                 tasks.append(task)
@@ -191,7 +191,7 @@ async def _verbs_for(
     queue: DurableQueue, task: StoredTask, explanation: Explanation | None
 ) -> list[tuple[Verb, StoredTask]]:
     """Return the buttons of a task's page, each with the task that it changes."""
-    verbs = [(verb, task) for verb in VERBS.values() if verb.applies_to(task)]
+    verbs = [(verb, task) for verb in VERBS.values() if verb.change.applies_to(task)]
     if task.held_with_owner and not task.status.is_terminal:
         verbs[:0] = [
             (RELEASE, one) for one in await holders_of(QueueRecords(queue), [task]) if one is not task

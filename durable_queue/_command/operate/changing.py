@@ -5,16 +5,11 @@ Each is tried out in a `Preview` first. So a refusal changes nothing, and the de
 
 from __future__ import annotations
 
-import asyncio
 from argparse import Namespace
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
-from datetime import UTC, datetime
-from functools import partial
-from typing import TypeVar
+from collections.abc import Collection, Mapping, Sequence
 
-from durable_queue import DurableQueue, Preview, StoredTask, TaskNotFoundError, TaskStateError, TaskStatus
+from durable_queue import DurableQueue, Preview, StoredTask, TaskStateError, TaskStatus
 from durable_queue._command.operate.causes import held_among, to_release
 from durable_queue._command.operate.output import (
     Output,
@@ -32,15 +27,11 @@ from durable_queue._command.operate.shell_jobs import (
     given_name,
 )
 from durable_queue._command.operate.store import CommandError, Store
-from durable_queue._core import holding
-from durable_queue._core.transaction import Transaction
-from durable_queue._core.trees import reach, walk
+from durable_queue._operator.change import Change
+from durable_queue._operator.changing import Outcome, call_each, choose, plan
 from durable_queue._operator.display import describe_count
-
-_T = TypeVar("_T")
-
-_BATCH = 500
-"""How many calls are made at once; they share the consumer's polls and writes."""
+from durable_queue._operator.reach import interruptible, is_over, unfinished_below
+from durable_queue._operator.selection import Selection
 
 _MAX_ROWS = 20
 
@@ -49,18 +40,17 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     """Reopen tasks and, unless ``--alone`` is given, their dependents; return 1 if some of many were refused."""
     if options.causes and options.alone:
         raise CommandError("--causes also retries what the causes have ended; leave out --alone")
-    tasks = await _named(store, options, "failed")
-    if not tasks:
-        statuses = [TaskStatus.FAILED] if options.failed else [TaskStatus.FAILED, TaskStatus.CANCELLED]
-        tasks = [task async for task in store.walk(statuses, type=options.type)]
-    preview, planned = store.queue.preview(), []
-    how = {"dependents": not options.alone, "fresh": options.fresh, "causes": options.causes}
-
-    async def plan(task_id: str) -> None:
-        if task_id not in preview.changes:
-            planned.append(await preview.retry(task_id, **how))
-
-    _, refused = await _call_each(plan, [task.id for task in tasks], at_once=1)
+    change = Change("retry", dependents=not options.alone, fresh=options.fresh, causes=options.causes)
+    ids = [task.id for task in await _named(store, options, "failed")]
+    if not ids:
+        selection = Selection(TaskStatus.FAILED if options.failed else None, options.type, store.group)
+        # The wait for a next attempt is ended only for a task that is named.
+        ids = await choose(
+            store.queue, change, selection, lambda task: task.status.is_terminal, store.unreadable
+        )
+    preview = store.queue.preview()
+    tried = _checked(await plan(preview, change, ids), preview)
+    planned, refused = list(tried.counts), tried.refusals
     if refused and options.tasks:
         task_id, error = next(iter(refused.items()))
         message = await _with_names(store, task_id, error)
@@ -68,8 +58,7 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     before = await store.records.get_many(preview.changes)
     is_consumed = await store.queue.consumer() is not None
     if planned and not options.dry_run:
-        async with store.writing() as (queue, _):
-            refused |= (await _call_each(partial(queue.retry, **how), planned))[1]
+        refused |= (await store.change(lambda queue: _make(queue, change, planned))).refusals
     reported = await _report(store, options, out, preview, before=before, without=refused)
     # A parent may end at once, and its old children are cancelled by --fresh.
     changed = [task for task in reported if not (task.status.is_terminal or task.cancel_requested)]
@@ -96,12 +85,7 @@ async def cancel(store: Store, options: Namespace, out: Output) -> int:
     """Cancel tasks; return 1 if a named one has completed or failed, and nothing in its tree is unfinished."""
     tasks, preview = await _named(store, options), store.queue.preview()
     # The queue answers False for a task that has ended, whatever it does to its tree.
-    tx = Transaction(store.records, datetime.now(UTC))
-    ended = [task for task in tasks if task.status.is_terminal and task.depends_on]
-    below = {
-        task.id: [one.id for one in (await reach(tx, [task])).tasks if not one.status.is_terminal]
-        for task in ended
-    }
+    below = await unfinished_below(store.records, tasks)
 
     async def call(queue: DurableQueue | Preview) -> tuple[list[str], dict[str, Exception]]:
         ids = [task.id for task in tasks]
@@ -109,14 +93,9 @@ async def cancel(store: Store, options: Namespace, out: Output) -> int:
             await queue.cancel_group(options.group)
             if options.force:
                 ids = [task.id async for task in store.walk([TaskStatus.RUNNING])]
-        if isinstance(queue, Preview):
-            answers, refused = await _call_each(queue.cancel, ids, at_once=1)
-        else:
-            answers, refused = await _call_each(partial(queue.cancel, force=options.force), ids)
-        for task in tasks:
-            if answers.get(task.id) is False and not below.get(task.id):
-                refused[task.id] = TaskStateError(f"{name_of(task)} has ended already")
-        return ids, refused
+        outcome = await _make(queue, Change("cancel", force=options.force), ids)
+        too_late = [task for task in tasks if outcome.counts.get(task.id) == 0 and not below.get(task.id)]
+        return ids, outcome.refusals | _ended_already(too_late)
 
     ids, refused = await call(preview)
     before = await store.records.get_many({*preview.changes, *ids}.union(*below.values()))
@@ -142,12 +121,21 @@ async def hold(store: Store, options: Namespace, out: Output) -> int:
     """Hold tasks; return 1 if a named one has ended with its whole tree."""
     tasks, group = await _named(store, options), options.group
     ids, preview = [task.id for task in tasks], store.queue.preview()
-    count, refused = await _call_for(preview.hold, ids, group, at_once=1)
+
+    async def call(queue: DurableQueue | Preview) -> Outcome:
+        if group is None:
+            return await _make(queue, Change("hold", interrupt=options.interrupt), ids)
+        if isinstance(queue, Preview):
+            return Outcome({group: await queue.hold(group=group)})
+        return Outcome({group: await queue.hold(group=group, interrupt=options.interrupt)})
+
+    outcome = await call(preview)
     before = await store.records.get_many(preview.changes)
-    running = await _interruptible(store, ids, group) if options.interrupt else []
+    can_interrupt = options.interrupt and await store.queue.consumer() is not None
+    running = await interruptible(store.records, ids, group) if can_interrupt else []
     if (preview.changes or running) and not options.dry_run:
-        async with store.writing() as (queue, _):
-            count, refused = await _call_for(partial(queue.hold, interrupt=options.interrupt), ids, group)
+        outcome = await store.change(call)
+    count, refused = outcome.changed, outcome.refusals
     await _report(store, options, out, preview, before=before, without=refused, stopped=running)
     text = f"{'would hold' if options.dry_run else 'held'} {describe_count(count, store.noun)}"
     if running:
@@ -159,35 +147,32 @@ async def hold(store: Store, options: Namespace, out: Output) -> int:
     return await _warn_of(store, refused | await _too_late(store, tasks, preview))
 
 
-async def _interruptible(store: Store, ids: Sequence[str], group: str | None) -> list[str]:
-    """Return the ids of the tasks whose handlers a hold would interrupt, those that are held already included."""
-    if await store.queue.consumer() is None:
-        return []
-    tx, running = Transaction(store.records, datetime.now(UTC)), set()
-    for task_id in ids if group is None else [None]:
-        running.update((await holding.hold(tx, task_id, group))[1])
-    return [task.id for task in (await tx.get_many(running)).values() if task.hand_off_reference is None]
-
-
 async def release(store: Store, options: Namespace, out: Output) -> int:
     """Release tasks; return 1 if a named one has ended with its whole tree."""
     tasks, group = await _named(store, options, "all"), options.group
     ids, preview = [task.id for task in tasks], store.queue.preview()
+    change = Change("release")
+
+    async def call(queue: DurableQueue | Preview) -> Outcome:
+        if group is None or options.all:
+            return await _make(queue, change, ids)
+        return Outcome({group: await queue.release(group=group)})
+
     if options.all:
+        selection = Selection("held", options.type, store.group)
         # Not the parked ones: the consumer would park them again.
-        held = [task async for task in store.walk(type=options.type, held=True) if holding.is_held(task)]
-        group, plan = None, store.queue.preview()
-        # One call frees a whole tree.
-        for task in sorted(held, key=lambda task: task.held_with_owner):
-            with suppress(TaskNotFoundError):
-                if task.id not in plan.changes and (await plan.release(task.id) or task.id in plan.changes):
-                    ids.append(task.id)
-    count, refused = await _call_for(preview.release, ids, group, at_once=1)
+        ids = await choose(
+            store.queue, change, selection, lambda task: task.hold_reason == "requested", store.unreadable
+        )
+        outcome = _checked(await plan(preview, change, ids), preview)
+        ids = list(outcome.counts)
+    else:
+        outcome = await call(preview)
     before = await store.records.get_many(preview.changes)
     is_consumed = await store.queue.consumer() is not None
     if preview.changes and not options.dry_run:
-        async with store.writing() as (queue, _):
-            count, refused = await _call_for(queue.release, ids, group)
+        outcome = await store.change(call)
+    count, refused = outcome.changed, outcome.refusals
     changed = await _report(store, options, out, preview, before=before, without=refused)
     text = f"{'would release' if options.dry_run else 'released'} {describe_count(count, store.noun)}"
     # The last is the one to follow.
@@ -201,30 +186,26 @@ async def release(store: Store, options: Namespace, out: Output) -> int:
     return await _warn_of(store, refused | await _too_late(store, tasks, preview))
 
 
-async def _call_for(
-    method: Callable[..., Awaitable[int]], ids: Sequence[str], group: str | None, *, at_once: int = _BATCH
-) -> tuple[int, dict[str, Exception]]:
-    """Hold or release a group or else some tasks, and return the count and the refusals."""
-    if group is not None:
-        return await method(group=group), {}
-    answers, refused = await _call_each(method, ids, at_once=at_once)
-    return sum(answers.values()), refused
+async def _make(queue: DurableQueue | Preview, change: Change, ids: Sequence[str]) -> Outcome:
+    return _checked(await call_each(queue, change, ids), queue)
+
+
+def _checked(outcome: Outcome, queue: DurableQueue | Preview) -> Outcome:
+    """Return an outcome, or raise the error that has ended the work early."""
+    if outcome.error is None:
+        return outcome
+    if outcome.counts and not isinstance(queue, Preview):
+        others = describe_count(len(outcome.counts), "other task")
+        outcome.error.add_note(f"The command has taken effect for {others}.")
+    raise outcome.error
 
 
 async def _too_late(store: Store, tasks: Sequence[StoredTask], preview: Preview) -> dict[str, Exception]:
-    """Return a refusal for each task that has ended, and has neither an unfinished tree nor held spawns."""
-    refused: dict[str, Exception] = {}
-    for task in tasks:
-        if task.status.is_terminal and task.id not in preview.changes and not task.held_spawns:
-            below = walk(store.records, [task])
-            if not any(
-                [
-                    one.held_spawns or one.id in preview.changes or not one.status.is_terminal
-                    async for one in below
-                ]
-            ):
-                refused[task.id] = TaskStateError(f"{name_of(task)} has ended already")
-    return refused
+    return _ended_already([task for task in tasks if await is_over(store.records, task, preview)])
+
+
+def _ended_already(tasks: Sequence[StoredTask]) -> dict[str, Exception]:
+    return {task.id: TaskStateError(f"{name_of(task)} has ended already") for task in tasks}
 
 
 async def _named(store: Store, options: Namespace, flag: str | None = None) -> list[StoredTask]:
@@ -239,33 +220,6 @@ async def _named(store: Store, options: Namespace, flag: str | None = None) -> l
     await store.select_group(options.group)
     tasks = [await store.find(text) for text in options.tasks]
     return list({task.id: task for task in tasks}.values())
-
-
-async def _call_each(
-    call: Callable[[str], Awaitable[_T]], ids: Sequence[str], *, at_once: int = _BATCH
-) -> tuple[dict[str, _T], dict[str, Exception]]:
-    """Return the answers and the refusals by id. Refused calls are repeated, since a later call may allow them."""
-    answers: dict[str, _T] = {}
-    while True:
-        refused: dict[str, Exception] = {}
-        for start in range(0, len(ids), at_once):
-            batch = ids[start : start + at_once]
-            results = await asyncio.gather(*map(call, batch), return_exceptions=True)
-            for task_id, result in zip(batch, results, strict=True):
-                if isinstance(result, TaskStateError | TaskNotFoundError):
-                    refused[task_id] = result
-                elif not isinstance(result, BaseException):
-                    answers[task_id] = result
-            for task_id, result in zip(batch, results, strict=True):
-                if isinstance(result, BaseException) and task_id not in refused:
-                    if answers and at_once > 1:
-                        result.add_note(
-                            f"The command has taken effect for {describe_count(len(answers), 'other task')}."
-                        )
-                    raise result
-        if len(refused) in (0, len(ids)):
-            return answers, refused
-        ids = list(refused)
 
 
 async def _report(

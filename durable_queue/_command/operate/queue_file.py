@@ -231,16 +231,14 @@ class QueueFile(Store):
         """Return whether FILE is a jobs file that was modified after an instant."""
         return self.is_jobs_file and self.path.exists() and self.path.stat().st_mtime > instant.timestamp()
 
-    async def walk(
-        self, statuses: Iterable[TaskStatus] = TaskStatus, *, type: str | None = None, held: bool = False
-    ) -> AsyncIterator[StoredTask]:
+    async def walk(self, statuses: Iterable[TaskStatus] = TaskStatus) -> AsyncIterator[StoredTask]:
         """Yield tasks, oldest first, with one page of each status in memory."""
-        pages = {one: page for one in statuses if (page := await self.page([one], type=type, held=held))}
+        pages = {one: page for one in statuses if (page := await self.page([one]))}
         while pages:
             status = min(pages, key=lambda one: order_key(pages[one][0]))
             task = pages[status].pop(0)
             yield task
-            pages[status] = pages[status] or await self.page([status], type=type, held=held, after=task)
+            pages[status] = pages[status] or await self.page([status], after=task)
             if not pages[status]:
                 del pages[status]
 

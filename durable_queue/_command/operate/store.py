@@ -177,12 +177,10 @@ class Store(ABC):
         self.unreadable.update(map(str, await self.storage.take_unreadable()))
         return tasks
 
-    async def walk(
-        self, statuses: Iterable[TaskStatus] = TaskStatus, *, type: str | None = None, held: bool = False
-    ) -> AsyncIterator[StoredTask]:
+    async def walk(self, statuses: Iterable[TaskStatus] = TaskStatus) -> AsyncIterator[StoredTask]:
         """Yield tasks, oldest first; each once, also if its status changes meanwhile."""
         statuses, last = frozenset(statuses), None
-        while page := await self.page(statuses, type=type, held=held, after=last):
+        while page := await self.page(statuses, after=last):
             for task in page:
                 yield task
             last = page[-1]

@@ -1,0 +1,53 @@
+"""One of the four changes that an operator makes to a task, as a value."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import attrs
+
+from durable_queue.preview import Preview
+from durable_queue.queue import DurableQueue
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+
+_RETRIABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED, TaskStatus.RETRY_SCHEDULED})
+
+
+@attrs.frozen
+class Change:
+    """The name of a method of `DurableQueue`, with the options that it is given."""
+
+    verb: Literal["retry", "hold", "release", "cancel"]
+    dependents: bool = True
+    causes: bool = False
+    fresh: bool = False
+    interrupt: bool = False
+    force: bool = False
+
+    @property
+    def statuses(self) -> frozenset[TaskStatus]:
+        """The statuses of the tasks that it can change."""
+        return _RETRIABLE if self.verb == "retry" else ACTIVE_STATUSES
+
+    def applies_to(self, task: StoredTask) -> bool:
+        """Return whether it would change the task itself, and not only its tree."""
+        is_done = {"hold": task.held, "release": not task.held, "cancel": task.cancel_requested}
+        return task.status in self.statuses and not is_done.get(self.verb)
+
+    async def make(self, queue: DurableQueue | Preview, task_id: str) -> int:
+        """Change a task. Return how many tasks a hold or release has changed; otherwise 1, or 0 if it is too late."""
+        # A preview has no handlers to stop, so it takes neither `interrupt` nor `force`.
+        match self.verb:
+            case "retry":
+                await queue.retry(task_id, dependents=self.dependents, causes=self.causes, fresh=self.fresh)
+                return 1
+            case "hold" if isinstance(queue, DurableQueue):
+                return await queue.hold(task_id, interrupt=self.interrupt)
+            case "hold":
+                return await queue.hold(task_id)
+            case "release":
+                return await queue.release(task_id)
+            case "cancel" if isinstance(queue, DurableQueue):
+                return int(await queue.cancel(task_id, force=self.force))
+            case _:
+                return int(await queue.cancel(task_id))

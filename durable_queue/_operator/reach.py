@@ -1,0 +1,40 @@
+"""What a change meets in the tree of a task, where the queue's answer does not tell."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from durable_queue._boundary import StorageBoundary
+from durable_queue._core import holding
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.trees import reach, walk
+from durable_queue.clock import SystemQueueClock
+from durable_queue.preview import Preview
+from durable_queue.tasks import StoredTask
+
+
+async def unfinished_below(records: StorageBoundary, tasks: Sequence[StoredTask]) -> dict[str, list[str]]:
+    """Return, by the id of each task that has ended, the unfinished tasks that its cancellation reaches."""
+    tx = Transaction(records, SystemQueueClock().now())
+    return {
+        task.id: [one.id for one in (await reach(tx, [task])).tasks if not one.status.is_terminal]
+        for task in tasks
+        if task.status.is_terminal and task.depends_on
+    }
+
+
+async def interruptible(records: StorageBoundary, ids: Sequence[str], group: str | None) -> list[str]:
+    """Return the ids of the tasks whose handlers a hold would interrupt, those that are held already included."""
+    tx, running = Transaction(records, SystemQueueClock().now()), set()
+    for task_id in ids if group is None else [None]:
+        running.update((await holding.hold(tx, task_id, group))[1])
+    return [task.id for task in (await tx.get_many(running)).values() if task.hand_off_reference is None]
+
+
+async def is_over(records: StorageBoundary, task: StoredTask, preview: Preview) -> bool:
+    """Return whether a task and its tree have ended, so that the previewed hold or release had nothing to change."""
+
+    def is_open(one: StoredTask) -> bool:
+        return bool(one.held_spawns) or one.id in preview.changes or not one.status.is_terminal
+
+    return not (is_open(task) or any([is_open(one) async for one in walk(records, [task])]))

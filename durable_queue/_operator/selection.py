@@ -1,0 +1,79 @@
+"""The tasks that filters select."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Collection
+from typing import Literal, TypeAlias
+
+import attrs
+
+from durable_queue._operator.change import Change
+from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.storage import TaskFilter
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+
+State: TypeAlias = TaskStatus | Literal["held"]
+STATES: dict[str, State] = {**{status.value: status for status in TaskStatus}, "held": "held"}
+
+_PAGE = 500
+
+
+@attrs.frozen
+class Selection:
+    """The filters of a list; None selects everything."""
+
+    status: State | None = None
+    type: str | None = None
+    group: str | None = None
+    name: str | None = None
+
+    @property
+    def statuses(self) -> frozenset[TaskStatus]:
+        """The statuses that a matching task can have."""
+        if isinstance(self.status, TaskStatus):
+            return frozenset({self.status})
+        return ACTIVE_STATUSES if self.status == "held" else frozenset(TaskStatus)
+
+    async def page(
+        self,
+        queue: DurableQueue,
+        limit: int,
+        after: StoredTask | None = None,
+        among: Collection[TaskStatus] = frozenset(TaskStatus),
+        *,
+        only_held: bool = False,
+        unreadable: set[str] | None = None,
+    ) -> list[StoredTask]:
+        """Return matching tasks, newest first.
+
+        A damaged record raises CorruptRecordError. With `unreadable` it is left out, and its error is added there.
+        """
+        statuses, only_held = self.statuses.intersection(among), only_held or self.status == "held"
+        if unreadable is None:
+            return await queue.get_tasks(
+                status=statuses,
+                type=self.type,
+                group=self.group,
+                name=self.name,
+                only_held=only_held,
+                newest_first=True,
+                limit=limit,
+                after=after,
+            )
+        storage = engine_of(queue).storage
+        wanted = TaskFilter(statuses, self.type, self.group, self.name, only_held)
+        tasks = await storage.get_matching(wanted, newest_first=True, limit=limit, after=after)
+        unreadable.update(map(str, await storage.take_unreadable()))
+        return tasks
+
+    async def targets(
+        self, queue: DurableQueue, change: Change, unreadable: set[str] | None = None
+    ) -> AsyncIterator[StoredTask]:
+        """Yield the matching tasks that a change applies to, newest first."""
+        after, only_held = None, change.verb == "release"
+        while page := await self.page(
+            queue, _PAGE, after, change.statuses, only_held=only_held, unreadable=unreadable
+        ):
+            for task in filter(change.applies_to, page):
+                yield task
+            after = page[-1]
