@@ -9,20 +9,20 @@ from typing import Any, TypeAlias
 
 from starlette.exceptions import HTTPException
 
-from durable_queue._core.family import ancestors_of, families_of, holders_of, tops_of
+from durable_queue._core.family import ancestors_of, families_of, tops_of
 from durable_queue._operator import display
+from durable_queue._operator.advising import advise
 from durable_queue._operator.finding import Finder, QueueRecords
 from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
-from durable_queue.explanations import Explanation
 from durable_queue.health import ProgressReport, QueueHealth, RunState
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskStatus
 from durable_queue.web._address import Query, url
 from durable_queue.web._graph import Graph
 from durable_queue.web._layout import draw
-from durable_queue.web._verbs import CANCEL_CHILDREN, FRESH, RELEASE, RETRY, VERBS, Verb
+from durable_queue.web._verbs import RELEASE, VERBS, buttons_for
 
 Context: TypeAlias = dict[str, Any]
 
@@ -112,6 +112,10 @@ class Pages:
         named = await records.get_many(named_ids(explanation) if explanation else ())
         style = Style(names={key: self._label(one) for key, one in named.items()})
         cause = graph.tasks.get(explanation.cause.task_id) if explanation and explanation.cause else None
+        # The task may have moved on since it was explained.
+        advice = await advise(
+            queue, task, explanation if explanation and explanation.status is task.status else None
+        )
         unfolded = query.optional("fold")
         return {
             "task": task,
@@ -121,7 +125,7 @@ class Pages:
             "explanation": explanation,
             "ancestors": await ancestors_of(records, task),
             "needs": [one for one in task.own_dependencies if one not in task.added_dependencies],
-            "verbs": await _verbs_for(queue, task, explanation),
+            "verbs": buttons_for(task, advice),
             "progress": progress,
             "failures": list(dict.fromkeys(filter(None, (task.last_failure, *reversed(task.failures))))),
             "graph": graph,
@@ -185,31 +189,6 @@ class Pages:
 def _rest_after(counted: int) -> int:
     """Return for how many seconds to keep a count, so that counting takes about 2 % of the time at any size."""
     return counted // 100_000
-
-
-async def _verbs_for(
-    queue: DurableQueue, task: StoredTask, explanation: Explanation | None
-) -> list[tuple[Verb, StoredTask]]:
-    """Return the buttons of a task's page, each with the task that it changes."""
-    verbs = [(verb, task) for verb in VERBS.values() if verb.change.applies_to(task)]
-    if task.held_with_owner and not task.status.is_terminal:
-        verbs[:0] = [
-            (RELEASE, one) for one in await holders_of(QueueRecords(queue), [task]) if one is not task
-        ]
-    if explanation is None or not task.status.is_terminal:
-        return verbs
-    if explanation.fresh_retry:
-        verbs = [(FRESH, await queue.get_task(explanation.fresh_retry) or task)]
-    elif len(explanation.retries) == 1 and explanation.retries[0] != task.id:
-        first = await queue.get_task(explanation.retries[0])
-        # A leaf can also be retried without its siblings.
-        verbs = [(RETRY, first), *(() if explanation.cause else verbs)] if first else verbs
-    statuses = explanation.child_statuses
-    if explanation.child_count and not (statuses and all(status.is_terminal for status in statuses)):
-        verbs.append((CANCEL_CHILDREN, task))
-    if task.held_spawns:
-        verbs.append((RELEASE, task))
-    return verbs
 
 
 async def _open_if_one_task(queue: DurableQueue, text: str) -> None:

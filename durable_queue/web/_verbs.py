@@ -6,9 +6,14 @@ from collections.abc import Callable, Coroutine
 
 import attrs
 
+from durable_queue._operator.advising import Advice
 from durable_queue._operator.change import Change
 from durable_queue.errors import TaskStateError
 from durable_queue.queue import DurableQueue
+from durable_queue.tasks import StoredTask
+
+_MAX_TARGETS = 3
+"""For how many tasks of one remedy there is a button."""
 
 
 @attrs.frozen
@@ -95,3 +100,22 @@ CANCEL_CHILDREN = Verb(
 )
 ALL_VERBS = VERBS | {verb.name: verb for verb in (FRESH, CANCEL_CHILDREN)}
 """Also those that only the page of one task offers."""
+
+
+def buttons_for(task: StoredTask, advice: Advice) -> list[tuple[Verb, StoredTask]]:
+    """Return the buttons of a task's page, each with the task that it changes; the remedies come first."""
+    buttons = []
+    for remedy in advice.remedies:
+        verb, targets = VERBS[remedy.change.verb], remedy.targets
+        if remedy.change.fresh:
+            verb = FRESH
+        elif verb is CANCEL:
+            verb = CANCEL_CHILDREN
+        elif verb is RETRY and len(targets) > 1:
+            # A button names one task, and this one retries all its causes.
+            targets = (task,)
+        buttons += [(verb, target) for target in targets[:_MAX_TARGETS]]
+    # The advice for a task that has ended has all the retries that make sense.
+    if not (task.status.is_terminal and advice.retry):
+        buttons += [(verb, task) for verb in VERBS.values() if verb.change.applies_to(task)]
+    return list({(verb.name, target.id): (verb, target) for verb, target in buttons}.values())

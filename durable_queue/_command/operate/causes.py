@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import heapq
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime
 
 import attrs
 
 from durable_queue import StorageError, StoredTask, TaskStatus
-from durable_queue._command.operate.output import MAX_NAMED, cause_id, state_of
+from durable_queue._command.operate.output import MAX_NAMED
 from durable_queue._command.operate.store import Store
-from durable_queue._core.family import holders_of
+from durable_queue._operator.states import cause_id, state_of
 from durable_queue._ordering import order_key
 from durable_queue.tasks import kind_of
 
@@ -103,38 +102,6 @@ class Search:
                     seen.add(key)
                     examples.append(task)
         return examples
-
-
-async def to_release(store: Store, held: Collection[StoredTask]) -> list[str]:
-    """Return the ids of the fewest tasks whose release frees these held ones."""
-    holders = await holders_of(store.records, held)
-    if any(task.held_with_owner for task in holders):
-        # A spawned task does not know its spawner, which has completed or is postponed.
-        statuses = [TaskStatus.COMPLETED, TaskStatus.RETRY_SCHEDULED]
-        spawners = await store.page(statuses, newest_first=True, limit=SAMPLE)
-        spawner_of = {id_: task for task in spawners for id_ in task.held_spawns}
-        above = [spawner_of.get(task.id, task) if task.held_with_owner else task for task in holders]
-        holders = await holders_of(store.records, {task.id: task for task in above}.values())
-    return [task.id for task in holders]
-
-
-async def held_among(store: Store, tasks: Sequence[StoredTask]) -> list[StoredTask]:
-    """Return the held tasks among these and the nearest `SAMPLE` that they need."""
-    held: list[StoredTask] = []
-    seen, level = {task.id for task in tasks}, tasks
-    while level:
-        held += [one for one in level if state_of(one) == "held"]
-        blocked = [one for one in level if one.status is TaskStatus.WAITING or cause_id(one)]
-        needed = {id_ for one in blocked for id_ in one.depends_on}
-        ids = heapq.nsmallest(SAMPLE + len(tasks) - len(seen), needed - seen)
-        seen.update(ids)
-        found = (await store.records.get_many(ids)).values()
-        # What lies behind a tolerated failure is in nobody's way.
-        strict = {id_ for one in blocked for id_ in one.depends_on if not one.tolerates(id_)}
-        level = sorted(
-            (one for one in found if one.id in strict or not one.status.is_terminal), key=order_key
-        )
-    return held
 
 
 async def tolerated_among(store: Store, tasks: Iterable[StoredTask]) -> set[str]:

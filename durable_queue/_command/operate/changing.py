@@ -10,17 +10,14 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 
 from durable_queue import DurableQueue, Preview, StoredTask, TaskStateError, TaskStatus
-from durable_queue._command.operate.causes import held_among, to_release
 from durable_queue._command.operate.output import (
     Output,
     Row,
     StateCell,
-    cause_id,
     describe_needs,
     describe_refusal,
     name_of,
     related_ids,
-    state_of,
     warn,
 )
 from durable_queue._command.operate.shell_jobs import (
@@ -30,8 +27,10 @@ from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import Outcome, call_each, choose, plan
 from durable_queue._operator.display import describe_count
+from durable_queue._operator.holds import held_among, to_release
 from durable_queue._operator.reach import interruptible, is_over, unfinished_below
 from durable_queue._operator.selection import Selection
+from durable_queue._operator.states import cause_id, state_of
 
 _MAX_ROWS = 20
 
@@ -69,8 +68,8 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
         out.say("no handler has to run" if reported else "nothing to retry")
     elif options.dry_run:
         out.say(f"would retry {count}")
-    elif held := await held_among(store, changed):
-        ids = await to_release(store, held)
+    elif held := await held_among(store.queue, changed):
+        ids = [task.id for task in await to_release(store.queue, held)]
         which = "it" if len(held) == 1 else "them"
         if len(ids) > _MAX_ROWS:
             which = f"the first {_MAX_ROWS}" if len(ids) == len(held) else "some of them"

@@ -11,13 +11,14 @@ from collections.abc import Iterator, Mapping, Sequence
 import attrs
 
 from durable_queue import StoredTask
-from durable_queue._command.operate.output import Output, Row, StateCell, name_of, some_of, state_of
+from durable_queue._command.operate.output import Output, Row, StateCell, name_of, some_of
 from durable_queue._command.operate.shell_jobs import (
     given_name,
 )
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import Family, families_of
 from durable_queue._operator.display import describe_family, visible
+from durable_queue._operator.states import state_of
 from durable_queue._ordering import order_key
 from durable_queue._util.rings import without_rings
 

@@ -13,17 +13,14 @@ from datetime import UTC, datetime
 from durable_queue import CorruptRecordError, PayloadError, StoredTask, TaskStatus
 from durable_queue._command.operate.causes import defaults_of
 from durable_queue._command.operate.output import (
-    STATUSES,
     Output,
     Row,
     StateCell,
     as_sentence,
-    cause_id,
     describe_counts,
     name_of,
     related_ids,
     some_of,
-    state_of,
     warn,
 )
 from durable_queue._command.operate.shell_jobs import (
@@ -42,6 +39,7 @@ from durable_queue._operator.display import (
     short_id,
     visible,
 )
+from durable_queue._operator.states import STATUSES, cause_id, state_of
 from durable_queue._ordering import order_key
 from durable_queue._sentences import describe_statuses
 from durable_queue.tasks import format_instant

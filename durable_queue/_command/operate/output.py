@@ -17,7 +17,6 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._core.family import MAX_CHILDREN, Family
-from durable_queue._core.transitions import is_parked_parent
 from durable_queue._operator.display import (
     SHORT_ID_LENGTH,
     describe_count,
@@ -29,22 +28,11 @@ from durable_queue._operator.display import (
     result_of,
     visible,
 )
-
-STATUSES = {
-    "completed": TaskStatus.COMPLETED,
-    "failed": TaskStatus.FAILED,
-    "cancelled": TaskStatus.CANCELLED,
-    "running": TaskStatus.RUNNING,
-    "retrying": TaskStatus.RETRY_SCHEDULED,
-    "pending": TaskStatus.PENDING,
-    "waiting": TaskStatus.WAITING,
-}
-"""The statuses by the words that the commands take and print."""
+from durable_queue._operator.states import STATUSES, cause_id, is_parked_parent
 
 MAX_NAMED = 3
 """How many tasks an enumeration names."""
 
-_WORDS = {status: word for word, status in STATUSES.items()}
 _CONFIDENTIAL = (
     "payload",
     "result",
@@ -232,22 +220,6 @@ def _shorten(text: str, width: int) -> str:
 def name_of(task: StoredTask) -> str:
     """Return the name of a task or job, or else its type and short id."""
     return visible(given_name(task) or label(task))
-
-
-def state_of(task: StoredTask) -> str:
-    """Return the word for a task's status, or ``held``, ``parked`` or ``postponed``."""
-    if is_parked_parent(task):
-        return "parked"
-    # A running task is held only from its next attempt on.
-    if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
-        return "held" if task.hold_reason == "requested" else "parked"
-    return "postponed" if task.is_postponed else _WORDS[task.status]
-
-
-def cause_id(task: StoredTask) -> str | None:
-    """Return the id of the task because of which this one failed or was cancelled, or None."""
-    has_ended_badly = task.status in (TaskStatus.FAILED, TaskStatus.CANCELLED)
-    return task.last_failure.cause_task_id if has_ended_badly and task.last_failure else None
 
 
 def related_ids(tasks: Collection[StoredTask]) -> set[str]:

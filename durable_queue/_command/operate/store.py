@@ -15,11 +15,12 @@ from durable_queue import Consumer, DurableQueue, StorageError, StoredTask, Task
 from durable_queue._boundary import StorageBoundary
 from durable_queue._command.address import hide_password
 from durable_queue._command.operate.keys import GivenKeys
-from durable_queue._command.operate.output import Output, name_of, state_of
+from durable_queue._command.operate.output import Output, name_of
 from durable_queue._command.operate.shell_jobs import given_name, is_job
 from durable_queue._command.terminal import can_be_pasted, command_line
 from durable_queue._operator.display import describe_time, quoted, short_id, visible
 from durable_queue._operator.finding import MIN_SUFFIX, Finder
+from durable_queue._operator.states import state_of
 from durable_queue.queue import engine_of
 from durable_queue.storage import QueueStorage, TaskFilter
 

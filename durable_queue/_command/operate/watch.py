@@ -19,7 +19,6 @@ from durable_queue._command.operate.output import (
     StateCell,
     name_of,
     related_ids,
-    state_of,
     table_lines,
     warn,
 )
@@ -27,6 +26,7 @@ from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._command.terminal import Terminal, cut
 from durable_queue._core.family import Family, family_of
 from durable_queue._operator.display import describe_duration, describe_time, visible
+from durable_queue._operator.states import state_of
 from durable_queue.tasks import TERMINAL_STATUSES, format_instant
 
 _ROWS = 8

@@ -27,19 +27,15 @@ from durable_queue._command.operate.causes import (
     Search,
     by_cause,
     category_of,
-    held_among,
-    to_release,
     tolerated_among,
 )
 from durable_queue._command.operate.output import (
     Output,
     as_sentence,
-    cause_id,
     describe_counts,
     describe_refusal,
     name_of,
     some_of,
-    state_of,
     warn,
 )
 from durable_queue._command.operate.shell_jobs import (
@@ -48,7 +44,10 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import Store
 from durable_queue._core.family import owners_of
+from durable_queue._operator.advising import Advice, Remedy, advise
 from durable_queue._operator.display import describe_count, describe_explanation, describe_stopped, visible
+from durable_queue._operator.holds import to_release
+from durable_queue._operator.states import cause_id, state_of
 from durable_queue._sentences import Style, named_ids
 from durable_queue._util.storage_faults import advice_on_fault
 from durable_queue.tasks import ACTIVE_STATUSES
@@ -283,7 +282,7 @@ class _Examiner:
             finding.is_stuck, finding.command = False, None
         owners = await owners_of(self.store.records, alike) if finding.is_for_tree else {}
         is_one_tree = len(owners) == len(alike) and len({one.id for one in owners.values()}) == 1
-        holders = await to_release(self.store, alike) if kind == "held" else []
+        holders = [task.id for task in await to_release(self.store.queue, alike)] if kind == "held" else []
         if 0 < len(holders) <= _MAX_ARGUMENTS and set(holders) != ids:
             await self._advise_release(finding, holders)
         elif len(alike) > 1 and finding.command is not None and not (is_one_tree or finding.needs_fresh):
@@ -338,59 +337,72 @@ class _Examiner:
         finding = await self._described(task, told)
         if told.status is TaskStatus.COMPLETED:
             return finding
-        # In a wide or deep tree the cause may lie beyond the nearest tasks.
-        cause = await self.store.queue.get_task(told.cause.task_id) if told.cause else None
-        nearest = await held_among(self.store, [task])
-        if cause and state_of(cause) == "held" and cause not in nearest:
-            nearest.append(cause)
-        held = await to_release(self.store, nearest)
+        advice = await advise(self.store.queue, task, told)
         if told.status.is_terminal:
-            finding.is_stuck = True
-            if await tolerated_among(self.store, [task]):
-                finding.is_tolerated = True
-                finding.add("That is tolerated: what takes its output gets a default.")
-            if told.retries and self.store.is_edited_since(task.updated_at):
-                finding.add(
-                    f"{self.store.name} has changed since, and a job that was edited runs with the next run."
-                )
-                finding.purpose = "Otherwise"
-            if held and told.retries:
-                names = some_of(list((await self.store.names(held)).values()))
-                finding.add(f"It also needs the release of {names}.")
-                finding.purpose = "To retry it first"
-            if told.fresh_retry:
-                finding.purpose, finding.needs_fresh = "To call its handler again", True
-                finding.command = await self.store.command_on("retry", [told.fresh_retry], "--fresh")
-            elif told.retries:
-                finding.command = await self.store.command_on("retry", told.retries)
-                top = await self.store.queue.get_task(told.retries[0])
-                if top and top.output_ids and top.id != task.id:
-                    finding.purpose = finding.purpose or f"To retry {name_of(top)} with all that it needs"
-                    finding.is_for_tree = True
-            else:
-                await self._advise_without_retries(finding)
+            await self._describe_repair(finding, advice)
             return finding
         root = told.cause or told
-        advice = list(dict.fromkeys(filter(None, map(_advice_on, (*told.reasons, *root.reasons)))))
-        if told.cause is None and any(reason.task_ids for reason in told.reasons):
-            advice.append("Restore a backup, or have the program delete that record.")
+        texts = list(dict.fromkeys(map(_advice_on, advice.obstacles)))
+        if advice.needs_damaged_record:
+            texts.append("Restore a backup, or have the program delete that record.")
         if is_asked and self.consumer and told.is_unanswered:
-            advice.append(self._describe_silence(self.consumer, told))
-        for text in advice:
+            texts.append(self._describe_silence(self.consumer, told))
+        for text in texts:
             finding.add(text)
-        finding.is_stuck = bool(advice or held or not told.can_run)
-        if held:
+        finding.is_stuck = bool(texts or advice.release or not told.can_run)
+        if advice.release:
+            held = advice.release.ids
             is_named = held == [root.task_id] or (held == [task.id] and told.cause is None)
             await self._advise_release(finding, held, "it" if is_named else None)
-        elif _kinds(root) & {ReasonKind.RETRY, ReasonKind.POSTPONED} and not advice:
+        elif advice.retry:
             finding.purpose = (
                 "To start that attempt now" if ReasonKind.RETRY in _kinds(root) else "To go on now"
             )
-            finding.command = await self.store.command_on("retry", [root.task_id])
-        elif told.cause and root.status is TaskStatus.WAITING and not advice:
+            finding.command = await self._command_for(advice.retry)
+        elif told.cause and root.status is TaskStatus.WAITING and not texts:
             finding.purpose = "The chain is too long to follow. To search all tasks for a cause"
             finding.command = self.store.command("why")
         return finding
+
+    async def _describe_repair(self, finding: _Finding, advice: Advice) -> None:
+        """Add the advice for a task that has failed or was cancelled."""
+        store, task, retry = self.store, finding.task, advice.retry
+        finding.is_stuck = True
+        if await tolerated_among(store, [task]):
+            finding.is_tolerated = True
+            finding.add("That is tolerated: what takes its output gets a default.")
+        if retry is None:
+            return
+        if retry.change.fresh:
+            finding.purpose, finding.needs_fresh = "To call its handler again", True
+        elif retry.change.causes:
+            try:
+                await retry.change.make(store.queue.preview(), task.id)
+            except (DependencyCycleError, TaskStateError) as error:
+                finding.add(f"A retry is refused: {describe_refusal(error)}.")
+                return
+            finding.purpose = "To retry it with all its causes"
+        else:
+            if store.is_edited_since(task.updated_at):
+                finding.add(
+                    f"{store.name} has changed since, and a job that was edited runs with the next run."
+                )
+                finding.purpose = "Otherwise"
+            if advice.release:
+                finding.add(
+                    f"It also needs the release of {some_of(list(map(name_of, advice.release.targets)))}."
+                )
+                finding.purpose = "To retry it first"
+            top = retry.targets[0]
+            if top.output_ids and top.id != task.id:
+                finding.purpose = finding.purpose or f"To retry {name_of(top)} with all that it needs"
+                finding.is_for_tree = True
+        finding.command = await self._command_for(retry)
+
+    async def _command_for(self, remedy: Remedy) -> str:
+        change = remedy.change
+        flags = [flag for flag, is_set in (("--fresh", change.fresh), ("--causes", change.causes)) if is_set]
+        return await self.store.command_on(change.verb, remedy.ids, *flags)
 
     def _describe_silence(self, consumer: Consumer, told: Explanation) -> str:
         if told.storage_fault and told.why_unanswered:
@@ -407,16 +419,6 @@ class _Examiner:
         finding.purpose = f"To release {names}"
         finding.command = await self.store.command_on("release", ids)
 
-    async def _advise_without_retries(self, finding: _Finding) -> None:
-        """Advise on a task that needs more retries than an explanation names, or that cannot be retried."""
-        try:
-            await self.store.queue.preview().retry(finding.task.id, causes=True)
-        except (DependencyCycleError, TaskStateError) as error:
-            finding.add(f"A retry is refused: {describe_refusal(error)}.")
-        else:
-            finding.purpose = "To retry it with all its causes"
-            finding.command = await self.store.command_on("retry", [finding.task.id], "--causes")
-
     def _advise_start(self, finding: _Finding) -> None:
         finding.is_stuck = True
         if self.consumer is not None:
@@ -427,10 +429,10 @@ class _Examiner:
             finding.add(_START)
 
 
-def _advice_on(reason: ExplanationReason) -> str | None:
+def _advice_on(reason: ExplanationReason) -> str:
     if reason.kind is ReasonKind.STORAGE:
         return advice_on_fault(reason.storage_fault)
-    return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM.get(reason.kind)
+    return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM[reason.kind]
 
 
 def _kinds(told: Explanation) -> set[ReasonKind]:

@@ -248,7 +248,7 @@ def test_a_ring_of_stored_edges_is_drawn_and_explained(cli):
 
 
 def test_a_held_leaf_beyond_the_nearest_tasks_is_released(cli, site, monkeypatch):
-    monkeypatch.setattr("durable_queue._command.operate.causes.SAMPLE", 1)
+    monkeypatch.setattr("durable_queue._operator.holds.NEAREST", 1)
     root = site.crawl(2, slow=[1])
     cli("hold q.db 'page 1'")
     assert cli(f"why q.db {root}").advice.startswith("release q.db")

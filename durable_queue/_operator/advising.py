@@ -1,0 +1,118 @@
+"""Which remedies apply to a task. The command prints them as command lines, and the dashboard as buttons."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+
+from durable_queue._operator.change import Change
+from durable_queue._operator.finding import QueueRecords
+from durable_queue._operator.holds import held_among, to_release
+from durable_queue._operator.states import state_of
+from durable_queue.explanations import Explanation, ExplanationReason, ReasonKind
+from durable_queue.queue import DurableQueue
+from durable_queue.tasks import StoredTask, TaskStatus
+
+_BEYOND_AN_OPERATOR = {
+    ReasonKind.PARKED,
+    ReasonKind.NO_HANDLER,
+    ReasonKind.GATE,
+    ReasonKind.QUEUE_PAUSED,
+    ReasonKind.QUEUE_STOPPING,
+    ReasonKind.STORAGE,
+}
+
+
+@attrs.frozen
+class Remedy:
+    """A change, and the tasks to make it to, in order."""
+
+    change: Change
+    targets: tuple[StoredTask, ...]
+
+    @property
+    def ids(self) -> list[str]:
+        """The ids of the targets."""
+        return [task.id for task in self.targets]
+
+
+@attrs.frozen(kw_only=True)
+class Advice:
+    """What an operator can do for a task.
+
+    Attributes:
+        retry: reopens the task if it has ended, or ends the wait for a next attempt. One with `causes` is the last
+            resort, and the queue may refuse it. It is not tried out here, because that takes unbounded reads.
+        release: lifts the holds in the task's way. A task that has ended needs its retry first.
+        others: what is possible besides, but does not repair the whole.
+        obstacles: the reasons that no change of a task removes.
+        needs_damaged_record: whether the task waits for a record that cannot be read.
+    """
+
+    retry: Remedy | None = None
+    release: Remedy | None = None
+    others: tuple[Remedy, ...] = ()
+    obstacles: tuple[ExplanationReason, ...] = ()
+    needs_damaged_record: bool = False
+
+    @property
+    def remedies(self) -> list[Remedy]:
+        """All remedies, the one to begin with first."""
+        return [one for one in (self.retry, self.release, *self.others) if one]
+
+
+async def advise(queue: DurableQueue, task: StoredTask, told: Explanation | None) -> Advice:
+    """Return the advice for a task. Without its explanation, only the holds in its way are found."""
+    release = await _release_for(queue, task, told)
+    if told is None:
+        return Advice(release=release)
+    if told.status.is_terminal:
+        retry = None if told.status is TaskStatus.COMPLETED else await _retry_for(queue, task, told)
+        return Advice(retry=retry, release=release, others=tuple(_others_for(task, told, retry)))
+    root = told.cause or told
+    obstacles = tuple(
+        one for one in (*told.reasons, *root.reasons) if one.outage or one.kind in _BEYOND_AN_OPERATOR
+    )
+    is_damaged = told.cause is None and any(reason.task_ids for reason in told.reasons)
+    is_delayed = any(reason.kind in (ReasonKind.RETRY, ReasonKind.POSTPONED) for reason in root.reasons)
+    retry = None
+    if is_delayed and not (release or obstacles or is_damaged):
+        retry = await _remedy(queue, Change("retry"), root.task_id)
+    return Advice(retry=retry, release=release, obstacles=obstacles, needs_damaged_record=is_damaged)
+
+
+async def _release_for(queue: DurableQueue, task: StoredTask, told: Explanation | None) -> Remedy | None:
+    held = await held_among(queue, [task])
+    # In a wide or deep tree the cause may lie beyond the nearest tasks.
+    cause = await queue.get_task(told.cause.task_id) if told and told.cause else None
+    if cause and state_of(cause) == "held" and cause not in held:
+        held.append(cause)
+    holders = await to_release(queue, held)
+    return Remedy(Change("release"), tuple(holders)) if holders else None
+
+
+async def _retry_for(queue: DurableQueue, task: StoredTask, told: Explanation) -> Remedy | None:
+    if told.fresh_retry:
+        return await _remedy(queue, Change("retry", fresh=True), told.fresh_retry)
+    if told.retries:
+        return await _remedy(queue, Change("retry"), *told.retries)
+    return Remedy(Change("retry", causes=True), (task,))
+
+
+def _others_for(task: StoredTask, told: Explanation, retry: Remedy | None) -> Iterator[Remedy]:
+    """Yield what else can be done for a task that has ended."""
+    if retry and not retry.change.fresh and task.id not in retry.ids and told.cause is None:
+        # A leaf can also be retried without its siblings.
+        yield Remedy(Change("retry"), (task,))
+    statuses = told.child_statuses
+    if told.child_count and not (statuses and all(status.is_terminal for status in statuses)):
+        yield Remedy(Change("cancel"), (task,))
+    if task.held_spawns:
+        yield Remedy(Change("release"), (task,))
+
+
+async def _remedy(queue: DurableQueue, change: Change, *ids: str) -> Remedy | None:
+    """Return a remedy for those of these tasks that are still stored."""
+    found = await QueueRecords(queue).get_many(ids)
+    return Remedy(change, tuple(found.values())) if found else None

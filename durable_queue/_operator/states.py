@@ -1,0 +1,35 @@
+"""The state of a task as an operator sees it: its status, unless something else matters more."""
+
+from __future__ import annotations
+
+from durable_queue._core.transitions import is_parked_parent as is_parked_parent
+from durable_queue.tasks import StoredTask, TaskStatus
+
+STATUSES = {
+    "completed": TaskStatus.COMPLETED,
+    "failed": TaskStatus.FAILED,
+    "cancelled": TaskStatus.CANCELLED,
+    "running": TaskStatus.RUNNING,
+    "retrying": TaskStatus.RETRY_SCHEDULED,
+    "pending": TaskStatus.PENDING,
+    "waiting": TaskStatus.WAITING,
+}
+"""The statuses by the words that the commands take and print."""
+
+_WORDS = {status: word for word, status in STATUSES.items()}
+
+
+def state_of(task: StoredTask) -> str:
+    """Return the word for a task's status, or ``held``, ``parked`` or ``postponed``."""
+    if is_parked_parent(task):
+        return "parked"
+    # A running task is held only from its next attempt on.
+    if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
+        return "held" if task.hold_reason == "requested" else "parked"
+    return "postponed" if task.is_postponed else _WORDS[task.status]
+
+
+def cause_id(task: StoredTask) -> str | None:
+    """Return the id of the task because of which this one failed or was cancelled, or None."""
+    has_ended_badly = task.status in (TaskStatus.FAILED, TaskStatus.CANCELLED)
+    return task.last_failure.cause_task_id if has_ended_badly and task.last_failure else None
