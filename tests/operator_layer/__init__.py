@@ -1,0 +1,1 @@
+"""What the command and the dashboard share: finding, advising and changing many."""

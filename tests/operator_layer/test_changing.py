@@ -1,0 +1,57 @@
+"""Choosing, planning and making a change to many tasks."""
+
+import pytest
+
+from durable_queue import DurableQueue, StorageError, TaskStatus
+from durable_queue._operator.change import Change
+from durable_queue._operator.changing import call_each, change_many, choose, plan
+from durable_queue._operator.selection import Selection
+from tests.command.operate.support import nightly, task
+
+
+@pytest.mark.parametrize(
+    ("verb", "status", "order"),
+    [("cancel", "pending", "bac"), ("hold", "pending", "bac"), ("retry", "failed", "abc")],
+)
+async def test_dependents_are_stopped_first_and_started_last(queue_with, verb, status, order):
+    queue = await queue_with(task("a", status), task("b", status), task("c", status, parent_id="id-a"))
+    assert await choose(queue, Change(verb), Selection(), lambda _: True) == [f"id-{one}" for one in order]
+
+
+async def test_a_task_that_another_call_reaches_gets_no_call(queue_with):
+    queue = await queue_with(*nightly())
+    planned = await plan(queue.preview(), Change("retry"), ["id-upload", "id-prune"])
+    assert (list(planned.counts), planned.refusals) == (["id-upload"], {})
+
+
+async def test_a_refused_call_is_repeated_after_the_others(queue_with):
+    queue = await queue_with(*nightly())
+    outcome = await call_each(queue, Change("retry", dependents=False), ["id-prune", "id-upload", "id-dump"])
+    assert (outcome.changed, list(outcome.refusals)) == (2, ["id-dump"])
+
+
+@pytest.mark.parametrize("batch", [1, 500])
+async def test_each_selected_task_counts_once_and_later_ones_stay(queue_with, monkeypatch, batch):
+    monkeypatch.setattr("durable_queue._operator.changing.BATCH", batch)
+    tasks = nightly()
+    queue = await queue_with(*tasks, task("late", "failed"))
+
+    outcome = await change_many(queue, Change("retry"), Selection(), tasks[-1])
+
+    assert (outcome.changed, outcome.refusals) == (2, {})
+    assert [one.name for one in await queue.get_tasks(status=TaskStatus.FAILED)] == ["late"]
+
+
+async def test_an_error_ends_the_work_and_keeps_the_count(queue_with, monkeypatch):
+    tasks = [task(name) for name in "abc"]
+    queue, cancel, error = await queue_with(*tasks), DurableQueue.cancel, StorageError("the disk is full")
+
+    async def fail_for_b(self, task_id, **options):
+        if task_id == "id-b":
+            raise error
+        return await cancel(self, task_id, **options)
+
+    monkeypatch.setattr("durable_queue._operator.changing.BATCH", 1)
+    monkeypatch.setattr(DurableQueue, "cancel", fail_for_b)
+    outcome = await change_many(queue, Change("cancel"), Selection(), tasks[-1])
+    assert (list(outcome.counts), outcome.error) == (["id-c"], error)
