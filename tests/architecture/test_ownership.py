@@ -1,4 +1,4 @@
-"""Who may change the state of the engine, and who may know about earlier releases."""
+"""Who may change the state of the engine, who decides for an operator, and who may know about earlier releases."""
 
 import ast
 import re
@@ -82,6 +82,19 @@ def test_the_library_reaches_into_a_queue_through_one_function():
     found = [(name, use) for name, file in LIBRARY.items() for use in access.findall(file.read_text("utf-8"))]
 
     assert found == [("durable_queue.queue", "queue._engine")]
+
+
+def test_the_front_ends_do_not_look_up_or_advise_by_themselves():
+    """A lookup or a remedy is made from these names, so a front end that uses one has begun to decide again."""
+    ingredients = re.compile(r"\b(?:find_tasks|keyed_id|holders_of|fresh_retry|held_spawns)\b|\.retries\b")
+    found = {
+        name: uses
+        for name, file in LIBRARY.items()
+        if name.startswith(("durable_queue._command.operate", "durable_queue.web"))
+        and (uses := ingredients.findall(file.read_text("utf-8")))
+    }
+
+    assert found == {}
 
 
 def test_only_the_edges_of_the_library_know_about_earlier_releases():
