@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import timedelta
 from email.utils import formatdate
 from hashlib import sha256
@@ -23,6 +22,7 @@ from durable_queue import (
     TaskCancelledError,
     TaskContext,
     TaskStatus,
+    task,
 )
 
 DATABASE = "downloads.db"
@@ -32,23 +32,13 @@ NO_GRACE = timedelta(0)
 FINISHING = "Finishing... Close this window to interrupt the downloads."
 
 
-@dataclass
-class Download:
-    """Save a URL in the current folder."""
-
-    task_type = "download"
-    url: str  # called "address" in version 1
-
-
-@dataclass
-class Show:
-    """A message from a second instance to the first; it never runs."""
-
-    task_type = "show"
+@task
+def show() -> None:
+    """Stand for a message from a second instance to the first, which deletes the task before it is due."""
 
 
 def migrate(payload: dict[str, Any], _version: int) -> dict[str, Any]:
-    """Convert a download that version 1 has stored."""
+    """Convert a download of version 1, in which `url` was called `address`."""
     return {"url": payload["address"]}
 
 
@@ -57,9 +47,11 @@ def part_of(task_id: str) -> Path:
     return Path(f"{task_id[-6:]}-download.part")
 
 
-def download(task: Download, context: TaskContext) -> str:
-    """Return the name of the saved file. A plain function runs in a thread, so it may block."""
-    part, request = part_of(context.task_id), Request(task.url)
+@task(version=2, migrate=migrate)
+def download(url: str) -> str:
+    """Save a URL in the current folder and return the file's name. This runs in a thread, so it may block."""
+    context = TaskContext.current()
+    part, request = part_of(context.task_id), Request(url)
     if part.exists():
         request.add_header("Range", f"bytes={part.stat().st_size}-")
         request.add_header("If-Unmodified-Since", formatdate(part.stat().st_mtime, usegmt=True))
@@ -82,7 +74,7 @@ def download(task: Download, context: TaskContext) -> str:
     except Exception:
         part.unlink(missing_ok=True)
         raise
-    return part.replace(f"{context.task_id[-6:]}-{Path(urlsplit(task.url).path).name}").name
+    return part.replace(f"{context.task_id[-6:]}-{Path(urlsplit(url).path).name}").name
 
 
 def status_of(task: StoredTask) -> str:
@@ -116,8 +108,8 @@ class Downloads:
             "Why not?": self.explain,
         }
         self._is_failing = False
-        queue.register(Download, download, version=2, migrate=migrate, rerun_interrupted=True)
-        queue.register(Show)
+        queue.register(download)
+        queue.register(show)
 
     async def run(self, urls: list[str]) -> None:
         """Add the URLs, then return when the queue is closed or another instance has shown its window."""
@@ -149,7 +141,7 @@ class Downloads:
         if queue.run_state is RunState.IDLE:
             await queue.start()
         if queue.run_state is RunState.STANDBY:
-            message = await queue.enqueue(Show(), delay=timedelta(days=365))
+            message = await queue.enqueue(show.bind(), delay=timedelta(days=365))
             while queue.run_state is RunState.STANDBY:
                 if await queue.get_task(message) is None:
                     return False  # the first instance has shown its window
@@ -204,7 +196,8 @@ class Downloads:
         """Store a download, unless the same one is unfinished."""
         if url := url.strip():
             key = sha256(url.encode()).hexdigest()  # a URL can be longer than a key
-            await self.queue.enqueue(Download(url), name=url, deduplication_key=key)
+            # Unlike `key`, this lets the user download a URL again once it has finished.
+            await self.queue.enqueue(download.bind(url), name=url, deduplication_key=key)
 
     async def pause_queue(self) -> None:
         """Start no more downloads; running ones go on."""
