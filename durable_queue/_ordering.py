@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from operator import attrgetter
 
 import attrs
@@ -114,3 +115,10 @@ def counted(survey: Survey, tasks: Iterable[StoredTask], now: datetime) -> Surve
         held=survey.held + held,
         ready_since=since,
     )
+
+
+def counted_by_minute(instants: Iterable[datetime], since: datetime) -> dict[datetime, int]:
+    """Return the answer of `QueueStorage.count_by_minute` for the `updated_at` of some records."""
+    since, minute = since.astimezone(UTC), timedelta(minutes=1)
+    counts = Counter((instant - since) // minute if instant > since else 0 for instant in instants)
+    return {since + number * minute: count for number, count in counts.items()}

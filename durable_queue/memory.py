@@ -20,7 +20,14 @@ from typing import Any, NamedTuple, Self, cast
 
 from sortedcontainers import SortedList
 
-from durable_queue._ordering import can_expire, is_eligible, order_key, ready_key, ready_since
+from durable_queue._ordering import (
+    can_expire,
+    counted_by_minute,
+    is_eligible,
+    order_key,
+    ready_key,
+    ready_since,
+)
 from durable_queue._util.json_text import JsonText
 from durable_queue.changes import Change, Delete, Preconditions, Save, WriteConflictError
 from durable_queue.clock import check_instant
@@ -381,6 +388,12 @@ class MemoryQueueStorage(QueueStorage):
     async def count_by_status(self) -> dict[TaskStatus, int]:
         """Return how many records there are of each status."""
         return {status: len(self._by_status[status]) for status in TaskStatus}
+
+    async def count_by_minute(self, status: TaskStatus, since: datetime, limit: int) -> dict[datetime, int]:
+        """Return how many of the last records of a status have changed in each minute."""
+        check_limit(limit)
+        tasks = self._records(islice(reversed(self._by_status[status]), limit))
+        return counted_by_minute((task.updated_at for task in tasks), since)
 
     async def get_held_ids(self, error_type: str) -> Collection[str]:
         """Return the ids of the active held records whose last failure is of this type."""

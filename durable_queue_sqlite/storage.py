@@ -415,6 +415,12 @@ class SqliteQueueStorage(QueueStorage):
         """Return how many records of a group there are of each status."""
         return row_format.counts(await self._run("count_group", Session.fetch, queries.COUNT_GROUP, (group,)))
 
+    async def count_by_minute(self, status: TaskStatus, since: datetime, limit: int) -> dict[datetime, int]:
+        """Return how many of the last records of a status have changed in each minute."""
+        check_limit(limit)
+        code, micros = row_format.STATUS_CODES[status], to_micros(check_instant(since, "since"))
+        return await self._run("count_by_minute", reading.count_by_minute, code, micros, limit)
+
     async def get_groups(self, limit: int, after: str | None = None) -> list[str]:
         """Return the first names of groups after this one, with one jump in an index for each."""
         check_limit(limit)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from itertools import product
 
 import pytest
@@ -190,3 +191,32 @@ class MatchingArea(ContractBase):
             assert await storage.get_groups(9, "b") == names[2:]
             with pytest.raises(ValueError):  # noqa: PT011 - the text is the adapter's
                 await storage.get_groups(0)
+
+    @pytest.mark.asyncio
+    async def test_records_are_counted_by_the_minute_of_their_last_change(
+        self, open_storage: OpenStorage
+    ) -> None:
+        """C4.19: the limit chooses the last records in order, whenever they have changed."""
+        minute = timedelta(minutes=1)
+        since = T0.replace(second=0, microsecond=0) + 10 * minute
+        changes = [since + 5 * minute, since - minute, since + minute - TICK, since + minute]
+        async with open_storage() as storage:
+            assert await storage.count_by_minute(TaskStatus.COMPLETED, since, 9) == {}
+            await fill(
+                storage,
+                *(
+                    in_status(TaskStatus.COMPLETED, f"t{at}", created_at=T0 + at * TICK, updated_at=instant)
+                    for at, instant in enumerate(changes)
+                ),
+                in_status(TaskStatus.FAILED, "f", created_at=since + minute, updated_at=since + minute),
+            )
+
+            last_three = {since: 2, since + minute: 1}
+            assert await storage.count_by_minute(TaskStatus.COMPLETED, since, 3) == last_three
+            assert await storage.count_by_minute(TaskStatus.COMPLETED, since, 9) == {
+                **last_three,
+                changes[0]: 1,
+            }
+            assert await storage.count_by_minute(TaskStatus.FAILED, since, 9) == {since + minute: 1}
+            with pytest.raises(ValueError):  # noqa: PT011 - the text is the adapter's
+                await storage.count_by_minute(TaskStatus.FAILED, since, 0)

@@ -102,6 +102,22 @@ COUNT_GROUP: Final = (
     "SELECT status, count(*) FROM tasks WHERE group_key = shortened(%(group)s) GROUP BY status"
 )
 
+COUNT_BY_MINUTE: Final = """
+SELECT greatest(minute COLLATE "C", left(%(since)s, 16)), count(*)
+FROM (
+    SELECT substr(
+        fields, coalesce(nullif(strpos(fields, '"updatedAt":"'), 0), strpos(fields, '"createdAt":"')) + 13, 16
+    ) AS minute
+    FROM tasks WHERE status_key = %(status)s
+    ORDER BY created_at DESC, sequence DESC, id DESC LIMIT %(limit)s
+) AS latest
+GROUP BY 1
+"""
+"""Returns minutes as text, such as ``2026-01-31T09:30``, which sorts as the times do.
+
+`updated_at` has no column. It is cut out of the record, which leaves it out if it equals `created_at`. Parsing the JSON
+would take several times as long, and one damaged record would fail the query."""
+
 GROUPS: Final = """
 WITH RECURSIVE found (key, name, count) AS (
     (SELECT group_key, group_name, 0 FROM tasks WHERE group_key >= left(%(after)s, 200) ORDER BY group_key LIMIT 1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from itertools import count
 from types import TracebackType
@@ -47,7 +48,7 @@ from durable_queue.storage import (
     Update,
     check_limit,
 )
-from durable_queue.tasks import StoredTask, TaskStatus, effect_key, from_micros, to_micros
+from durable_queue.tasks import StoredTask, TaskStatus, effect_key, format_instant, from_micros, to_micros
 
 MAX_AHEAD_BYTES: Final = 4 * 1024 * 1024
 """Reading ahead stops after so much payload."""
@@ -533,6 +534,20 @@ class PostgresQueueStorage(QueueStorage):
         return _counts(
             await self._client().reports.query("count_group", queries.COUNT_GROUP, group=searchable(group))
         )
+
+    async def count_by_minute(self, status: TaskStatus, since: datetime, limit: int) -> dict[datetime, int]:
+        """Return how many of the last records of a status have changed in each minute."""
+        check_limit(limit)
+        first = format_instant(check_instant(since, "since"))
+        rows = await self._client().reports.query(
+            "count_by_minute", queries.COUNT_BY_MINUTE, status=status.value, since=first, limit=limit
+        )
+        counts = {}
+        for minute, number in rows:
+            # A damaged record may have anything in the place of its time.
+            with suppress(ValueError):
+                counts[datetime.fromisoformat(f"{minute}Z")] = number
+        return counts
 
     async def get_groups(self, limit: int, after: str | None = None) -> list[str]:
         """Return the first names of groups after this one."""

@@ -251,6 +251,9 @@ class ForwardingStorage(QueueStorage):
     async def count_group(self, group: str) -> dict[TaskStatus, int]:
         return await self.forward("count_group", self.inner.count_group, group)
 
+    async def count_by_minute(self, status: TaskStatus, since: datetime, limit: int) -> dict[datetime, int]:
+        return await self.forward("count_by_minute", self.inner.count_by_minute, status, since, limit)
+
     async def get_groups(self, limit: int, after: str | None = None) -> list[str]:
         return await self.forward("get_groups", self.inner.get_groups, limit, after)
 

@@ -3,11 +3,12 @@
 import operator
 import weakref
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from datetime import datetime
 
 from durable_queue._compat.adapters import EarlierNames, declared_by, listener_in
-from durable_queue._ordering import counted, is_eligible, order_key, ready_key
+from durable_queue._ordering import counted, counted_by_minute, is_eligible, order_key, ready_key
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability, StorageListener
 from durable_queue.changes import Change, Delete, Save, Update
@@ -426,6 +427,26 @@ class QueueStorage(EarlierNames, ABC):
     async def count_group(self, group: str) -> dict[TaskStatus, int]:
         """Return how many records of a group there are of each status; every status is a key."""
         return {status: len(await self.get_by_group(group, status=status)) for status in TaskStatus}
+
+    async def count_by_minute(self, status: TaskStatus, since: datetime, limit: int) -> dict[datetime, int]:
+        """Return how many records of a status have their `updated_at` in each minute, for the dashboard's chart.
+
+        A key is the beginning of a minute, in UTC. Minutes without a record are absent. The default reads every record
+        of the status.
+
+        Args:
+            status: the status to count.
+            since: the beginning of the first minute. A record that changed earlier is counted in that minute.
+            limit: count only this many records, the last ones in order.
+
+        Raises:
+            ValueError: `limit` is below 1.
+        """
+        check_limit(limit)
+        instants: deque[datetime] = deque(maxlen=limit)
+        async for page in pages(self, status):
+            instants.extend(task.updated_at for task in page)
+        return counted_by_minute(instants, since)
 
     async def get_groups(self, limit: int, after: str | None = None) -> list[str]:
         """Return the first names of the groups that have a record, by code point. Default: a walk over all records.

@@ -197,6 +197,14 @@ def survey(session: Session, now: int) -> Survey:
     )
 
 
+def count_by_minute(session: Session, status: int, since: int, limit: int) -> dict[datetime, int]:
+    """Return how many of the last records of a status have changed in each minute from an instant on."""
+    rows = session.fetch(queries.COUNT_BY_MINUTE, (since, since, status, limit))
+    counts = {since + minute * 60_000_000: count for minute, count in rows}
+    # A damaged row may hold a time that no datetime can.
+    return {from_micros(micros): count for micros, count in counts.items() if micros <= _INSTANTS[-1]}
+
+
 def read_ahead(session: Session, now: int, limit: int) -> ReadyHead | None:
     """Return the head of the ready order, or None as `get_ready` does.
 

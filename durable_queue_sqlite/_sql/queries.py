@@ -240,6 +240,17 @@ MAX_SEQUENCE: Final = "SELECT max(sequence) FROM tasks INDEXED BY by_sequence"
 
 COUNT_BY_STATUS: Final = "SELECT status, count(*) FROM tasks INDEXED BY by_status GROUP BY status"
 
+COUNT_BY_MINUTE: Final = """
+SELECT (max(updated_at, ?) - ?) / 60000000 AS minute, count(*)
+FROM (
+    SELECT updated_at FROM tasks INDEXED BY by_status WHERE status = ?
+    ORDER BY created_at DESC, sequence DESC, id DESC
+    LIMIT ?
+)
+GROUP BY minute
+"""
+"""The limit bounds the work. An index of `updated_at` would make it unnecessary, but would slow every outcome."""
+
 GROUPS: Final = """
 WITH RECURSIVE found (name) AS (
     SELECT min(group_name) FROM tasks INDEXED BY by_group WHERE group_name > ?

@@ -62,6 +62,7 @@ def calls(storage):
         "dependent ids": lambda: storage.get_dependent_ids([id_of(3)]),
         "page": lambda: storage.get_by_status(TaskStatus.PENDING, limit=5, after=record(2 * MANY)),
         "group": lambda: storage.get_by_group("small"),
+        "minutes": lambda: storage.count_by_minute(TaskStatus.COMPLETED, NOW, 5),
         "groups": lambda: storage.get_groups(5),
         "type": lambda: storage.get_matching(TaskFilter(type="job"), limit=5),
         "name": lambda: storage.get_matching(TaskFilter(name="new"), newest_first=True, limit=5),
