@@ -6,7 +6,7 @@ from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 
-from docs.examples.downloads import DATABASE, Download
+from docs.examples.downloads import DATABASE, download
 from durable_queue import BlockingQueue
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.desktop.programs import Program
@@ -24,8 +24,8 @@ def main():
         ):
             program.shows(source="completed")
             program.do("record_ticks")
-            queue.register(Download, version=2)
-            last = queue.enqueue_all([Download(source.as_uri())] * TASKS)[-1]
+            queue.register(download)
+            last = queue.enqueue_all([download.bind(source.as_uri())] * TASKS)[-1]
             began = time.perf_counter()
             queue.result(last)
             print(f"{TASKS} downloads of 64 KiB in {time.perf_counter() - began:.1f} s")
