@@ -28,7 +28,7 @@ class DeadReason(Enum):
     EXPIRED = "expired"
     """It had not started by its expiry time."""
     DEPENDENCY = "dependency"
-    """A dependency did not complete, and its policy is `fail`."""
+    """A child did not complete, or a dependency did not and the policy is `fail`."""
 
 
 @attrs.frozen

@@ -123,8 +123,8 @@ class DurableQueue:
     The queue is bound to the event loop that first uses it, until it is stopped. A call from another loop raises;
     from another thread, use `asyncio.run_coroutine_threadsafe`. ``async with`` starts the queue and closes it.
 
-    One queue at a time consumes a storage. On a SQLite file, the other processes send it their calls that change stored
-    tasks, and get the same answers and errors; `explain`, `health` and `progress` ask it too.
+    One queue at a time consumes a storage. On SQLite and PostgreSQL, other processes send that queue their calls that
+    change stored tasks, and get the same answers and errors. `explain`, `health` and `progress` ask it too.
 
     Args:
         storage: where tasks are stored; the caller owns it and closes it after the queue.
@@ -558,7 +558,7 @@ class DurableQueue:
 
         Raises:
             ImportError: `cron` needs a package that is not installed; the message says how to install it.
-            UnknownTaskTypeError: the class of the task is not registered.
+            UnknownTaskTypeError: the function or the class of the task is not registered.
             PayloadError: the task cannot be stored as JSON.
             TypeError: an argument has the wrong type.
             ValueError: an argument has an impossible value, or not exactly one of `every` and `cron` is given.
@@ -725,7 +725,7 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored, or was deleted meanwhile.
             TimeoutError: `timeout` passed first.
             QueueStateError: the call comes from inside a handler of this queue, or the wait might never end: the queue
-                is idle and, on a SQLite file, no process has consumed it for 10 seconds.
+                is idle and, on SQLite or PostgreSQL, no process has consumed it for 10 seconds.
             QueueClosedError: the queue was closed meanwhile.
         """
         self._engine.check_can_wait("wait")

@@ -1,4 +1,4 @@
-"""A handler behaves the same wherever it runs, but for the table in docs/how-to/scaling.md."""
+"""A handler behaves the same wherever it runs, but for the table in docs/reference/deployment.md."""
 
 from datetime import timedelta
 from functools import partial, wraps
