@@ -59,7 +59,7 @@ For the variable or function 'queue' in shop/tasks.py, below the current folder:
 Exit status: 0 stopped by a signal; 1 the queue has stopped for another reason; 2 it could not start; \
 3 another process works on the queue."""
 
-_ASK = "ask the running program for live figures, even with a SQLite that is unsafe for two writers"
+_ASK = "ask the running program for live figures, also where SQLite lacks the fix for its rare WAL bug"
 _TASK = "a task's name, its id, the end of its id, or its key (KEY or TYPE:KEY)"
 
 

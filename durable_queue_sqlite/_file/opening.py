@@ -179,7 +179,7 @@ def _size(path: str) -> int:
 
 
 def warning() -> str | None:
-    """Return a warning if this version of SQLite is unsafe with several writers."""
+    """Return a warning if this version of SQLite lacks the fix for the WAL-reset bug."""
     version = sqlite3.sqlite_version_info
     if (
         any(fixed <= version < (fixed[0], fixed[1] + 1) for fixed in _FIXED_SQLITE)
@@ -187,8 +187,8 @@ def warning() -> str | None:
     ):
         return None
     return (
-        f"SQLite {sqlite3.sqlite_version} can damage a file that two connections write to at the same instant; "
-        "3.51.3 or newer does not, nor does 3.50.7 or 3.44.6"
+        f"SQLite {sqlite3.sqlite_version} has a rare bug that can damage a file if two connections write to it "
+        "at the same instant; it is fixed in 3.51.3 and newer, and in 3.50.7 and 3.44.6"
     )
 
 
