@@ -19,7 +19,7 @@ because another consumer would run the same task beside that handler.
 queue drops its unwritten outcomes at once. It cancels its coroutines, and asks its threads to stop. Their tasks stay
 running in the storage, and the next consumer recovers them. A stop that is under way waits no longer, and reports
 these tasks as interrupted. Without a stop, the queue becomes a standby if the storage is still open or the queue has
-``standby=True``. In every other case it is idle.
+``standby=True``. In every other case it is idle. It does not consume again until those handlers have ended.
 """
 
 from __future__ import annotations
@@ -104,6 +104,8 @@ class Lifecycle:
         self._closing: asyncio.Task[None] | None = None
         # The attempts whose handlers a stop or a lost lock could not end. Some of them may have ended since.
         self._abandoned: list[Attempt] = []
+        # The coroutines that a lost lock has cancelled. They may take a while to clean up.
+        self._cancelled: list[Attempt] = []
 
     def can_block(self) -> bool:
         """Whether the event loop may be blocked for a moment, because no handler and no stop needs it."""
@@ -179,6 +181,7 @@ class Lifecycle:
         self._status.move(Move.BEGIN_START)
         self._is_stop_asked = False
         try:
+            await self._wait_for_cancelled()
             await self._acquire_lock()
             await self._parts.encrypting.agree(as_consumer=True)
             self._status.note_recovery(await recover(self._parts, self._writer, self._check_lock))
@@ -199,6 +202,21 @@ class Lifecycle:
             if self._status.is_starting:
                 self._status.move(Move.LEAVE_START)
             self._notifier.check_conditions()
+
+    async def _wait_for_cancelled(self) -> None:
+        """Give cancelled coroutines a second to end, because their tasks must not start again beside them."""
+        # A coroutine of another event loop has ended with that loop.
+        loop = asyncio.get_running_loop()
+        running = [one for one in _still_running(self._cancelled) if one.main_task.get_loop() is loop]
+        if running:
+            # In real time, because nobody advances a fake clock during a start.
+            await asyncio.wait([one.main_task for one in running], timeout=CLEANUP_GRACE.total_seconds())
+        self._cancelled = _still_running(running)
+        if self._cancelled:
+            names = ", ".join(repr(attempt.task.id) for attempt in self._cancelled)
+            raise QueueStateError(
+                f"handlers from before the lock was lost are still running: tasks {names}; start when they have ended"
+            )
 
     async def _acquire_lock(self) -> None:
         if self._starts_as_standby and self._status.phase is Phase.STARTING:
@@ -222,13 +240,9 @@ class Lifecycle:
                 "the queue has lost the consumer lock while it was starting; start it again"
             )
 
-    async def _take_over(self, cancelled: Collection[Attempt] = ()) -> None:
-        """Make one try of a standby.
-
-        Args:
-            cancelled: the attempts that ran when this queue lost the lock. A coroutine may take a while to end.
-        """
-        if _still_running((*self._abandoned, *cancelled)):
+    async def _take_over(self) -> None:
+        """Make one try of a standby."""
+        if _still_running((*self._abandoned, *self._cancelled)):
             raise QueueInUseError("handlers from before the lock was lost are still running")
         try:
             await self._consume(paused=True)
@@ -462,6 +476,7 @@ class Lifecycle:
         # A thread cannot be ended, and a restarted queue must not run the same task beside it.
         in_threads = [attempt for attempt in running if attempt.has_threads]
         self._abandoned = _still_running(self._abandoned) + in_threads
+        self._cancelled = [attempt for attempt in running if not attempt.has_threads]
         self._status.move(Move.STAND_BY if stands_by else Move.LOSE_LOCK)
         dropped = self._drop_unwritten_work()
         if self._stop is not None:
@@ -473,7 +488,7 @@ class Lifecycle:
                 attempt.abort()
         self._tell_waiters()
         if stands_by:
-            self.standby.start(partial(self._take_over, running), paused=was_paused)
+            self.standby.start(self._take_over, paused=was_paused)
         error = QueueStateError(
             "the queue has lost its lock on the storage, which was closed, out of reach or is consumed by "
             "another queue; "

@@ -150,6 +150,36 @@ async def test_a_queue_whose_storage_is_closed_becomes_idle(clock, file, opened_
         await queue.close()
 
 
+@pytest.mark.slow
+async def test_a_task_does_not_start_again_beside_its_cancelled_handler(clock, file):
+    """S19.2: the handler is still cleaning up when its queue is started again."""
+    storage, may_end, log = SqliteQueueStorage(file), asyncio.Event(), []
+
+    async def handler(task, context):
+        log.append("begins")
+        try:
+            await may_end.wait()
+        finally:
+            await may_end.wait()
+            log.append("ends")
+
+    queue = DurableQueue(storage, clock=clock)
+    queue.register(Work, handler, rerun_interrupted=True)
+    async with storage:
+        task_id = await queue.enqueue(Work())
+        await queue.start()
+        await settle()
+    async with storage:
+        with pytest.raises(QueueStateError, match=f"still running: tasks '{task_id}'"):
+            await queue.start()
+        assert queue.run_state is RunState.IDLE
+        asyncio.get_running_loop().call_soon(may_end.set)
+        await queue.start()
+        await queue.wait(task_id)
+        await queue.close()
+    assert log == ["begins", "ends", "begins", "ends"]
+
+
 async def test_a_stop_whose_storage_is_closed_ends_and_names_what_is_left(clock, handler, file):
     """S7.5: without a grace it would wait for ever for a write that can no longer come."""
     async with SqliteQueueStorage(file) as storage:
