@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Hashable
 from datetime import timedelta
@@ -12,6 +13,8 @@ from durable_queue._engine.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock
 from durable_queue.limits import RateLimit
 from durable_queue.tasks import StoredTask
+
+logger = logging.getLogger("durable_queue")
 
 PRUNE_THRESHOLD = 1000
 """Keys without a recent start are pruned at this number of keys, and whenever the number has doubled since."""
@@ -52,6 +55,7 @@ class Rate:
         self.is_by_limit_key = False
         self._types = None if types is None else frozenset(types)
         self._key_of = key_of
+        self._warned_types: set[str] = set()
         self._starts: defaultdict[Hashable, deque[int]] = defaultdict(deque)
         # Claims whose handlers have not been called yet; see `Start`.
         self._reserved: defaultdict[Hashable, set[object]] = defaultdict(set)
@@ -84,11 +88,27 @@ class Rate:
             key = self._key_of(task_type.decode(task, with_defaults=True))
             hash(key)
             # A key that is not equal to itself, such as NaN, would get a new count each time.
-            return key if eq(key, key) else None
+            if eq(key, key):
+                return key
+            reason = "`key_of` has returned a value that does not equal itself"
         except (KeyboardInterrupt, SystemExit):
             raise
-        except BaseException:  # noqa: BLE001 - a bad payload, or any error of the application's function
-            return None
+        except BaseException as error:  # noqa: BLE001 - a bad payload, or any error of the application's function
+            reason = (
+                "`key_of` cannot read a call that takes outputs; use `limit_by` for it"
+                if task.takes_outputs and task_type.signature is not None
+                else f"computing the key has raised {type(error).__name__}"
+            )
+        if task.type not in self._warned_types:
+            self._warned_types.add(task.type)
+            logger.warning(
+                "tasks of type %r share one count of the rate limit %r, because %s",
+                task.type,
+                self.name,
+                reason,
+                extra={"task_id": task.id, "task_type": task.type},
+            )
+        return None
 
     def free_at(self, key: Hashable, taken: int, now: int) -> int:
         """Return when one more start is allowed, in `microseconds`; not after `now` when it is allowed now.

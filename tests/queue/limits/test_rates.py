@@ -13,6 +13,7 @@ from durable_queue import (
     StoredTask,
     TaskStarted,
     UnknownTaskTypeError,
+    task,
 )
 from durable_queue.testing import FlakyStorage, advance, collect_events
 from tests.queue.common import NOW, SECOND, assert_task, memory_only, registered, run_all, tries
@@ -213,13 +214,28 @@ def called_off(task):
 @pytest.mark.parametrize(
     "key_of", [lambda task: task.missing, lambda task: [task.host], lambda task: float("nan"), called_off]
 )
-async def test_tasks_without_a_usable_key_share_one_count(make_queue, starts, run_for, key_of):
+async def test_tasks_without_a_usable_key_share_one_count(make_queue, starts, run_for, key_of, caplog):
     """S14.4: a fault in key_of does not lift the limit."""
     queue = make_queue(max_concurrent_tasks=4)
     queue.register(Fetch, starts)
     queue.add_rate_limit("host", RateLimit(1, per=SECOND), key_of=key_of)
     await run_for(1, queue, [Fetch("a"), Fetch("b")])
     assert starts.all == [(0, ("a", 0)), (1, ("b", 0))]
+    assert caplog.text.count("share one count of the rate limit 'host'") == 1
+
+
+async def test_a_call_with_outputs_has_no_key_and_the_log_says_so(make_queue, caplog):
+    """S14.4."""
+
+    @task
+    async def fetch(host: str, page: int) -> int:
+        return page
+
+    queue = make_queue(tasks=[fetch])
+    queue.add_rate_limit("host", RateLimit(9, per=SECOND), key_of=lambda call: call.host)
+    async with queue:
+        await queue.result(await queue.enqueue(fetch.bind("a", fetch.bind("b", 1).output)))
+    assert caplog.text.count("use `limit_by` for it") == 1
 
 
 @memory_only
