@@ -88,8 +88,17 @@ async def change_many(
     queue: DurableQueue, change: Change, selection: Selection, newest: StoredTask
 ) -> Outcome:
     """Change the selected tasks up to `newest`. Each counts once, also if the call for another has changed it."""
-    last = newest.created_at, newest.sequence
-    ids = await choose(queue, change, selection, lambda task: (task.created_at, task.sequence) <= last)
+    last, are_related = (newest.created_at, newest.sequence), False
+
+    def is_chosen(task: StoredTask) -> bool:
+        nonlocal are_related
+        are_related |= bool(task.depends_on or task.parent_id or task.is_input or task.held_with_owner)
+        return (task.created_at, task.sequence) <= last
+
+    ids = await choose(queue, change, selection, is_chosen)
+    if not are_related:
+        # No call can reach another of these tasks, and a plan would take as long as the calls.
+        return await call_each(queue, change, ids)
     changed, refusals, error = set[str](), dict[str, Exception](), None
     # A preview keeps its records in memory, so each batch gets a new one.
     for start in range(0, len(ids), BATCH):
