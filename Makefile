@@ -129,7 +129,7 @@ $(DOCS_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	@touch $(RUN_READY) $@
 
 $(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
-	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption,load,postgres]" --requirement tests/benchmarks/requirements.txt
+	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption,load,postgres,web]" --requirement tests/benchmarks/requirements.txt
 	@touch $@
 
 $(AUDIT_READY): $(AUDIT_VENV)/.made-by-$(VERSION)

@@ -18,14 +18,24 @@ STATES: dict[str, State] = {**{status.value: status for status in TaskStatus}, "
 _PAGE = 500
 
 
+def own_error_of(task: StoredTask) -> str | None:
+    """Return the class of a task's last error, or None if it has none or the error was that of another task."""
+    failure = task.last_failure
+    return failure.error_type if failure and failure.cause_task_id is None else None
+
+
 @attrs.frozen
 class Selection:
-    """The filters of a list; None selects everything."""
+    """The filters of a list; None selects everything.
+
+    No storage can search for `error`, which is compared with `own_error_of`. So only `targets` applies that filter.
+    """
 
     status: State | None = None
     type: str | None = None
     group: str | None = None
     name: str | None = None
+    error: str | None = None
 
     @property
     def statuses(self) -> frozenset[TaskStatus]:
@@ -75,5 +85,6 @@ class Selection:
             queue, _PAGE, after, change.statuses, only_held=only_held, unreadable=unreadable
         ):
             for task in filter(change.applies_to, page):
-                yield task
+                if self.error in (None, own_error_of(task)):
+                    yield task
             after = page[-1]

@@ -17,6 +17,7 @@ from starlette.exceptions import HTTPException
 from durable_queue._operator.selection import STATES, Selection
 from durable_queue._util.checks import check_name
 from durable_queue.tasks import StoredTask
+from durable_queue.web._chart import PERIODS, Period
 from durable_queue.web._verbs import ALL_VERBS, VERBS, Verb
 
 T = TypeVar("T")
@@ -32,6 +33,11 @@ def url(page: str, selection: Selection | None = None, /, **parameters: object) 
         if value is not None
     }
     return f"./{page}?{urlencode(query)}".removesuffix("?")
+
+
+def origin_of(selection: Selection, /, **parameters: object) -> str:
+    """Return the address of the page that offers a change to a selection: the overview for errors, else the list."""
+    return url("tasks", selection, **parameters) if selection.error is None else url("", **parameters)
 
 
 @attrs.frozen
@@ -72,6 +78,14 @@ class Query:
         """Return the filters."""
         status = self._choice("status", STATES) if "status" in self else None
         return Selection(status, self.optional("type"), self.optional("group"), self.optional("name"))
+
+    def selection_to_change(self) -> Selection:
+        """Return the filters of a change to many tasks, which may also name a class of errors."""
+        return attrs.evolve(self.selection(), error=self._values.get("error"))
+
+    def period(self) -> Period:
+        """Return the time that the chart covers."""
+        return self._choice("last", PERIODS) if "last" in self else PERIODS["hour"]
 
     def place(self, name: str) -> StoredTask:
         """Return a record that has only the place in the order that `url` has written."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import partial
 from http import HTTPStatus
-from typing import Any
+from typing import Any, TypeAlias
 
 import attrs
 from starlette.applications import Starlette
@@ -20,11 +21,12 @@ from durable_queue._operator import display
 from durable_queue._operator.changing import change_many
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskStateError
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask
-from durable_queue.web._address import Query, url
+from durable_queue.web._address import Query, origin_of, url
 from durable_queue.web._html import environment
 from durable_queue.web._pages import Context, Pages
+from durable_queue.web._reports import Reports
 from durable_queue.web._source import Source
 
 SECURITY_HEADERS = {
@@ -39,6 +41,10 @@ SECURITY_HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 
+_LIST_PARAMETERS = frozenset({"status", "type", "group", "name", "after"})
+
+_Read: TypeAlias = Callable[[DurableQueue, Query, bool], Coroutine[Any, Any, Context]]
+
 
 class Dashboard:
     """See `dashboard`."""
@@ -52,10 +58,13 @@ class Dashboard:
         )
         self._templates.filters["label"] = self._label
         pages = self._pages = Pages(self._clock, self._label)
+        self._reports = Reports(self._clock)
         read_only = "This dashboard is read-only."
         hidden = f"Payloads are shown only with {source.payload_option}."
         routes = [
-            self._page("/", pages.tasks),
+            Route("/", self._first_page),
+            self._page("/tasks", pages.tasks),
+            self._page("/timeline", self._reports.timeline),
             self._page("/task", pages.task),
             self._page("/groups", pages.groups),
             self._page("/schedules", pages.schedules),
@@ -82,21 +91,28 @@ class Dashboard:
 
         await self._app(_with_whole_path(scope), receive, send_with_headers)
 
-    def _page(
-        self, path: str, read: Callable[[DurableQueue, Query, bool], Coroutine[Any, Any, Context]]
-    ) -> Route:
-        async def endpoint(request: Request) -> Response:
-            query = Query(request.query_params)
-            context = await self._source.read(
-                lambda queue: read(queue, query, "X-Refresh" in request.headers)
-            )
-            if "done" in query:
-                context["notice"] = (
-                    f"{query.verb('done').participle} {display.describe_count(query.count(), 'task')}."
-                )
-            return self._render(read.__name__, context)
+    def _page(self, path: str, read: _Read) -> Route:
+        return Route(path, partial(self._show, read))
 
-        return Route(path, endpoint)
+    async def _first_page(self, request: Request) -> Response:
+        # The list was the first page in 0.3.0, and people have kept its addresses.
+        is_list = not _LIST_PARAMETERS.isdisjoint(request.query_params)
+        return await self._show(self._pages.tasks if is_list else self._reports.overview, request)
+
+    async def _show(self, read: _Read, request: Request) -> Response:
+        query = Query(request.query_params)
+
+        async def work(queue: DurableQueue) -> Context:
+            context = await read(queue, query, "X-Refresh" in request.headers)
+            # The records have the times of the queue's clock, which may be a fake one.
+            return context | {"now": engine_of(queue).clock.now()}
+
+        context = await self._source.read(work)
+        if "done" in query:
+            context["notice"] = (
+                f"{query.verb('done').participle} {display.describe_count(query.count(), 'task')}."
+            )
+        return self._render(read.__name__, context)
 
     async def _change(self, request: Request) -> Response:
         if not _is_same_origin(request.headers):
@@ -110,14 +126,19 @@ class Dashboard:
                 count = int(answer) if isinstance(answer, int) else 1
                 page, shown = ("schedules", None) if "schedule" in query else ("task", shown or task_id)
                 return RedirectResponse(url(page, id=shown, done=verb.name, count=count), 303)
-            change, selection, newest = query.verb_for_all().change, query.selection(), query.place("newest")
+            change, selection, newest = (
+                query.verb_for_all().change,
+                query.selection_to_change(),
+                query.place("newest"),
+            )
             outcome = await self._source.change(lambda queue: change_many(queue, change, selection, newest))
         finally:
             self._pages.expire()
+            self._reports.expire()
         if outcome.refusals or outcome.error:
             context = {"verb": verb, "selection": selection, "outcome": outcome}
             return self._render("outcome", context, 503 if outcome.error else 409)
-        return RedirectResponse(url("", selection, done=verb.name, count=outcome.changed), 303)
+        return RedirectResponse(origin_of(selection, done=verb.name, count=outcome.changed), 303)
 
     async def _error(self, request: Request, error: Exception) -> Response:
         if not isinstance(error, HTTPException):
@@ -140,7 +161,7 @@ class Dashboard:
 
     def _render(self, page: str, context: Context, status: int = 200) -> Response:
         template = self._templates.get_template(f"{page}.html")
-        return HTMLResponse(template.render(context, page=page, now=self._clock.now()), status)
+        return HTMLResponse(template.render({"now": self._clock.now(), **context}, page=page), status)
 
     def _label(self, task: StoredTask) -> str:
         name = self._source.name_of(task) or (task.schedule.name if task.schedule else None)

@@ -14,6 +14,7 @@ from durable_queue._util.rings import without_rings
 from durable_queue.errors import CorruptRecordError
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.web._folding import FEW, fold
 
 MAX_FAN = 200
 """How many dependencies of one task are read, and how many dependents."""
@@ -22,7 +23,6 @@ _MAX_COST = 1000
 """The budget of one graph: a query costs 1, as does a record, or 50 dependency ids in it."""
 _MAX_ROWS = 8
 """A layer with more tasks is folded."""
-_FEW = 3
 
 
 @attrs.define(eq=False)
@@ -89,7 +89,7 @@ class Graph:
                 new = [(other, distance + 1) for other in side if other.id not in seen]
                 seen.update(other.id for other in side)
                 # The members of a fan mostly lead to the same tasks, so a few suffice to find what lies behind it.
-                cut = _FEW if len(new) > _MAX_ROWS else len(new)
+                cut = FEW if len(new) > _MAX_ROWS else len(new)
                 soon.extend(new[:cut])
                 later.extend(new[cut:])
         if self._sampled:
@@ -109,7 +109,7 @@ class Graph:
             families = list(alike.values()) if is_wide else [[self.tasks[key]] for key in layer]
             for family in families:
                 kinds.update(dict.fromkeys((task.id for task in family), len(kinds)))
-            parts = self._fold(families) if is_wide else families
+            parts = fold(families, self._pinned, _MAX_ROWS) if is_wide else families
             nodes += [Node(part, number) for part in sorted(parts, key=lambda part: order_key(part[0]))]
         node_of = {task.id: node for node in nodes for task in node.tasks}
         continued = self._expanded.union(*needs.values())
@@ -120,21 +120,6 @@ class Graph:
             node.has_more_after = continued.isdisjoint(ids)
             node.has_more_before = not node.needs and not self.missing.issuperset(node.tasks[0].depends_on)
         return nodes
-
-    def _fold(self, families: list[list[StoredTask]]) -> list[list[StoredTask]]:
-        """Return the tasks of a wide layer, a list for each node."""
-        failed = [task.id for family in families for task in family if task.status is TaskStatus.FAILED]
-        apart = self._pinned.union(failed[:_FEW])
-        parts: list[list[StoredTask]] = []
-        for family in families:
-            rest = [task for task in family if task.id not in apart]
-            parts += [rest] if len(rest) > _FEW else [[task] for task in rest]
-        if len(parts) > _MAX_ROWS:
-            parts.sort(key=len, reverse=True)
-            parts[_MAX_ROWS - 1 :] = [
-                sorted((t for part in parts[_MAX_ROWS - 1 :] for t in part), key=order_key)
-            ]
-        return parts + [[task] for family in families for task in family if task.id in apart]
 
     async def _expand(self, task: StoredTask) -> tuple[list[StoredTask], list[StoredTask]]:
         """Read the dependencies and the dependents of a task."""

@@ -14,7 +14,8 @@ from durable_queue._operator import display
 from durable_queue._sentences import describe_statuses
 from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout
-from durable_queue.web._address import url
+from durable_queue.web._address import origin_of, url
+from durable_queue.web._chart import PERIODS
 from durable_queue.web._verbs import VERBS
 
 _MAX_JSON = 200_000
@@ -32,7 +33,13 @@ def environment() -> jinja2.Environment:
         auto_reload=False,
     )
     templates.globals.update(
-        url=url, Status=TaskStatus, VERBS=VERBS, WIDTH=_layout.WIDTH, HEIGHT=_layout.HEIGHT
+        url=url,
+        origin_of=origin_of,
+        PERIODS=PERIODS,
+        Status=TaskStatus,
+        VERBS=VERBS,
+        WIDTH=_layout.WIDTH,
+        HEIGHT=_layout.HEIGHT,
     )
     templates.filters.update(
         children=display.describe_family,
@@ -48,6 +55,7 @@ def environment() -> jinja2.Environment:
         result=display.result_of,
         short_id=display.short_id,
         statuses=describe_statuses,
+        tick=_tick,
         time=display.describe_time,
         word=lambda status: "retry scheduled" if status is TaskStatus.RETRY_SCHEDULED else str(status),
     )
@@ -58,6 +66,14 @@ def _duration(duration: timedelta) -> str:
     milliseconds = max(0, duration / timedelta(milliseconds=1))
     if milliseconds < 999.5:
         return f"{milliseconds:.{1 if milliseconds < 10 else 0}f} ms"
+    return display.describe_duration(duration, with_zero=False)
+
+
+def _tick(duration: timedelta) -> str:
+    """Return a round duration as briefly as an axis needs it."""
+    if duration < timedelta(minutes=1):
+        seconds = duration.total_seconds()
+        return f"{seconds * 1000:g} ms" if 0 < seconds < 1 else f"{seconds:g} s"
     return display.describe_duration(duration, with_zero=False)
 
 

@@ -17,7 +17,7 @@ from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
 from durable_queue.health import ProgressReport, QueueHealth, RunState
-from durable_queue.queue import DurableQueue
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 from durable_queue.web._address import Query, url
 from durable_queue.web._graph import Graph
@@ -94,7 +94,7 @@ class Pages:
 
     async def task(self, queue: DurableQueue, query: Query, is_refresh: bool) -> Context:
         """One task, its explanation and its graph."""
-        task = await _require(queue, query)
+        task = await require_task(queue, query)
         explanation, progress = None, dict[str, ProgressReport]()
         is_patient = is_refresh or await _answers_at_once(queue)
         with suppress(TimeoutError):
@@ -102,7 +102,7 @@ class Pages:
                 explanation, progress = await asyncio.gather(
                     queue.explain(task.id), _progress(queue, task.status is TaskStatus.RUNNING)
                 )
-        task = await _require(queue, query)
+        task = await require_task(queue, query)
         graph = Graph(queue, task)
         await graph.read(
             key for reason in (explanation.reasons if explanation else ()) for key in reason.task_ids
@@ -135,7 +135,7 @@ class Pages:
 
     async def payload(self, queue: DurableQueue, query: Query, _: bool) -> Context:
         """The payload, the result and the metadata of a task."""
-        task = await _require(queue, query)
+        task = await require_task(queue, query)
         return {"task": task, "undecrypted": display.why_undecrypted(queue, task)}
 
     async def groups(self, queue: DurableQueue, query: Query, _: bool) -> Context:
@@ -151,7 +151,7 @@ class Pages:
 
     async def confirm(self, queue: DurableQueue, query: Query, _: bool) -> Context:
         """What a change to all matching tasks would be applied to."""
-        verb, selection = query.verb_for_all(), query.selection()
+        verb, selection = query.verb_for_all(), query.selection_to_change()
         tasks: list[StoredTask] = []
         count = 0
         async for task in selection.targets(queue, verb.change):
@@ -199,6 +199,9 @@ async def _open_if_one_task(queue: DurableQueue, text: str) -> None:
 
 
 async def _answers_at_once(queue: DurableQueue) -> bool:
+    mailbox = engine_of(queue).storage.consumer_mailbox
+    if mailbox is not None and not mailbox.allows_questions:
+        return True
     return queue.run_state not in (RunState.IDLE, RunState.STANDBY) or await queue.consumer() is None
 
 
@@ -210,7 +213,8 @@ async def _progress(queue: DurableQueue, is_wanted: bool) -> dict[str, ProgressR
     return {}
 
 
-async def _require(queue: DurableQueue, query: Query) -> StoredTask:
+async def require_task(queue: DurableQueue, query: Query) -> StoredTask:
+    """Return the task that an address names, or raise an HTTPException with status 404."""
     task = await queue.get_task(query.text("id"))
     if task is None:
         raise HTTPException(404, f"No task has the id {query.text('id')}. It may have been deleted.")

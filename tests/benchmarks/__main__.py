@@ -29,6 +29,7 @@ MODULES = (
     "edges",
     "scale",
     "commands",
+    "dashboard",
     "postgres",
 )
 

@@ -15,8 +15,9 @@ import uvloop
 
 from durable_queue import TaskStatus, Update
 from durable_queue.postgres import PostgresQueueStorage
+from tests.benchmarks import dashboard
 from tests.benchmarks import postgres_peers as peers
-from tests.benchmarks.filling import NOW, Shape, history, put, ready
+from tests.benchmarks.filling import NOW, Shape, put, ready
 from tests.benchmarks.measuring import (
     Row,
     Table,
@@ -49,8 +50,8 @@ def tables(quick: bool) -> Iterator[Table]:
             notes=("pgqueuer runs on uvloop and asyncpg, and has two slots where the others have one.",),
         )
         yield Table(
-            title=f"A claim, {title}",
-            rows=list(_claim_rows(server, 20_000 if quick else MANY)),
+            title=f"A claim and the dashboard, {title}",
+            rows=list(_claim_rows(server, 20_000 if quick else MANY, quick)),
             notes=("A claim is `get_ready(now, 1)` and the `apply` of the claimed record.",),
         )
 
@@ -78,9 +79,14 @@ def _peer_rows(server: Server, quick: bool) -> Iterator[Row]:
     yield from rows("enqueue, one caller", 0, peers.enqueue_rate, count=200 if quick else 1_000)
 
 
-def _claim_rows(server: Server, many: int) -> Iterator[Row]:
-    for state, shape in ("stored, 90 % of them completed", history), ("ready", ready):
-        few_time, many_time = asyncio.run(_claim_times(server, shape, many))
+def _claim_rows(server: Server, many: int, quick: bool) -> Iterator[Row]:
+    for state, (words, shape) in zip(
+        ("stored, 90 % of them completed", "ready"), dashboard.SHAPES.items(), strict=True
+    ):
+        few_time, many_time, root = asyncio.run(_claim_times(server, shape, many))
+        arguments = [server.dsn, "--schema", f"claims_{many}"]
+        yield from dashboard.page_rows("PostgreSQL", f"{many:,} stored, {words}", root, arguments, quick)
+        server.execute(f"DROP SCHEMA claims_{FEW}, claims_{many} CASCADE")
         yield at_most(
             1.5,
             measure=f"a claim with {many:,} {state}",
@@ -91,13 +97,15 @@ def _claim_rows(server: Server, many: int) -> Iterator[Row]:
         )
 
 
-async def _claim_times(server: Server, shape: Shape, many: int) -> list[float]:
-    """Return the median seconds of a claim beside few and beside many tasks, measured in turns."""
+async def _claim_times(server: Server, shape: Shape, many: int) -> tuple[float, float, str]:
+    """Return the median seconds of a claim beside few and beside many tasks, measured in turns.
+
+    The large store then gets what the dashboard is measured with, and the root of its tree is returned too.
+    """
     times: dict[PostgresQueueStorage, list[float]] = {}
     async with AsyncExitStack() as stack:
         for count in FEW, many:
             storage = PostgresQueueStorage(server.dsn, schema=f"claims_{count}")
-            stack.callback(server.execute, f"DROP SCHEMA {storage.schema} CASCADE")
             times[await stack.enter_async_context(storage)] = []
             await put(storage, shape(count))
             await put(storage, ready(FEW, first=count + 1, type="other"))
@@ -110,4 +118,6 @@ async def _claim_times(server: Server, shape: Shape, many: int) -> list[float]:
                 [task] = await storage.get_ready(NOW, 1)
                 await storage.apply([Update(attrs.evolve(task, status=TaskStatus.RUNNING, attempts=1))])
                 found.append(time.perf_counter() - began)
-    return [median(found) for found in times.values()]
+        root = await dashboard.add_a_busy_day(storage, many)
+    few_time, many_time = map(median, times.values())
+    return few_time, many_time, root

@@ -23,7 +23,7 @@ class Answer:
 
     @property
     def names(self):
-        return self.find('class="title"[^>]*>([^<]*)')
+        return self.find('class="title[ "][^>]*>([^<]*)')
 
     @property
     def actions(self):

@@ -8,7 +8,8 @@ import attrs
 import pytest
 from selenium.webdriver import Keys
 
-from durable_queue import BlockingQueue, MemoryQueueStorage
+from durable_queue import BlockingQueue, MemoryQueueStorage, task
+from tests.command.operate.test_trees import Site
 from tests.dashboard.browser import Browser
 from tests.dashboard.support import failed_branch
 from tests.platforms import needs_linux
@@ -37,6 +38,10 @@ def test_by_keyboard_a_failed_branch_is_found_explained_and_retried(browser, que
     client = web(file, "--ask")
     browser.get(client.address)
     assert (browser.current_url, browser.value("document.cookie")) == (client.base, "")
+    browser.see("#failures", "other · ConnectionError")
+    browser.tab_to("header [href='./tasks']")
+    browser.press(Keys.ENTER)
+    browser.see("h1", "Tasks")
     assert browser.texts(".title")[:3] == ["notify", "publish", "upload"]
     browser.see("#throughput", "attempts/s")
     browser.see("#durations tr", "other 1 1")
@@ -117,9 +122,51 @@ def test_progress_comes_from_another_process(browser, queue, file, web):
     queue.enqueue(Anything())
     queue.start()
     browser.get(web(file, "--ask").address)
+    browser.click("header [href='./tasks']")
 
     browser.see(".tasks", "50 %")
     assert "secret" not in browser.page_source
+
+
+@pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (360, "dark")])
+def test_the_overview_and_the_timeline_follow_a_tree_from_its_failure_to_its_end(
+    browser, queue, file, web, width, scheme
+):
+    def drawn(selector):
+        """Return the colours of the shapes that have an area and lie within the window."""
+        shapes = browser.value(
+            "[...document.querySelectorAll(arguments[0])]"
+            ".map(one => [one.getBoundingClientRect(), getComputedStyle(one).fill])",
+            selector,
+        )
+        return {fill for box, fill in shapes if box["width"] * box["height"] and box["right"] <= width}
+
+    site, red = Site(queue), "rgb(192, 39, 45)" if scheme == "light" else "rgb(255, 138, 136)"
+    queue.counts()
+    browser.emulate(width, 700, scheme)
+    browser.get(web(file).address)
+    browser.see("#nothing", "No task is stored.")
+
+    root = site.crawl(30, broken=[3], slow=[4])
+    browser.see("#failures", "1 fetch · OSError")
+    browser.see("#chart .legend", "28 completed 2 failed")
+    assert drawn("#chart .bar.failed") == {red}
+    browser.click("#activity [href^='./timeline']")
+    browser.see("#chain", "page 3")
+    assert drawn(".critical .attempt.failed") == {red}
+    assert browser.value("document.documentElement.scrollWidth") <= width
+
+    browser.click("header [href='./']")
+    browser.click(".failure .button")
+    browser.click("button.retry")
+    browser.see("#failures", "No stored task has failed.")
+    browser.click("#activity [href^='./timeline']")
+    browser.see("#status", "waiting")
+    queue.start()
+    browser.see("#timeline", "29 completed")
+    assert not drawn(".attempt.failed")
+    queue.cancel(root)
+    browser.see("#status", "cancelled")
 
 
 def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
@@ -134,11 +181,18 @@ def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
     async def fail(task, context):
         raise type(text, (Exception,), {})(text)
 
+    @task
+    def outer(value: int) -> int:
+        return value
+
     ids = (f"{text}{number}" for number in range(99))
     with BlockingQueue(MemoryQueueStorage(), id_generator=ids.__next__) as queue:
         queue.register(Odd, fail)
+        queue.register(outer)
         root = queue.enqueue(Odd(), name=text, group=text, deduplication_key=text)
-        queue.enqueue_all([Odd()] * 10, depends_on=[root])
+        fan = queue.enqueue_all([Odd()] * 30, depends_on=[root])
+        join = queue.enqueue(Odd(), depends_on=fan)
+        later = queue.enqueue(outer.bind(outer.bind(1).output), delay=3600, name=text, group=text)
         queue.schedule(text, Odd(), every=timedelta(hours=1))
         queue.drain()
         base = mount(queue, allow_changes=True, show_payloads=True).base
@@ -158,6 +212,10 @@ def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
             f"task?id={quote(text)}": ["#reason"],
             f"confirm?verb=retry&group={quote(text)}": [".callout"],
             "schedules": [".title"],
+            "": [".failure .title", ".failure .clipped", "[id^=tree-]", "[id^=group-]"],
+            f"timeline?id={quote(join)}": ["h1", ".critical .title", "[href$='#fold']"],
+            f"timeline?id={quote(later)}": ["title", "h1"],
+            f"confirm?verb=retry&error={quote(text)}": [".callout"],
             f"?name={quote(text)}": [".title", "#durations"],
         }.items():
             browser.get(base + page)
@@ -168,6 +226,7 @@ def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
             browser.value("document.querySelectorAll('details').forEach(one => one.open = true)")
             assert browser.value("document.documentElement.scrollWidth") <= 360, page
         assert browser.value("getComputedStyle(document.body).backgroundColor") == "rgb(15, 18, 24)"
-        browser.click(".title")
+        browser.get(base)
+        browser.click(".failure .button")
         browser.click("button.retry")
         browser.see("#notice", "Retried 1 task.")

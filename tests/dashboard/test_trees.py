@@ -67,7 +67,7 @@ def test_a_change_to_all_reaches_a_tree_through_its_root(site, mount, as_inputs)
     client, count = mount(site.queue, allow_changes=True), 4 if as_inputs else 5
     assert client.change_all("hold").headers["Location"].endswith(f"count={count}")
     page = client.get("task", id=site.queue.find_tasks("page 0")[0].id)
-    assert "Release from " in page.text
+    assert f"Release {'total' if as_inputs else 'crawl'} {root[-8:]}" in page.text
     client.post(page.actions[0])
     assert not site.queue.get_tasks(only_held=True)
 

@@ -1,0 +1,174 @@
+"""What a queue is doing and what has gone wrong, from its stored records alone.
+
+Nothing here asks the consumer or writes. Each function reads a bounded number of records, and its result says when
+that was not all of them.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
+
+import attrs
+
+from durable_queue._core.family import tops_of
+from durable_queue._operator.reading import MeteredReader
+from durable_queue._operator.selection import own_error_of
+from durable_queue._operator.trees import read_tree
+from durable_queue._ordering import order_key
+from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.tasks import StoredTask, TaskStatus
+
+MAX_FAILURES = 2000
+"""How many failed tasks are sorted into kinds."""
+
+MAX_ENDS = 100_000
+"""How many completed tasks, and how many failed ones, are counted for the chart."""
+
+MAX_SHOWN = 8
+"""How many active trees are counted, and how many active groups."""
+
+TREES_BUDGET = 12_000
+"""How many records are read for all active trees together."""
+
+_SMALLEST_TREE_BUDGET = 200
+_SEARCHED = 250
+"""Among how many tasks of each unfinished status trees and groups are looked for."""
+
+_RUNNING_FIRST = (TaskStatus.RUNNING, TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED, TaskStatus.WAITING)
+
+
+@attrs.frozen
+class FailureKind:
+    """The failed tasks of one type whose last error has the same class, with the one that failed last."""
+
+    type: str
+    error_type: str
+    count: int
+    latest: StoredTask
+
+
+@attrs.frozen
+class Failures:
+    """The newest failed tasks, sorted into kinds.
+
+    Attributes:
+        kinds: the most frequent first.
+        consequences: how many tasks have failed only because a child or a dependency has. They are in no kind.
+        examined: how many failed tasks were read.
+        is_sample: whether there are older ones.
+        cost: see `MeteredReader`.
+    """
+
+    kinds: list[FailureKind]
+    consequences: int
+    examined: int
+    is_sample: bool
+    cost: int
+
+
+async def read_failures(queue: DurableQueue) -> Failures:
+    """Return the failed tasks by type and class of error."""
+    reader = MeteredReader(queue)
+    tasks, is_all = await reader.with_status(TaskStatus.FAILED, MAX_FAILURES, newest_first=True)
+    alike = defaultdict(list)
+    for task in tasks:
+        if (error_type := own_error_of(task)) is not None:
+            alike[task.type, error_type].append(task)
+    kinds = [
+        FailureKind(*key, len(members), max(members, key=lambda task: task.updated_at))
+        for key, members in alike.items()
+    ]
+    kinds.sort(key=lambda kind: (-kind.count, kind.type, kind.error_type))
+    return Failures(
+        kinds, len(tasks) - sum(kind.count for kind in kinds), len(tasks), not is_all, reader.cost
+    )
+
+
+@attrs.frozen
+class TreeProgress:
+    """How far a tree has come, at every depth. The last three attributes are those of `Tree`."""
+
+    root: StoredTask
+    counts: dict[TaskStatus, int]
+    missing: int
+    is_sample: bool
+    is_cut: bool
+
+
+@attrs.frozen
+class Activity:
+    """The trees and groups that have unfinished tasks. Those with running tasks are preferred.
+
+    Attributes:
+        trees: oldest first.
+        groups: their names, in order.
+        may_have_more: whether there may be other such trees or groups.
+        cost: see `MeteredReader`.
+    """
+
+    trees: list[TreeProgress]
+    groups: list[str]
+    may_have_more: bool
+    cost: int
+
+
+async def read_activity(queue: DurableQueue, counts: Mapping[TaskStatus, int]) -> Activity:
+    """Return the active trees and groups, given how many tasks the queue has of each status."""
+    reader = MeteredReader(queue)
+    found = {status: await reader.with_status(status, _SEARCHED) for status in _RUNNING_FIRST}
+    roots: dict[str, StoredTask] = {}
+    for tasks, _ in found.values():
+        roots |= {root.id: root for root in await _roots_of(reader, tasks)}
+    unfinished = {task.id: task for tasks, _ in found.values() for task in tasks}
+
+    shown, end = list(roots.values())[:MAX_SHOWN], reader.cost + TREES_BUDGET
+    trees = []
+    for number, root in enumerate(shown, 1):
+        kept_for_others = (len(shown) - number) * _SMALLEST_TREE_BUDGET
+        tree = await read_tree(reader, root, max(_SMALLEST_TREE_BUDGET, end - reader.cost - kept_for_others))
+        trees.append(TreeProgress(root, tree.counts(), tree.missing, tree.is_sample, tree.is_cut))
+        unfinished |= {id_: task for id_, task in tree.tasks.items() if not task.status.is_terminal}
+
+    groups = list(dict.fromkeys(task.group for task in unfinished.values() if task.group))
+    has_seen_all = all(is_all for _, is_all in found.values()) or (
+        len(unfinished) >= sum(counts[status] for status in found)
+    )
+    return Activity(
+        sorted(trees, key=lambda tree: order_key(tree.root)),
+        sorted(groups[:MAX_SHOWN]),
+        may_have_more=not has_seen_all or max(len(roots), len(groups)) > MAX_SHOWN,
+        cost=reader.cost,
+    )
+
+
+async def _roots_of(reader: MeteredReader, tasks: list[StoredTask]) -> Iterable[StoredTask]:
+    """Return the roots of the trees that some tasks belong to. A task that is alone has no tree."""
+    among_them = [task for task in tasks if task.parent_id is None and not task.is_input and task.output_ids]
+    return sorted([*among_them, *await tops_of(reader, tasks)], key=order_key)
+
+
+@attrs.frozen
+class Ends:
+    """How many tasks with one status have ended in each minute of the last day.
+
+    Attributes:
+        by_minute: by the beginning of the minute. The earliest possible minute also has all tasks before it.
+        is_sample: whether only the `MAX_ENDS` tasks that were enqueued last are counted.
+    """
+
+    by_minute: dict[datetime, int]
+    is_sample: bool
+
+    @property
+    def cost(self) -> int:
+        """See `MeteredReader`. The storage counts about ten tasks in the time in which it reads one."""
+        return sum(self.by_minute.values()) // 10
+
+
+async def read_ends(queue: DurableQueue, status: TaskStatus, counts: Mapping[TaskStatus, int]) -> Ends:
+    """Return when the tasks with a terminal status have ended, given how many tasks the queue has of each status."""
+    engine = engine_of(queue)
+    since = engine.clock.now().replace(second=0, microsecond=0) - timedelta(days=1, minutes=1)
+    return Ends(await engine.storage.count_by_minute(status, since, MAX_ENDS), counts[status] > MAX_ENDS)

@@ -1,0 +1,175 @@
+"""When each task of a tree has waited and run, and which of them have decided the total time.
+
+A record keeps only three times: when it was enqueued, when its latest attempt began, and when it last changed. So
+earlier attempts look like waiting, and the time of a parent's handler cannot be told from that of its children.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime, timedelta
+
+import attrs
+
+from durable_queue._operator.reading import MeteredReader
+from durable_queue._operator.trees import Tree, read_tree
+from durable_queue._ordering import order_key
+from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.tasks import StoredTask, TaskStatus
+
+BUDGET = 12_000
+"""How many records are read for one timeline."""
+
+
+@attrs.frozen(eq=False)
+class Span:
+    """The life of one task, as five instants in ascending order.
+
+    Attributes:
+        task: the record.
+        enqueued: when it was stored.
+        ready: when the tasks that it needs had ended.
+        started: when its latest attempt began. Without one, this equals `ended`.
+        stopped: when that attempt ended. The attempt of a parent lasts until its children have ended.
+        ended: when the task ended, or now.
+        has_run: whether the times of an attempt are known.
+    """
+
+    task: StoredTask
+    enqueued: datetime
+    ready: datetime
+    started: datetime
+    stopped: datetime
+    ended: datetime
+    has_run: bool
+
+    @property
+    def ran(self) -> timedelta:
+        """How long the latest attempt took."""
+        return self.stopped - self.started
+
+    @property
+    def waited(self) -> timedelta:
+        """How long the task waited to start although it needed no other task, also for its next attempt."""
+        return (self.started - self.ready) + (self.ended - self.stopped)
+
+
+@attrs.frozen
+class Timeline:
+    """A task and all tasks that it has had to wait for.
+
+    Attributes:
+        tree: the records, and what could not be read.
+        spans: by id.
+        chain: the critical path in the order of time: each task with the dependency and the child that ended last.
+        ended_earlier: how many tasks have no span because they had ended before the root was enqueued.
+        cost: see `MeteredReader`.
+    """
+
+    tree: Tree
+    spans: dict[str, Span]
+    chain: list[Span]
+    ended_earlier: int
+    cost: int
+
+    @property
+    def has_started(self) -> bool:
+        """Whether any task has had an attempt."""
+        return any(span.has_run or span.task.attempts for span in self.spans.values())
+
+    @property
+    def without_times(self) -> int:
+        """How many tasks have had an attempt whose beginning or end their record does not tell."""
+        return sum(1 for span in self.spans.values() if span.task.attempts and not span.has_run)
+
+    @property
+    def chain_waited(self) -> timedelta:
+        """The sum of `Span.waited` along the chain."""
+        return sum((span.waited for span in self.chain), timedelta(0))
+
+
+async def read_timeline(queue: DurableQueue, root: StoredTask) -> Timeline:
+    """Return the timeline of a task with its inputs, children and dependencies, at any depth."""
+
+    def has_ended_earlier(task: StoredTask) -> bool:
+        return task is not root and task.status.is_terminal and task.updated_at < root.created_at
+
+    reader = MeteredReader(queue)
+    tree = await read_tree(
+        reader, root, BUDGET, lambda task: () if has_ended_earlier(task) else task.depends_on
+    )
+    now = engine_of(queue).clock.now()
+    tasks = {id_: task for id_, task in tree.tasks.items() if not has_ended_earlier(task)}
+    ends = {id_: task.updated_at if task.status.is_terminal else now for id_, task in tasks.items()}
+    spans = {id_: _span_of(task, ends) for id_, task in tasks.items()}
+    return Timeline(tree, spans, _chain_of(spans[root.id], spans), len(tree.tasks) - len(tasks), reader.cost)
+
+
+def _span_of(task: StoredTask, ends: Mapping[str, datetime]) -> Span:
+    # The clocks of two machines may differ, so each instant is kept between its neighbours.
+    enqueued = task.created_at
+    ended = max(enqueued, ends[task.id])
+    attempt = _attempt_of(task, ended)
+    started, stopped = (min(max(enqueued, instant), ended) for instant in attempt or (ended, ended))
+    if task.status is TaskStatus.WAITING and attempt is None:
+        ready = started
+    else:
+        ready = min(started, max([enqueued, *(ends[id_] for id_ in task.own_dependencies if id_ in ends)]))
+    return Span(task, enqueued, ready, started, max(started, stopped), ended, attempt is not None)
+
+
+def _attempt_of(task: StoredTask, ended: datetime) -> tuple[datetime, datetime] | None:
+    """Return the beginning and the end of the latest attempt, if the record tells both."""
+    started, failure = task.started_at, task.last_failure
+    if started is None:
+        return None
+    if task.children is not None or task.status in (TaskStatus.RUNNING, TaskStatus.COMPLETED):
+        return started, ended
+    if task.is_postponed:
+        return started, task.updated_at
+    if task.status is TaskStatus.CANCELLED:
+        # Otherwise it was cancelled between two attempts, which has replaced the failure with the end of the last one.
+        was_running = task.cancel_requested or task.hand_off_reference is not None
+        return (started, ended) if was_running else None
+    if failure and failure.failed_at >= started and failure.cause_task_id is None and task.attempts:
+        return started, failure.failed_at
+    return None
+
+
+def _chain_of(root: Span, spans: Mapping[str, Span]) -> list[Span]:
+    chain: list[Span] = []
+    seen = {root.task.id}
+
+    def last_of(ids: Iterable[str], user: Span, not_after: datetime) -> Span | None:
+        found = [spans[id_] for id_ in ids if id_ in spans and id_ not in seen]
+        found = [span for span in found if user.enqueued <= span.ended <= not_after]
+        if user.task.status.is_terminal:
+            found = [span for span in found if span.task.status.is_terminal]
+        last = max(found, key=_lateness, default=None)
+        if last is not None:
+            seen.add(last.task.id)
+        return last
+
+    # A stack instead of recursion, because a tree may be deeper than Python's limit.
+    stack: list[tuple[Span | None, bool]] = [(root, False)]
+    while stack:
+        span, is_expanded = stack.pop()
+        if span is None:
+            continue
+        if is_expanded:
+            chain.append(span)
+            continue
+        children = span.task.children.ids if span.task.children else ()
+        before = last_of(span.task.own_dependencies, span, span.started)
+        stack += [(last_of(children, span, span.ended), False), (span, True), (before, False)]
+    return chain
+
+
+def _lateness(span: Span) -> tuple[object, ...]:
+    """Return a key that is greatest for the task that has held up its dependent."""
+    task = span.task
+    if not task.status.is_terminal:
+        # The last in order will probably end last, and this choice does not change with each refresh.
+        return span.ended, 2, order_key(task)
+    # A failure ends other tasks at the same instant.
+    return span.ended, int(task.status is TaskStatus.FAILED), span.ran, order_key(task)

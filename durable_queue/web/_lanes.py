@@ -1,0 +1,197 @@
+"""The rows of a timeline and the shapes in them. Horizontal positions are percentages of the width."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from datetime import datetime, timedelta
+from itertools import count
+from statistics import median_low
+from typing import NamedTuple
+
+import attrs
+
+from durable_queue._operator.timeline import Span, Timeline
+from durable_queue._ordering import order_key
+from durable_queue.tasks import TaskStatus
+from durable_queue.web._folding import fold
+
+_MAX_UNFOLDED = 24
+"""A tree with more tasks is folded."""
+_MAX_FOLDED_ROWS = 16
+_MAX_CHAIN_ROWS = 12
+_MAX_LANES = 16
+"""Into how many thin lanes a folded row sorts its tasks."""
+_GRAIN = 0.25
+"""The least width of an attempt. Shapes that are closer than this are merged, which bounds the size of the page."""
+_TICK_SECONDS = (
+    0.001,
+    0.002,
+    0.005,
+    0.01,
+    0.02,
+    0.05,
+    0.1,
+    0.2,
+    0.5,
+    1,
+    2,
+    5,
+    10,
+    15,
+    30,
+    60,
+    120,
+    300,
+    600,
+    900,
+    1800,
+)
+_TICK_HOURS = (1, 2, 3, 6, 12)
+_MAX_TICKS = 5
+
+
+class Shape(NamedTuple):
+    """A rectangle in a lane. Its `kind` is ``blocked``, ``queued``, ``attempt`` or ``parent``."""
+
+    kind: str
+    status: TaskStatus | None
+    lane: int
+    x: float
+    width: float
+
+
+@attrs.frozen
+class Axis:
+    """The time from the first enqueue to the last end."""
+
+    start: datetime
+    length: timedelta
+
+    def x(self, instant: datetime) -> float:
+        """Return the position of an instant."""
+        return 100 * ((instant - self.start) / self.length) if self.length else 0
+
+    def ticks(self) -> list[tuple[float, timedelta]]:
+        """Return round durations since the start, each after its position."""
+        step = next(step for step in _tick_steps() if self.length / step <= _MAX_TICKS)
+        durations = (number * step for number in range(self.length // step + 1))
+        return [(round(self.x(self.start + duration), 2), duration) for duration in durations]
+
+
+def _tick_steps() -> Iterator[timedelta]:
+    yield from (timedelta(seconds=seconds) for seconds in _TICK_SECONDS)
+    yield from (timedelta(hours=hours) for hours in _TICK_HOURS)
+    yield from (timedelta(days=digit * 10**power) for power in count() for digit in (1, 2, 5))
+
+
+@attrs.frozen
+class Row:
+    """One task, or several that are folded, in the order in which they have started."""
+
+    spans: list[Span]
+    on_chain: int
+    lanes: int
+    shapes: list[Shape]
+
+    @property
+    def counts(self) -> dict[TaskStatus, int]:
+        """How many of its tasks have each status that occurs."""
+        return Counter(span.task.status for span in self.spans)
+
+    @property
+    def waited(self) -> timedelta:
+        """The median of `Span.waited`."""
+        return median_low(span.waited for span in self.spans)
+
+    @property
+    def ran(self) -> timedelta | None:
+        """The median of `Span.ran`, or None if no task has run."""
+        durations = [span.ran for span in self.spans if span.has_run]
+        return median_low(durations) if durations else None
+
+
+class Picture:
+    """A timeline as rows.
+
+    Attributes:
+        axis: the time that the rows cover.
+        rows: the root, and then the others in the order in which they have started.
+    """
+
+    def __init__(self, timeline: Timeline) -> None:
+        spans, root = timeline.spans, timeline.tree.root
+        start = min(span.enqueued for span in spans.values())
+        self.axis = Axis(start, max(span.ended for span in spans.values()) - start)
+        self._chain = set(timeline.chain if timeline.has_started else ())
+        self._depths = timeline.tree.depths
+
+        parts = [[span.task] for span in spans.values()]
+        if len(spans) > _MAX_UNFOLDED:
+            by_type = defaultdict(list)
+            for task in sorted((span.task for span in spans.values()), key=order_key):
+                by_type[task.type].append(task)
+            longest = sorted(timeline.chain, key=_own_time, reverse=True)[:_MAX_CHAIN_ROWS]
+            parts = fold(
+                list(by_type.values()), {root.id, *(span.task.id for span in longest)}, _MAX_FOLDED_ROWS
+            )
+        rows = [self._row([spans[task.id] for task in part]) for part in parts]
+        self.rows = sorted(
+            rows, key=lambda row: (row.spans[0].task is not root, self._start_order(row.spans[0]))
+        )
+
+    def unfold(self, row: Row, most: int) -> list[Row]:
+        """Return a row for each task of a folded row. If there are too many, prefer failed and then slow ones."""
+        chosen = sorted(row.spans, key=lambda span: (span.task.status is not TaskStatus.FAILED, -span.ran))
+        return [self._row([span]) for span in sorted(chosen[:most], key=self._start_order)]
+
+    def _start_order(self, span: Span) -> tuple[object, ...]:
+        # Of the tasks that have not started, the deeper ones will start first.
+        task = span.task
+        return not span.has_run, span.started if span.has_run else -self._depths[task.id], order_key(task)
+
+    def _row(self, spans: list[Span]) -> Row:
+        spans = sorted(spans, key=self._start_order)
+        lanes = min(len(spans), _MAX_LANES)
+        intervals = defaultdict(list)
+        for number, span in enumerate(spans):
+            for kind, status, begin, end in _phases(span):
+                intervals[kind, status, number * lanes // len(spans)].append(
+                    (self.axis.x(begin), self.axis.x(end))
+                )
+        shapes = [Shape(*key, *merged) for key, found in intervals.items() for merged in _merged(found)]
+        # What is drawn later covers what is drawn earlier.
+        shapes.sort(
+            key=lambda shape: (shape.status is TaskStatus.FAILED, shape.status is not None, shape.kind)
+        )
+        return Row(spans, len(self._chain.intersection(spans)), lanes, shapes)
+
+
+def _own_time(span: Span) -> timedelta:
+    """Return how much of the total time a task of the chain accounts for."""
+    return span.waited if span.task.children else span.waited + span.ran
+
+
+def _phases(span: Span) -> Iterator[tuple[str, TaskStatus | None, datetime, datetime]]:
+    for kind, begin, end in (
+        ("blocked", span.enqueued, span.ready),
+        ("queued", span.ready, span.started),
+        ("queued", span.stopped, span.ended),
+    ):
+        if begin < end:
+            yield kind, None, begin, end
+    if span.has_run:
+        yield "parent" if span.task.children else "attempt", span.task.status, span.started, span.stopped
+
+
+def _merged(intervals: Iterable[tuple[float, float]]) -> list[tuple[float, float]]:
+    """Return the position and the width of each stretch that some intervals cover."""
+    stretches: list[list[float]] = []
+    for begin, end in sorted(intervals):
+        if stretches and begin <= stretches[-1][1] + _GRAIN:
+            stretches[-1][1] = max(stretches[-1][1], end)
+        else:
+            stretches.append([begin, end])
+    return [
+        (round(min(begin, 100 - _GRAIN), 2), round(max(end - begin, _GRAIN), 2)) for begin, end in stretches
+    ]

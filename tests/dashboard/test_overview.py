@@ -1,0 +1,189 @@
+"""The first page: what it shows, and what it says about figures that are not whole."""
+
+import sqlite3
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from durable_queue import BlockingQueue, FakeQueueClock, MemoryQueueStorage, TaskStatus, task
+from tests.command.operate.test_trees import Site
+from tests.support import Work
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+
+
+@pytest.fixture
+def site(queue):
+    return Site(queue)
+
+
+@pytest.fixture
+def errors():
+    """By argument, what `send` raises once."""
+    return {}
+
+
+@pytest.fixture
+def send(errors):
+    @task
+    async def send(to: str) -> int:
+        if to in errors:
+            raise errors.pop(to)
+        return 1
+
+    return send
+
+
+def test_it_needs_no_consumer_and_writes_nothing(site, file, web):
+    """S15.14: neither without a consumer nor beside one, although `--ask` allows questions."""
+    root = site.crawl(5, slow=[0, 1])
+    client = web(file, "--ask")
+    assert "No program runs this queue" in client.get().text
+    site.queue.start()
+    site.queue.drain()
+    with closing(sqlite3.connect(file)) as database:
+        before = database.execute("PRAGMA data_version").fetchall()
+        overview, timeline = (
+            client.get(page, {"X-Refresh": "1"}).text for page in ("", f"timeline?id={root}")
+        )
+        assert database.execute("PRAGMA data_version").fetchall() == before
+    assert f"crawl {root[-8:]} 3 of 7 · 42 %" in overview
+    assert "7 tasks in" in timeline
+    assert not any(words in overview for words in ("No program", "SQLite", "sample", "may be other"))
+
+
+def test_each_kind_of_failure_has_its_own_retry(queue, mount, send, errors):
+    @task
+    async def mailing(names: list[str]) -> list[int]:
+        return [send.bind(name).output for name in names]
+
+    errors.update(a=OSError("secret"), b=OSError(), c=KeyError())
+    queue.register(send)
+    queue.register(mailing)
+    root = queue.enqueue(mailing.bind(list("abcd")))
+    queue.start()
+    queue.drain()
+    client = mount(queue, allow_changes=True)
+    page = client.get()
+    assert ("2 send · OSError" in page.text, "1 send · KeyError" in page.text) == (True, True)
+    assert "1 task failed only because a child or a dependency did." in page.text
+    assert "secret" not in page.body
+    assert "Retry…" not in mount(queue).get().text
+
+    first, second = page.find(r'href="(\./confirm[^"]*)')
+    assert client.post(*client.get(first).actions).headers["Location"] == "./?done=retry&count=2"
+    queue.drain()
+    page = client.get()
+    assert ("OSError" in page.text, "1 send · KeyError" in page.text) == (False, True)
+    client.post(*client.get(second).actions)
+    assert queue.result(root, timeout=60) == [1, 1, 1, 1]
+
+
+def test_the_progress_of_a_tree_counts_the_children_of_children(queue, mount):
+    @task
+    async def leaf() -> int:
+        return 1
+
+    @task
+    async def branch(is_late: bool) -> list[int]:
+        return [leaf.bind().options(delay=3600 if is_late and not n else None).output for n in range(3)]
+
+    @task
+    async def trunk() -> list[list[int]]:
+        return [branch.bind(is_late).output for is_late in (False, True)]
+
+    for function in (leaf, branch, trunk):
+        queue.register(function)
+    queue.enqueue(trunk.bind(), name="tree")
+    queue.enqueue(Work(), group="over")
+    queue.enqueue_all([Work()] * 3, group="mail")
+    queue.enqueue(Work(), group="mail", delay=3600)
+    queue.start()
+    queue.drain()
+    page = mount(queue).get()
+    assert page.names == ["tree", "mail"]
+    assert "tree 6 of 9 · 66 %" in page.text
+    assert "mail 3 of 4 · 75 %" in page.text
+
+
+def test_a_failed_tree_is_active_while_its_children_go_on(site, mount):
+    root = site.crawl(4, broken=[0], slow=[1])
+    site.queue.purge()
+    text = mount(site.queue).get().text
+    assert f"crawl {root[-8:]}" in text.partition("Active trees")[2]
+    assert "1 unfinished" in text
+
+
+def test_the_chart_follows_the_clock_of_the_queue(mount, send, errors):
+    clock = FakeQueueClock(NOON)
+    errors["bad"] = OSError()
+    with BlockingQueue(MemoryQueueStorage(), clock=clock, tasks=[send]) as queue:
+        for names, minutes in (("a", 24 * 60), ("bc", 120), (["bad", "d"], 5), ("efg", 0)):
+            queue.enqueue_all([send.bind(name) for name in names])
+            queue.drain()
+            clock.advance(timedelta(minutes=minutes))
+        client = mount(queue)
+        hour, day = client.get(), client.get(last="day")
+        assert ("4 completed 1 failed" in hour.text, "6 completed 1 failed" in day.text) == (True, True)
+        assert hour.body.count('class="bar completed"') == 2
+        assert "3 0" in hour.text.partition("From Completed Failed")[2][:30]
+        clock.advance(timedelta(hours=1))
+        assert "No stored task has ended in the last hour." in client.get().text
+        assert client.get(last="week").status == 400
+
+
+def test_it_says_which_figures_are_samples(site, mount, monkeypatch):
+    """S15.14."""
+    site.crawl(400, broken=range(5), slow=range(100, 400), tolerant=True)
+    for name, value in {"MAX_ENDS": 10, "MAX_FAILURES": 3, "TREES_BUDGET": 200}.items():
+        monkeypatch.setattr(f"durable_queue._operator.overview.{name}", value)
+    page = mount(site.queue).get()
+    assert "3+ fetch · OSError" in page.text
+    assert "This is a sample: the newest 3 of 5 failed tasks." in page.text
+    assert "The sample does not reach back into the shaded part." in page.text
+    assert "estimated from a sample" in page.text
+    assert "there may be other trees" in page.text
+    # Of the 400, the first 100 have ended. A sample of the first ones would show nearly all as completed.
+    [completed] = page.find(r"about (\d+) of 402")
+    assert 50 < int(completed) < 140
+
+
+def test_it_names_the_retention_time_if_it_knows_it(queue, mount):
+    assert "Those that a retention time or a purge has deleted are missing." in mount(queue).get().text
+    with BlockingQueue(MemoryQueueStorage(), retention=timedelta(minutes=10)) as other:
+        assert "deletes completed tasks after 10 min" in mount(other).get().text
+
+
+def test_a_kept_figure_has_its_time_and_is_read_again_after_a_change(queue, mount, monkeypatch):
+    monkeypatch.setattr("durable_queue.web._reports._COST_PER_SECOND", 0.001)
+    first = queue.enqueue(Work(), group="one")
+    client = mount(queue, allow_changes=True)
+    assert "take long to count" not in client.get().text
+    queue.enqueue(Work(), group="two")
+    page = client.get()
+    assert (page.names, "take long to count" in page.text) == (["one"], True)
+    client.post(verb="cancel", id=first)
+    assert client.get().names == ["two"]
+
+
+def test_a_damaged_record_does_not_hide_the_others(queue, file, mount, send, errors):
+    errors.update(a=OSError(), b=OSError())
+    queue.register(send)
+    ids = queue.enqueue_all([send.bind(name) for name in "abc"])
+    queue.start()
+    queue.drain()
+    queue.stop()
+    with closing(sqlite3.connect(file)) as database, database:
+        database.execute("UPDATE tasks SET details = '{' WHERE id = ?", (ids[0],))
+        database.execute("UPDATE tasks SET updated_at = ? WHERE id = ?", (2**62, ids[2]))
+    assert queue.counts()[TaskStatus.FAILED] == 2
+    assert "1 send · OSError" in mount(queue).get().text
+
+
+def test_the_addresses_of_the_list_in_0_3_0_still_show_it(queue, mount):
+    queue.enqueue(Work(), name="one", group="g")
+    client = mount(queue)
+    for query in ("status=pending", "type=work", "group=g", "name=one", "name=&type=&group="):
+        assert "Name, id or key" in client.get(f"?{query}").text, query
+        assert client.get(f"?{query}").names == client.get(f"tasks?{query}").names == ["one"]
