@@ -20,17 +20,11 @@ from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 
-MAX_FAILURES = 2000
-"""How many failed tasks are sorted into kinds."""
-
 MAX_ENDS = 100_000
 """How many completed tasks, and how many failed ones, are counted for the chart."""
 
 MAX_SHOWN = 8
 """How many active trees are counted, and how many active groups."""
-
-TREES_BUDGET = 12_000
-"""How many records are read for all active trees together."""
 
 _SMALLEST_TREE_BUDGET = 200
 _SEARCHED = 250
@@ -68,10 +62,10 @@ class Failures:
     cost: int
 
 
-async def read_failures(queue: DurableQueue) -> Failures:
-    """Return the failed tasks by type and class of error."""
+async def read_failures(queue: DurableQueue, budget: int) -> Failures:
+    """Return the failed tasks by type and class of error, after reading about `budget` records."""
     reader = MeteredReader(queue)
-    tasks, is_all = await reader.with_status(TaskStatus.FAILED, MAX_FAILURES, newest_first=True)
+    tasks, is_all = await reader.with_status(TaskStatus.FAILED, budget, newest_first=True)
     alike = defaultdict(list)
     for task in tasks:
         if (error_type := own_error_of(task)) is not None:
@@ -114,8 +108,14 @@ class Activity:
     cost: int
 
 
-async def read_activity(queue: DurableQueue, counts: Mapping[TaskStatus, int]) -> Activity:
-    """Return the active trees and groups, given how many tasks the queue has of each status."""
+async def read_activity(queue: DurableQueue, counts: Mapping[TaskStatus, int], budget: int) -> Activity:
+    """Return the active trees and groups.
+
+    Args:
+        queue: where they are read.
+        counts: how many tasks the queue has of each status.
+        budget: about how many records may be read for all trees together.
+    """
     reader = MeteredReader(queue)
     found = {status: await reader.with_status(status, _SEARCHED) for status in _RUNNING_FIRST}
     roots: dict[str, StoredTask] = {}
@@ -123,7 +123,7 @@ async def read_activity(queue: DurableQueue, counts: Mapping[TaskStatus, int]) -
         roots |= {root.id: root for root in await _roots_of(reader, tasks)}
     unfinished = {task.id: task for tasks, _ in found.values() for task in tasks}
 
-    shown, end = list(roots.values())[:MAX_SHOWN], reader.cost + TREES_BUDGET
+    shown, end = list(roots.values())[:MAX_SHOWN], reader.cost + budget
     trees = []
     for number, root in enumerate(shown, 1):
         kept_for_others = (len(shown) - number) * _SMALLEST_TREE_BUDGET
@@ -163,8 +163,8 @@ class Ends:
 
     @property
     def cost(self) -> int:
-        """See `MeteredReader`. The storage counts about ten tasks in the time in which it reads one."""
-        return sum(self.by_minute.values()) // 10
+        """See `MeteredReader`. The storage counts about twenty tasks in the time in which it reads one."""
+        return sum(self.by_minute.values()) // 20
 
 
 async def read_ends(queue: DurableQueue, status: TaskStatus, counts: Mapping[TaskStatus, int]) -> Ends:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
+from itertools import accumulate
 
 import attrs
 
@@ -21,7 +22,7 @@ BUDGET = 12_000
 """How many records are read for one timeline."""
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False)
 class Span:
     """The life of one task, as five instants in ascending order.
 
@@ -92,7 +93,7 @@ async def read_timeline(queue: DurableQueue, root: StoredTask) -> Timeline:
     """Return the timeline of a task with its inputs, children and dependencies, at any depth."""
 
     def has_ended_earlier(task: StoredTask) -> bool:
-        return task is not root and task.status.is_terminal and task.updated_at < root.created_at
+        return task.updated_at < root.created_at and task.status.is_terminal and task is not root
 
     reader = MeteredReader(queue)
     tree = await read_tree(
@@ -106,16 +107,18 @@ async def read_timeline(queue: DurableQueue, root: StoredTask) -> Timeline:
 
 
 def _span_of(task: StoredTask, ends: Mapping[str, datetime]) -> Span:
-    # The clocks of two machines may differ, so each instant is kept between its neighbours.
-    enqueued = task.created_at
-    ended = max(enqueued, ends[task.id])
+    enqueued = ready = task.created_at
+    ended = ends[task.id]
     attempt = _attempt_of(task, ended)
-    started, stopped = (min(max(enqueued, instant), ended) for instant in attempt or (ended, ended))
+    started, stopped = attempt or (ended, ended)
     if task.status is TaskStatus.WAITING and attempt is None:
         ready = started
-    else:
+    elif task.depends_on:
         ready = min(started, max([enqueued, *(ends[id_] for id_ in task.own_dependencies if id_ in ends)]))
-    return Span(task, enqueued, ready, started, max(started, stopped), ended, attempt is not None)
+    if not enqueued <= ready <= started <= stopped <= ended:
+        # A clock was set back, or the clocks of two machines differ.
+        enqueued, ready, started, stopped, ended = accumulate((enqueued, ready, started, stopped, ended), max)
+    return Span(task, enqueued, ready, started, stopped, ended, attempt is not None)
 
 
 def _attempt_of(task: StoredTask, ended: datetime) -> tuple[datetime, datetime] | None:
@@ -145,9 +148,11 @@ def _chain_of(root: Span, spans: Mapping[str, Span]) -> list[Span]:
         found = [span for span in found if user.enqueued <= span.ended <= not_after]
         if user.task.status.is_terminal:
             found = [span for span in found if span.task.status.is_terminal]
-        last = max(found, key=_lateness, default=None)
-        if last is not None:
-            seen.add(last.task.id)
+        if not found:
+            return None
+        latest = max(span.ended for span in found)
+        last = max((span for span in found if span.ended == latest), key=_tie_break)
+        seen.add(last.task.id)
         return last
 
     # A stack instead of recursion, because a tree may be deeper than Python's limit.
@@ -165,11 +170,11 @@ def _chain_of(root: Span, spans: Mapping[str, Span]) -> list[Span]:
     return chain
 
 
-def _lateness(span: Span) -> tuple[object, ...]:
-    """Return a key that is greatest for the task that has held up its dependent."""
+def _tie_break(span: Span) -> tuple[object, ...]:
+    """Return a key that is greatest for the task that has held up its dependent, among those with the same end."""
     task = span.task
     if not task.status.is_terminal:
         # The last in order will probably end last, and this choice does not change with each refresh.
-        return span.ended, 2, order_key(task)
+        return 2, order_key(task)
     # A failure ends other tasks at the same instant.
-    return span.ended, int(task.status is TaskStatus.FAILED), span.ran, order_key(task)
+    return int(task.status is TaskStatus.FAILED), span.ran, order_key(task)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from itertools import count
 from statistics import median_low
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import attrs
 
@@ -50,6 +50,8 @@ _TICK_SECONDS = (
 _TICK_HOURS = (1, 2, 3, 6, 12)
 _MAX_TICKS = 5
 
+_Interval: TypeAlias = tuple[datetime, datetime]
+
 
 class Shape(NamedTuple):
     """A rectangle in a lane. Its `kind` is ``blocked``, ``queued``, ``attempt`` or ``parent``."""
@@ -71,6 +73,20 @@ class Axis:
     def x(self, instant: datetime) -> float:
         """Return the position of an instant."""
         return 100 * ((instant - self.start) / self.length) if self.length else 0
+
+    def cover(self, intervals: Iterable[_Interval]) -> list[tuple[float, float]]:
+        """Return the position and the width of each stretch that some intervals cover."""
+        gap = self.length * _GRAIN / 100
+        stretches: list[list[datetime]] = []
+        for begin, end in sorted(intervals):
+            if not stretches or begin - stretches[-1][1] > gap:
+                stretches.append([begin, end])
+            elif end > stretches[-1][1]:
+                stretches[-1][1] = end
+        places = [(self.x(begin), self.x(end)) for begin, end in stretches]
+        return [
+            (round(min(left, 100 - _GRAIN), 2), round(max(right - left, _GRAIN), 2)) for left, right in places
+        ]
 
     def ticks(self) -> list[tuple[float, timedelta]]:
         """Return round durations since the start, each after its position."""
@@ -153,13 +169,11 @@ class Picture:
     def _row(self, spans: list[Span]) -> Row:
         spans = sorted(spans, key=self._start_order)
         lanes = min(len(spans), _MAX_LANES)
-        intervals = defaultdict(list)
-        for number, span in enumerate(spans):
-            for kind, status, begin, end in _phases(span):
-                intervals[kind, status, number * lanes // len(spans)].append(
-                    (self.axis.x(begin), self.axis.x(end))
-                )
-        shapes = [Shape(*key, *merged) for key, found in intervals.items() for merged in _merged(found)]
+        shapes = []
+        for lane in range(lanes):
+            members = spans[lane * len(spans) // lanes : (lane + 1) * len(spans) // lanes]
+            for (kind, status), intervals in _intervals_of(members).items():
+                shapes += [Shape(kind, status, lane, *place) for place in self.axis.cover(intervals)]
         # What is drawn later covers what is drawn earlier.
         shapes.sort(
             key=lambda shape: (shape.status is TaskStatus.FAILED, shape.status is not None, shape.kind)
@@ -172,26 +186,15 @@ def _own_time(span: Span) -> timedelta:
     return span.waited if span.task.children else span.waited + span.ran
 
 
-def _phases(span: Span) -> Iterator[tuple[str, TaskStatus | None, datetime, datetime]]:
-    for kind, begin, end in (
-        ("blocked", span.enqueued, span.ready),
-        ("queued", span.ready, span.started),
-        ("queued", span.stopped, span.ended),
-    ):
-        if begin < end:
-            yield kind, None, begin, end
-    if span.has_run:
-        yield "parent" if span.task.children else "attempt", span.task.status, span.started, span.stopped
-
-
-def _merged(intervals: Iterable[tuple[float, float]]) -> list[tuple[float, float]]:
-    """Return the position and the width of each stretch that some intervals cover."""
-    stretches: list[list[float]] = []
-    for begin, end in sorted(intervals):
-        if stretches and begin <= stretches[-1][1] + _GRAIN:
-            stretches[-1][1] = max(stretches[-1][1], end)
-        else:
-            stretches.append([begin, end])
-    return [
-        (round(min(begin, 100 - _GRAIN), 2), round(max(end - begin, _GRAIN), 2)) for begin, end in stretches
-    ]
+def _intervals_of(spans: list[Span]) -> dict[tuple[str, TaskStatus | None], list[_Interval]]:
+    """Return the times that some tasks have spent in each phase, by the kind and the status of its shape."""
+    found: dict[tuple[str, TaskStatus | None], list[_Interval]] = defaultdict(list)
+    found["blocked", None] = [(one.enqueued, one.ready) for one in spans if one.enqueued < one.ready]
+    found["queued", None] = [(one.ready, one.started) for one in spans if one.ready < one.started]
+    found["queued", None] += [(one.stopped, one.ended) for one in spans if one.stopped < one.ended]
+    for one in spans:
+        if one.has_run:
+            found["parent" if one.task.children else "attempt", one.task.status].append(
+                (one.started, one.stopped)
+            )
+    return found

@@ -24,10 +24,13 @@ from durable_queue.web._pages import PAGE_SIZE, Context, require_task
 T = TypeVar("T")
 
 _MAX_RUNNING = 12
-_COST_PER_SECOND = 2000
+_FIRST_BUDGETS = (500, 2000)
+_REFRESH_BUDGETS = (5000, 12_000)
+"""How many records the overview reads for its failures, and how many for its trees."""
+_COST_PER_SECOND = 1000
 """An answer is kept for a second for each so many records that it has cost. Reading then takes a few percent of the
 time at any size, and a small queue is always shown as it is now."""
-_COUNTED_PER_RECORD = 50
+_COUNTED_PER_RECORD = 100
 """The storage counts about so many tasks in an index in the time in which it reads one."""
 
 
@@ -85,15 +88,18 @@ class Reports:
         # A new dict, so that a read which began before a change cannot put its answer into it.
         self._kept = {}
 
-    async def overview(self, queue: DurableQueue, query: Query, _is_refresh: bool) -> Context:
+    async def overview(self, queue: DurableQueue, query: Query, is_refresh: bool) -> Context:
         """What runs, what has failed, how far trees and groups have come, and what has ended lately."""
         period, reading = query.period(), self._reading(queue)
         counts = await reading.counts()
+        # The first answer has to come quickly. The page's first refresh then replaces its samples.
+        failures_budget, trees_budget = _REFRESH_BUDGETS if is_refresh else _FIRST_BUDGETS
+        cost_of = attrgetter("cost") if is_refresh else lambda _: 0
         completed, failed, failures, activity = await asyncio.gather(
             reading.get("completed", partial(read_ends, queue, TaskStatus.COMPLETED, counts)),
             reading.get("failed", partial(read_ends, queue, TaskStatus.FAILED, counts)),
-            reading.get("failures", partial(read_failures, queue)),
-            reading.get("activity", partial(read_activity, queue, counts)),
+            reading.get("failures", partial(read_failures, queue, failures_budget), cost_of),
+            reading.get("activity", partial(read_activity, queue, counts, trees_budget), cost_of),
         )
         unfinished = sum(counts[status] for status in ACTIVE_STATUSES)
         health, progress = None, {}
@@ -112,6 +118,8 @@ class Reports:
             "activity": activity,
             "groups": {name: await reading.counts(name) for name in activity.groups},
             "chart": chart_of(completed, failed, period, engine_of(queue).clock.now()),
+            "is_preliminary": not is_refresh
+            and (failures.is_sample or any(tree.is_sample or tree.is_cut for tree in activity.trees)),
             "max_ends": MAX_ENDS,
             "as_of": reading.as_of,
         }

@@ -238,7 +238,11 @@ WHERE expires_at IS NOT NULL AND attempts = 0 AND status IN (0, 1, 3)
 
 MAX_SEQUENCE: Final = "SELECT max(sequence) FROM tasks INDEXED BY by_sequence"
 
-COUNT_BY_STATUS: Final = "SELECT status, count(*) FROM tasks INDEXED BY by_status GROUP BY status"
+COUNT_BY_STATUS: Final = """
+SELECT code.value, (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status = code.value)
+FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code
+"""
+"""Counting a range of the index is faster than grouping it."""
 
 COUNT_BY_MINUTE: Final = """
 SELECT (max(updated_at, ?) - ?) / 60000000 AS minute, count(*)

@@ -91,8 +91,10 @@ def page_rows(store, state, root, arguments, quick):
                     began = time.perf_counter()
                     answer = client.get(page)
                     taken.append(time.perf_counter() - began)
-                    expected = f"{TREE:,} tasks in" if page else f"of {TREE:,} · 89 %"
+                    expected = f"{TREE:,} tasks in" if page else f"of {TREE:,} · "
                     assert expected in answer.text, answer.text
+                # The first answer estimates the progress of so large a tree.
+                assert f"8,999 of {TREE:,}" in client.get("", {"X-Refresh": "1"}).text
             finally:
                 process.kill()
     names = f"the overview on {store}, {state}", f"the timeline of a tree of {TREE:,} on {store}, {state}"

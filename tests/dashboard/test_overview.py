@@ -11,6 +11,7 @@ from tests.command.operate.test_trees import Site
 from tests.support import Work
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+REFRESH = {"X-Refresh": "1"}
 
 
 @pytest.fixture
@@ -44,9 +45,7 @@ def test_it_needs_no_consumer_and_writes_nothing(site, file, web):
     site.queue.drain()
     with closing(sqlite3.connect(file)) as database:
         before = database.execute("PRAGMA data_version").fetchall()
-        overview, timeline = (
-            client.get(page, {"X-Refresh": "1"}).text for page in ("", f"timeline?id={root}")
-        )
+        overview, timeline = (client.get(page, REFRESH).text for page in ("", f"timeline?id={root}"))
         assert database.execute("PRAGMA data_version").fetchall() == before
     assert f"crawl {root[-8:]} 3 of 7 · 42 %" in overview
     assert "7 tasks in" in timeline
@@ -135,10 +134,11 @@ def test_the_chart_follows_the_clock_of_the_queue(mount, send, errors):
 
 def test_it_says_which_figures_are_samples(site, mount, monkeypatch):
     """S15.14."""
-    site.crawl(400, broken=range(5), slow=range(100, 400), tolerant=True)
-    for name, value in {"MAX_ENDS": 10, "MAX_FAILURES": 3, "TREES_BUDGET": 200}.items():
-        monkeypatch.setattr(f"durable_queue._operator.overview.{name}", value)
-    page = mount(site.queue).get()
+    root = site.crawl(400, broken=range(5), slow=range(100, 400), tolerant=True)
+    monkeypatch.setattr("durable_queue._operator.overview.MAX_ENDS", 10)
+    monkeypatch.setattr("durable_queue.web._reports._FIRST_BUDGETS", (3, 200))
+    client = mount(site.queue)
+    page = client.get()
     assert "3+ fetch · OSError" in page.text
     assert "This is a sample: the newest 3 of 5 failed tasks." in page.text
     assert "The sample does not reach back into the shaded part." in page.text
@@ -147,6 +147,9 @@ def test_it_says_which_figures_are_samples(site, mount, monkeypatch):
     # Of the 400, the first 100 have ended. A sample of the first ones would show nearly all as completed.
     [completed] = page.find(r"about (\d+) of 402")
     assert 50 < int(completed) < 140
+    assert "aria-busy" in page.body
+    refreshed = client.get("", REFRESH).text
+    assert ("5 fetch · OSError" in refreshed, f"{root[-8:]} 95 of 402" in refreshed) == (True, True)
 
 
 def test_it_names_the_retention_time_if_it_knows_it(queue, mount):
@@ -159,7 +162,7 @@ def test_a_kept_figure_has_its_time_and_is_read_again_after_a_change(queue, moun
     monkeypatch.setattr("durable_queue.web._reports._COST_PER_SECOND", 0.001)
     first = queue.enqueue(Work(), group="one")
     client = mount(queue, allow_changes=True)
-    assert "take long to count" not in client.get().text
+    assert "take long to count" not in client.get("", REFRESH).text
     queue.enqueue(Work(), group="two")
     page = client.get()
     assert (page.names, "take long to count" in page.text) == (["one"], True)

@@ -30,7 +30,6 @@ SCANS = {
     "VOID_REQUESTS": {"consumer_requests"},
     "IDS_LIKE": {"tasks USING INDEX sqlite_autoindex_tasks_1"},
     "GET_ALL": {"task"},
-    "COUNT_BY_STATUS": {"tasks USING INDEX by_status"},
     "SURVEY": {"tasks USING INDEX by_readiness"},
     "COUNT_SHADOWS": {"temp.sqlite_master"},
     "WHAT_IS_USED": {
