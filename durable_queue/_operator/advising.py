@@ -62,19 +62,21 @@ class Advice:
         return [one for one in (self.retry, self.release, *self.others) if one]
 
 
-async def advise(queue: DurableQueue, task: StoredTask, told: Explanation | None) -> Advice:
+async def advise(queue: DurableQueue, task: StoredTask, explanation: Explanation | None) -> Advice:
     """Return the advice for a task. Without its explanation, only the holds in its way are found."""
-    release = await _release_for(queue, task, told)
-    if told is None:
+    release = await _release_for(queue, task, explanation)
+    if explanation is None:
         return Advice(release=release)
-    if told.status.is_terminal:
-        retry = None if told.status is TaskStatus.COMPLETED else await _retry_for(queue, task, told)
-        return Advice(retry=retry, release=release, others=tuple(_others_for(task, told, retry)))
-    root = told.cause or told
+    if explanation.status.is_terminal:
+        retry = (
+            None if explanation.status is TaskStatus.COMPLETED else await _retry_for(queue, task, explanation)
+        )
+        return Advice(retry=retry, release=release, others=tuple(_others_for(task, explanation, retry)))
+    root = explanation.cause or explanation
     obstacles = tuple(
-        one for one in (*told.reasons, *root.reasons) if one.outage or one.kind in _BEYOND_AN_OPERATOR
+        one for one in (*explanation.reasons, *root.reasons) if one.outage or one.kind in _BEYOND_AN_OPERATOR
     )
-    is_damaged = told.cause is None and any(reason.task_ids for reason in told.reasons)
+    is_damaged = explanation.cause is None and any(reason.task_ids for reason in explanation.reasons)
     is_delayed = any(reason.kind in (ReasonKind.RETRY, ReasonKind.POSTPONED) for reason in root.reasons)
     retry = None
     if is_delayed and not (release or obstacles or is_damaged):
@@ -82,31 +84,33 @@ async def advise(queue: DurableQueue, task: StoredTask, told: Explanation | None
     return Advice(retry=retry, release=release, obstacles=obstacles, needs_damaged_record=is_damaged)
 
 
-async def _release_for(queue: DurableQueue, task: StoredTask, told: Explanation | None) -> Remedy | None:
+async def _release_for(
+    queue: DurableQueue, task: StoredTask, explanation: Explanation | None
+) -> Remedy | None:
     held = await held_among(queue, [task])
     # In a wide or deep tree the cause may lie beyond the nearest tasks.
-    cause = await queue.get_task(told.cause.task_id) if told and told.cause else None
+    cause = await queue.get_task(explanation.cause.task_id) if explanation and explanation.cause else None
     if cause and state_of(cause) == "held" and cause not in held:
         held.append(cause)
     holders = await to_release(queue, held)
     return Remedy(Change("release"), tuple(holders)) if holders else None
 
 
-async def _retry_for(queue: DurableQueue, task: StoredTask, told: Explanation) -> Remedy | None:
-    if told.fresh_retry:
-        return await _remedy(queue, Change("retry", fresh=True), told.fresh_retry)
-    if told.retries:
-        return await _remedy(queue, Change("retry"), *told.retries)
+async def _retry_for(queue: DurableQueue, task: StoredTask, explanation: Explanation) -> Remedy | None:
+    if explanation.fresh_retry:
+        return await _remedy(queue, Change("retry", fresh=True), explanation.fresh_retry)
+    if explanation.retries:
+        return await _remedy(queue, Change("retry"), *explanation.retries)
     return Remedy(Change("retry", causes=True), (task,))
 
 
-def _others_for(task: StoredTask, told: Explanation, retry: Remedy | None) -> Iterator[Remedy]:
+def _others_for(task: StoredTask, explanation: Explanation, retry: Remedy | None) -> Iterator[Remedy]:
     """Yield what else can be done for a task that has ended."""
-    if retry and not retry.change.fresh and task.id not in retry.ids and told.cause is None:
+    if retry and not retry.change.fresh and task.id not in retry.ids and explanation.cause is None:
         # A leaf can also be retried without its siblings.
         yield Remedy(Change("retry"), (task,))
-    statuses = told.child_statuses
-    if told.child_count and not (statuses and all(status.is_terminal for status in statuses)):
+    statuses = explanation.child_statuses
+    if explanation.child_count and not (statuses and all(status.is_terminal for status in statuses)):
         yield Remedy(Change("cancel"), (task,))
     if task.held_spawns:
         yield Remedy(Change("release"), (task,))

@@ -170,21 +170,21 @@ class _Examiner:
 
     async def one(self, task: StoredTask) -> _Finding:
         """Explain a task. The consumer takes up to half a second, so it is asked only if no reason is stored."""
-        told = await self._stored(task)
-        root = told.cause or told
-        is_unexplained = told.can_run and _kinds(root) <= {
+        explanation = await self._stored(task)
+        root = explanation.cause or explanation
+        is_unexplained = explanation.can_run and _kinds(root) <= {
             ReasonKind.QUEUE_IDLE,
             ReasonKind.INTERRUPTED,
             ReasonKind.HANDED_OFF,
         }
         is_asked = is_unexplained and self._can_ask
         if is_asked:
-            told = await self.store.queue.explain(task.id)
-        finding = await self._finding(task, told, is_asked=is_asked)
+            explanation = await self.store.queue.explain(task.id)
+        finding = await self._finding(task, explanation, is_asked=is_asked)
         if is_unexplained and self.why_unasked and not (self._standstill or finding.command):
             finding.add(self.why_unasked)
-        if self._standstill and told.can_run and not finding.is_stuck:
-            finding = await self._described(task, told)
+        if self._standstill and explanation.can_run and not finding.is_stuck:
+            finding = await self._described(task, explanation)
             finding.add(f"{self._standstill.capitalize()}.")
             self._advise_start(finding)
         return finding
@@ -297,10 +297,10 @@ class _Examiner:
                 finding.command = await self.store.command_on(action, named)
         return finding
 
-    async def _described(self, task: StoredTask, told: Explanation) -> _Finding:
+    async def _described(self, task: StoredTask, explanation: Explanation) -> _Finding:
         """Return a finding without advice."""
-        store, root = self.store, told.cause or told
-        ids = named_ids(told)
+        store, root = self.store, explanation.cause or explanation
+        ids = named_ids(explanation)
         tasks = await store.records.get_many(ids)
         source = tasks.get(root.task_id)
 
@@ -320,46 +320,48 @@ class _Examiner:
                 details = await store.command_on("log", [source.id])
             else:
                 details = await store.command_on("show", [source.id], "--payload")
-        faults = [reason.storage_fault for reason in (*root.reasons, *told.reasons)]
+        faults = [reason.storage_fault for reason in (*root.reasons, *explanation.reasons)]
         # The library's queue is idle here even while another process consumes.
         hidden = ReasonKind.QUEUE_IDLE if self.consumer else None
         return _Finding(
-            task=attrs.evolve(task, status=told.status),
-            text=describe_explanation(told, tasks, style),
-            reasons=[reason.kind.value for reason in told.reasons if reason.kind is not hidden],
-            cause_id=told.cause.task_id if told.cause else None,
-            storage_fault=told.storage_fault or next(filter(None, faults), None),
+            task=attrs.evolve(task, status=explanation.status),
+            text=describe_explanation(explanation, tasks, style),
+            reasons=[reason.kind.value for reason in explanation.reasons if reason.kind is not hidden],
+            cause_id=explanation.cause.task_id if explanation.cause else None,
+            storage_fault=explanation.storage_fault or next(filter(None, faults), None),
             details=details,
         )
 
-    async def _finding(self, task: StoredTask, told: Explanation, *, is_asked: bool = False) -> _Finding:
+    async def _finding(
+        self, task: StoredTask, explanation: Explanation, *, is_asked: bool = False
+    ) -> _Finding:
         """Return a finding with advice."""
-        finding = await self._described(task, told)
-        if told.status is TaskStatus.COMPLETED:
+        finding = await self._described(task, explanation)
+        if explanation.status is TaskStatus.COMPLETED:
             return finding
-        advice = await advise(self.store.queue, task, told)
-        if told.status.is_terminal:
+        advice = await advise(self.store.queue, task, explanation)
+        if explanation.status.is_terminal:
             await self._describe_repair(finding, advice)
             return finding
-        root = told.cause or told
+        root = explanation.cause or explanation
         texts = list(dict.fromkeys(map(_advice_on, advice.obstacles)))
         if advice.needs_damaged_record:
             texts.append("Restore a backup, or have the program delete that record.")
-        if is_asked and self.consumer and told.is_unanswered:
-            texts.append(self._describe_silence(self.consumer, told))
+        if is_asked and self.consumer and explanation.is_unanswered:
+            texts.append(self._describe_silence(self.consumer, explanation))
         for text in texts:
             finding.add(text)
-        finding.is_stuck = bool(texts or advice.release or not told.can_run)
+        finding.is_stuck = bool(texts or advice.release or not explanation.can_run)
         if advice.release:
             held = advice.release.ids
-            is_named = held == [root.task_id] or (held == [task.id] and told.cause is None)
+            is_named = held == [root.task_id] or (held == [task.id] and explanation.cause is None)
             await self._advise_release(finding, held, "it" if is_named else None)
         elif advice.retry:
             finding.purpose = (
                 "To start that attempt now" if ReasonKind.RETRY in _kinds(root) else "To go on now"
             )
             finding.command = await self._command_for(advice.retry)
-        elif told.cause and root.status is TaskStatus.WAITING and not texts:
+        elif explanation.cause and root.status is TaskStatus.WAITING and not texts:
             finding.purpose = "The chain is too long to follow. To search all tasks for a cause"
             finding.command = self.store.command("why")
         return finding
@@ -404,9 +406,9 @@ class _Examiner:
         flags = [flag for flag, is_set in (("--fresh", change.fresh), ("--causes", change.causes)) if is_set]
         return await self.store.command_on(change.verb, remedy.ids, *flags)
 
-    def _describe_silence(self, consumer: Consumer, told: Explanation) -> str:
-        if told.storage_fault and told.why_unanswered:
-            return f"{as_sentence(visible(told.why_unanswered))} {advice_on_fault(told.storage_fault)}"
+    def _describe_silence(self, consumer: Consumer, explanation: Explanation) -> str:
+        if explanation.storage_fault and explanation.why_unanswered:
+            return f"{as_sentence(visible(explanation.why_unanswered))} {advice_on_fault(explanation.storage_fault)}"
         return (
             f"Process {self.store.process_of(consumer)} works on the {self.store.kind} but did not answer: "
             "it is blocked or stopped, or it cannot write. Look at the program's log."
@@ -435,5 +437,5 @@ def _advice_on(reason: ExplanationReason) -> str:
     return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM[reason.kind]
 
 
-def _kinds(told: Explanation) -> set[ReasonKind]:
-    return {reason.kind for reason in told.reasons}
+def _kinds(explanation: Explanation) -> set[ReasonKind]:
+    return {reason.kind for reason in explanation.reasons}
