@@ -10,18 +10,19 @@ from durable_queue._operator.change import Change
 from durable_queue._operator.finding import QueueRecords
 from durable_queue._operator.holds import held_among, to_release
 from durable_queue._operator.states import state_of
+from durable_queue._util.storage_faults import advice_on_fault
 from durable_queue.explanations import Explanation, ExplanationReason, ReasonKind
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskStatus
 
-_BEYOND_AN_OPERATOR = {
-    ReasonKind.PARKED,
-    ReasonKind.NO_HANDLER,
-    ReasonKind.GATE,
-    ReasonKind.QUEUE_PAUSED,
-    ReasonKind.QUEUE_STOPPING,
-    ReasonKind.STORAGE,
+_FOR_THE_PROGRAM = {
+    ReasonKind.PARKED: "Start a version of the program that can run it.",
+    ReasonKind.NO_HANDLER: "Register a handler for its type in the program.",
+    ReasonKind.GATE: "Only the program can open the gate.",
+    ReasonKind.QUEUE_PAUSED: "Only the program can resume it.",
+    ReasonKind.QUEUE_STOPPING: "The program has to start it again.",
 }
+_FOR_THE_CLUSTER = "Look at the cluster and at the program's log."
 
 
 @attrs.frozen
@@ -46,14 +47,14 @@ class Advice:
             resort, and the queue may refuse it. It is not tried out here, because that takes unbounded reads.
         release: lifts the holds in the task's way. A task that has ended needs its retry first.
         others: what is possible besides, but does not repair the whole.
-        obstacles: the reasons that no change of a task removes.
+        obstacles: a sentence of advice for each problem that no change to a task can solve, such as a closed gate.
         needs_damaged_record: whether the task waits for a record that cannot be read.
     """
 
     retry: Remedy | None = None
     release: Remedy | None = None
     others: tuple[Remedy, ...] = ()
-    obstacles: tuple[ExplanationReason, ...] = ()
+    obstacles: tuple[str, ...] = ()
     needs_damaged_record: bool = False
 
     @property
@@ -73,15 +74,20 @@ async def advise(queue: DurableQueue, task: StoredTask, explanation: Explanation
         )
         return Advice(retry=retry, release=release, others=tuple(_others_for(task, explanation, retry)))
     root = explanation.cause or explanation
-    obstacles = tuple(
-        one for one in (*explanation.reasons, *root.reasons) if one.outage or one.kind in _BEYOND_AN_OPERATOR
-    )
+    obstacles = tuple(dict.fromkeys(filter(None, map(_advice_on, (*explanation.reasons, *root.reasons)))))
     is_damaged = explanation.cause is None and any(reason.task_ids for reason in explanation.reasons)
     is_delayed = any(reason.kind in (ReasonKind.RETRY, ReasonKind.POSTPONED) for reason in root.reasons)
     retry = None
     if is_delayed and not (release or obstacles or is_damaged):
         retry = await _remedy(queue, Change("retry"), root.task_id)
     return Advice(retry=retry, release=release, obstacles=obstacles, needs_damaged_record=is_damaged)
+
+
+def _advice_on(reason: ExplanationReason) -> str | None:
+    """Return what to do about an obstacle, or None if the reason is not an obstacle."""
+    if reason.kind is ReasonKind.STORAGE:
+        return advice_on_fault(reason.storage_fault)
+    return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM.get(reason.kind)
 
 
 async def _release_for(

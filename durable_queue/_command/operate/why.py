@@ -14,7 +14,6 @@ from durable_queue import (
     Consumer,
     DependencyCycleError,
     Explanation,
-    ExplanationReason,
     ReasonKind,
     StoredTask,
     TaskFailure,
@@ -56,14 +55,6 @@ MAX_CAUSES = 10
 
 _MAX_ARGUMENTS = 20
 
-_FOR_THE_PROGRAM = {
-    ReasonKind.PARKED: "Start a version of the program that can run it.",
-    ReasonKind.NO_HANDLER: "Register a handler for its type in the program.",
-    ReasonKind.GATE: "Only the program can open the gate.",
-    ReasonKind.QUEUE_PAUSED: "Only the program can resume it.",
-    ReasonKind.QUEUE_STOPPING: "The program has to start it again.",
-}
-_FOR_THE_CLUSTER = "Look at the cluster and at the program's log."
 _START = "Start the program that runs these tasks."
 
 
@@ -344,7 +335,7 @@ class _Examiner:
             await self._describe_repair(finding, advice)
             return finding
         root = explanation.cause or explanation
-        texts = list(dict.fromkeys(map(_advice_on, advice.obstacles)))
+        texts = list(advice.obstacles)
         if advice.needs_damaged_record:
             texts.append("Restore a backup, or have the program delete that record.")
         if is_asked and self.consumer and explanation.is_unanswered:
@@ -429,12 +420,6 @@ class _Examiner:
             finding.command, finding.purpose = command, "To go on"
         else:
             finding.add(_START)
-
-
-def _advice_on(reason: ExplanationReason) -> str:
-    if reason.kind is ReasonKind.STORAGE:
-        return advice_on_fault(reason.storage_fault)
-    return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM[reason.kind]
 
 
 def _kinds(explanation: Explanation) -> set[ReasonKind]:
