@@ -1,9 +1,11 @@
-"""Changes to many tasks: which calls to make, in which order, and what has come of them.
+"""Changes to many tasks: which calls to make, in which order, and with what result.
 
-One call can change many tasks, such as a tree or the dependents of a failure. Those tasks must get no call of their
-own: a child with its own hold would stay behind when its root is released, and a dependent that has failed again would
-run a third time. So `choose` puts the tasks in order, `plan` tries the calls out to drop the needless ones, and
-`call_each` makes the rest. `change_many` does all three, for a caller that has nothing to show in between.
+One call can change many tasks, such as a whole tree or the dependents of a failed task. These tasks must not get a
+call of their own. A child with its own hold would stay held when its root is released. A dependent that was retried
+and has failed again would run a third time.
+
+A change therefore has three steps. `choose_to_retry` or `choose_to_release` puts the tasks in order, `plan` tries the
+calls out and drops the needless ones, and `call_each` makes the rest. `change_many` takes all three steps at once.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from functools import partial
 
 import attrs
 
+from durable_queue._core.holding import is_held
 from durable_queue._operator.change import Change
 from durable_queue._operator.selection import Selection
 from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskStateError
@@ -25,46 +28,63 @@ BATCH = 500
 """How many calls are made at once; they share the consumer's polls and writes."""
 
 
-@attrs.define
+@attrs.define(kw_only=True)
 class Outcome:
-    """What has come of the calls for some tasks.
+    """The result of a change to some tasks.
 
     Attributes:
-        counts: by id, the number of changes that a task stands for.
+        changed: how many tasks were changed.
         refusals: by id, why a task was not changed.
-        error: what has ended the work early.
+        error: the error that ended the work early, if any.
     """
 
-    counts: dict[str, int] = attrs.Factory(dict)
+    changed: int = 0
     refusals: dict[str, Exception] = attrs.Factory(dict)
     error: Exception | None = None
 
-    @property
-    def changed(self) -> int:
-        """How many tasks were changed."""
-        return sum(self.counts.values())
+
+@attrs.define(kw_only=True)
+class Answers(Outcome):
+    """The outcome of `call_each`. `by_id` has what `Change.make` returned for each call that succeeded."""
+
+    by_id: dict[str, int] = attrs.Factory(dict)
 
 
-async def choose(
-    queue: DurableQueue,
-    change: Change,
-    selection: Selection,
-    where: Callable[[StoredTask], bool],
-    unreadable: set[str] | None = None,
-) -> list[str]:
-    """Return the ids of the selected tasks that meet `where`, in the order in which to change them."""
-    tops, below = list[str](), list[str]()
-    async for task in selection.targets(queue, change, unreadable):
-        if where(task):
-            is_below = task.held_with_owner if change.verb == "release" else task.is_owned
-            # A failed leaf is the cause of its tree's failure, so a retry does not put it behind the tops.
-            (below if is_below and change.verb != "retry" else tops).append(task.id)
-    # Dependents are newer: they are stopped before, and started after, what they depend on.
-    return (tops if change.verb in ("hold", "cancel") else tops[::-1]) + below[::-1]
+@attrs.define(kw_only=True)
+class Plan(Outcome):
+    """The outcome that a change would have. `ids` are the tasks that need a call, in order."""
+
+    ids: list[str]
 
 
-async def plan(preview: Preview, change: Change, ids: Sequence[str]) -> Outcome:
-    """Try a change out. The keys of the outcome's `counts` are the ids that need a call, in order."""
+@attrs.frozen
+class _Choice:
+    """The ids of the tasks to change, in order, and whether the call for one of them may change another."""
+
+    ids: list[str]
+    are_related: bool
+
+
+async def choose_to_retry(queue: DurableQueue, selection: Selection, unreadable: set[str]) -> list[str]:
+    """Return the ids of the selected tasks that have failed or were cancelled, in the order in which to retry them.
+
+    A task that waits for its next attempt is left out, so that it keeps its delay.
+    """
+    return (
+        await _choose(queue, Change("retry"), selection, lambda task: task.status.is_terminal, unreadable)
+    ).ids
+
+
+async def choose_to_release(queue: DurableQueue, selection: Selection, unreadable: set[str]) -> list[str]:
+    """Return the ids of the selected tasks that are held, in the order in which to release them.
+
+    A parked task is left out, because the consumer would park it again.
+    """
+    return (await _choose(queue, Change("release"), selection, is_held, unreadable)).ids
+
+
+async def plan(preview: Preview, change: Change, ids: Sequence[str]) -> Plan:
+    """Try a change out, and leave out each task that an earlier call has changed already."""
     needless = set()
 
     async def try_out(task_id: str) -> int:
@@ -73,11 +93,12 @@ async def plan(preview: Preview, change: Change, ids: Sequence[str]) -> Outcome:
         needless.add(task_id)
         return 0
 
-    outcome = await _call_each(try_out, ids, at_once=1)
-    return attrs.evolve(outcome, counts={one: n for one, n in outcome.counts.items() if one not in needless})
+    tried = await _call_each(try_out, ids, at_once=1)
+    needed = [one for one in tried.by_id if one not in needless]
+    return Plan(ids=needed, changed=tried.changed, refusals=tried.refusals, error=tried.error)
 
 
-async def call_each(queue: DurableQueue | Preview, change: Change, ids: Sequence[str]) -> Outcome:
+async def call_each(queue: DurableQueue | Preview, change: Change, ids: Sequence[str]) -> Answers:
     """Make a change to each of these tasks, and return what the queue has answered."""
     return await _call_each(
         partial(change.make, queue), ids, at_once=1 if isinstance(queue, Preview) else BATCH
@@ -87,18 +108,38 @@ async def call_each(queue: DurableQueue | Preview, change: Change, ids: Sequence
 async def change_many(
     queue: DurableQueue, change: Change, selection: Selection, newest: StoredTask
 ) -> Outcome:
-    """Change the selected tasks up to `newest`. Each counts once, also if the call for another has changed it."""
-    last, are_related = (newest.created_at, newest.sequence), False
+    """Change the selected tasks, except those enqueued after `newest`.
 
-    def is_chosen(task: StoredTask) -> bool:
-        nonlocal are_related
-        are_related |= bool(task.depends_on or task.parent_id or task.is_input or task.held_with_owner)
-        return (task.created_at, task.sequence) <= last
+    A selected task counts as one change, whether its own call or the call for another task has changed it.
+    """
+    last = (newest.created_at, newest.sequence)
+    choice = await _choose(queue, change, selection, lambda task: (task.created_at, task.sequence) <= last)
+    if choice.are_related:
+        return await _plan_and_call(queue, change, choice.ids)
+    # A plan would find no needless call here, and would double the time.
+    return await call_each(queue, change, choice.ids)
 
-    ids = await choose(queue, change, selection, is_chosen)
-    if not are_related:
-        # No call can reach another of these tasks, and a plan would take as long as the calls.
-        return await call_each(queue, change, ids)
+
+async def _choose(
+    queue: DurableQueue,
+    change: Change,
+    selection: Selection,
+    where: Callable[[StoredTask], bool],
+    unreadable: set[str] | None = None,
+) -> _Choice:
+    """Return the selected tasks that meet `where`. The top of a tree comes before the tasks below it."""
+    tops, below, are_related = list[str](), list[str](), False
+    async for task in selection.targets(queue, change, unreadable):
+        if where(task):
+            is_below = task.held_with_owner if change.verb == "release" else task.is_owned
+            # A retry does not put the tops first, because a tree fails through its leaves.
+            (below if is_below and change.verb != "retry" else tops).append(task.id)
+            are_related |= bool(task.depends_on or task.parent_id or task.is_input or task.held_with_owner)
+    # A dependent is newer than its dependencies. It must be stopped before them, and started after them.
+    return _Choice((tops if change.verb in ("hold", "cancel") else tops[::-1]) + below[::-1], are_related)
+
+
+async def _plan_and_call(queue: DurableQueue, change: Change, ids: Sequence[str]) -> Outcome:
     changed, refusals, error = set[str](), dict[str, Exception](), None
     # A preview keeps its records in memory, so each batch gets a new one.
     for start in range(0, len(ids), BATCH):
@@ -106,15 +147,15 @@ async def change_many(
         planned = await plan(
             preview, change, [one for one in ids[start : start + BATCH] if one not in changed]
         )
-        made = Outcome() if planned.error else await call_each(queue, change, list(planned.counts))
-        changed.update(one for one, count in made.counts.items() if count)
+        made = Answers() if planned.error else await call_each(queue, change, planned.ids)
+        changed.update(one for one, count in made.by_id.items() if count)
         refusals |= planned.refusals | made.refusals
         if error := planned.error or made.error:
             break
         reached = {one for one in preview.changes if _has_reached(preview, change, one)}
-        changed |= reached - planned.counts.keys()
+        changed |= reached.difference(planned.ids)
     refusals = {one: why for one, why in refusals.items() if one not in changed}
-    return Outcome({one: 1 for one in ids if one in changed}, refusals, error)
+    return Outcome(changed=len(changed.intersection(ids)), refusals=refusals, error=error)
 
 
 def _has_reached(preview: Preview, change: Change, task_id: str) -> bool:
@@ -124,12 +165,13 @@ def _has_reached(preview: Preview, change: Change, task_id: str) -> bool:
     return task is not None and (change.verb == "retry" or not change.applies_to(task))
 
 
-async def _call_each(call: Callable[[str], Awaitable[int]], ids: Sequence[str], *, at_once: int) -> Outcome:
-    outcome = Outcome()
+async def _call_each(call: Callable[[str], Awaitable[int]], ids: Sequence[str], *, at_once: int) -> Answers:
+    outcome = Answers()
 
     async def note(task_id: str) -> None:
         try:
-            outcome.counts[task_id] = await call(task_id)
+            outcome.by_id[task_id] = count = await call(task_id)
+            outcome.changed += count
         except (TaskNotFoundError, TaskStateError) as error:
             outcome.refusals[task_id] = error
         except (DurableQueueError, OSError) as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from durable_queue._core.holding import is_held
 from durable_queue._core.transitions import is_parked_parent as is_parked_parent
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -25,7 +26,7 @@ def state_of(task: StoredTask) -> str:
         return "parked"
     # A running task is held only from its next attempt on.
     if task.held and not task.status.is_terminal and task.status is not TaskStatus.RUNNING:
-        return "held" if task.hold_reason == "requested" else "parked"
+        return "held" if is_held(task) else "parked"
     return "postponed" if task.is_postponed else _WORDS[task.status]
 
 

@@ -1,12 +1,15 @@
 """Choosing, planning and making a change to many tasks."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from durable_queue import DurableQueue, StorageError, TaskStatus
+from durable_queue._operator import changing
 from durable_queue._operator.change import Change
-from durable_queue._operator.changing import call_each, change_many, choose, plan
+from durable_queue._operator.changing import call_each, change_many, choose_to_retry, plan
 from durable_queue._operator.selection import Selection
-from tests.command.operate.support import nightly, task
+from tests.command.operate.support import FUTURE, nightly, task
 
 
 @pytest.mark.parametrize(
@@ -15,13 +18,39 @@ from tests.command.operate.support import nightly, task
 )
 async def test_dependents_are_stopped_first_and_started_last(queue_with, verb, status, order):
     queue = await queue_with(task("a", status), task("b", status), task("c", status, parent_id="id-a"))
-    assert await choose(queue, Change(verb), Selection(), lambda _: True) == [f"id-{one}" for one in order]
+    choice = await changing._choose(queue, Change(verb), Selection(), lambda _: True)
+    assert choice.ids == [f"id-{one}" for one in order]
+
+
+async def test_a_task_that_waits_for_its_next_attempt_is_not_chosen_for_a_retry(queue_with):
+    queue = await queue_with(task("a", "failed"), task("b", "retryScheduled", next_attempt_at=FUTURE))
+    assert await choose_to_retry(queue, Selection(), set()) == ["id-a"]
+
+
+@pytest.mark.parametrize(
+    ("relation", "is_planned"),
+    [
+        ({}, False),
+        ({"needs": ["a"]}, True),
+        ({"parent_id": "id-a"}, True),
+        ({"is_input": True}, True),
+        ({"held_with_owner": True}, True),
+    ],
+)
+async def test_a_change_is_planned_only_if_tasks_are_related(queue_with, monkeypatch, relation, is_planned):
+    tasks = [task("b", held=True, **relation), task("c", held=True)]
+    queue = await queue_with(task("a", "completed"), *tasks, task("late", held=True, needs=["a"]))
+    monkeypatch.setattr(changing, "plan", spy := AsyncMock(wraps=plan))
+
+    outcome = await change_many(queue, Change("release"), Selection(), tasks[-1])
+
+    assert (outcome.changed, spy.called) == (2, is_planned)
 
 
 async def test_a_task_that_another_call_reaches_gets_no_call(queue_with):
     queue = await queue_with(*nightly())
     planned = await plan(queue.preview(), Change("retry"), ["id-upload", "id-prune"])
-    assert (list(planned.counts), planned.refusals) == (["id-upload"], {})
+    assert (planned.ids, planned.refusals) == (["id-upload"], {})
 
 
 async def test_a_refused_call_is_repeated_after_the_others(queue_with):
@@ -54,4 +83,4 @@ async def test_an_error_ends_the_work_and_keeps_the_count(queue_with, monkeypatc
     monkeypatch.setattr("durable_queue._operator.changing.BATCH", 1)
     monkeypatch.setattr(DurableQueue, "cancel", fail_for_b)
     outcome = await change_many(queue, Change("cancel"), Selection(), tasks[-1])
-    assert (list(outcome.counts), outcome.error) == (["id-c"], error)
+    assert (outcome.changed, outcome.error) == (1, error)

@@ -25,7 +25,14 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._operator.change import Change
-from durable_queue._operator.changing import Outcome, call_each, choose, plan
+from durable_queue._operator.changing import (
+    Answers,
+    Outcome,
+    call_each,
+    choose_to_release,
+    choose_to_retry,
+    plan,
+)
 from durable_queue._operator.display import describe_count
 from durable_queue._operator.holds import held_among, to_release
 from durable_queue._operator.reach import interruptible, is_over, unfinished_below
@@ -43,13 +50,12 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     ids = [task.id for task in await _named(store, options, "failed")]
     if not ids:
         selection = Selection(TaskStatus.FAILED if options.failed else None, options.type, store.group)
-        # The wait for a next attempt is ended only for a task that is named.
-        ids = await choose(
-            store.queue, change, selection, lambda task: task.status.is_terminal, store.unreadable
-        )
+        ids = await choose_to_retry(store.queue, selection, store.unreadable)
     preview = store.queue.preview()
-    tried = _checked(await plan(preview, change, ids), preview)
-    planned, refused = list(tried.counts), tried.refusals
+    tried = await plan(preview, change, ids)
+    if tried.error:
+        raise tried.error
+    planned, refused = tried.ids, tried.refusals
     if refused and options.tasks:
         task_id, error = next(iter(refused.items()))
         message = await _with_names(store, task_id, error)
@@ -93,7 +99,7 @@ async def cancel(store: Store, options: Namespace, out: Output) -> int:
             if options.force:
                 ids = [task.id async for task in store.walk([TaskStatus.RUNNING])]
         outcome = await _make(queue, Change("cancel", force=options.force), ids)
-        too_late = [task for task in tasks if outcome.counts.get(task.id) == 0 and not below.get(task.id)]
+        too_late = [task for task in tasks if outcome.by_id.get(task.id) == 0 and not below.get(task.id)]
         return ids, outcome.refusals | _ended_already(too_late)
 
     ids, refused = await call(preview)
@@ -125,8 +131,8 @@ async def hold(store: Store, options: Namespace, out: Output) -> int:
         if group is None:
             return await _make(queue, Change("hold", interrupt=options.interrupt), ids)
         if isinstance(queue, Preview):
-            return Outcome({group: await queue.hold(group=group)})
-        return Outcome({group: await queue.hold(group=group, interrupt=options.interrupt)})
+            return Outcome(changed=await queue.hold(group=group))
+        return Outcome(changed=await queue.hold(group=group, interrupt=options.interrupt))
 
     outcome = await call(preview)
     before = await store.records.get_many(preview.changes)
@@ -155,16 +161,17 @@ async def release(store: Store, options: Namespace, out: Output) -> int:
     async def call(queue: DurableQueue | Preview) -> Outcome:
         if group is None or options.all:
             return await _make(queue, change, ids)
-        return Outcome({group: await queue.release(group=group)})
+        return Outcome(changed=await queue.release(group=group))
 
+    outcome: Outcome
     if options.all:
-        selection = Selection("held", options.type, store.group)
-        # Not the parked ones: the consumer would park them again.
-        ids = await choose(
-            store.queue, change, selection, lambda task: task.hold_reason == "requested", store.unreadable
+        held = await choose_to_release(
+            store.queue, Selection("held", options.type, store.group), store.unreadable
         )
-        outcome = _checked(await plan(preview, change, ids), preview)
-        ids = list(outcome.counts)
+        outcome = await plan(preview, change, held)
+        if outcome.error:
+            raise outcome.error
+        ids = outcome.ids
     else:
         outcome = await call(preview)
     before = await store.records.get_many(preview.changes)
@@ -185,18 +192,15 @@ async def release(store: Store, options: Namespace, out: Output) -> int:
     return await _warn_of(store, refused | await _too_late(store, tasks, preview))
 
 
-async def _make(queue: DurableQueue | Preview, change: Change, ids: Sequence[str]) -> Outcome:
-    return _checked(await call_each(queue, change, ids), queue)
-
-
-def _checked(outcome: Outcome, queue: DurableQueue | Preview) -> Outcome:
-    """Return an outcome, or raise the error that has ended the work early."""
-    if outcome.error is None:
-        return outcome
-    if outcome.counts and not isinstance(queue, Preview):
-        others = describe_count(len(outcome.counts), "other task")
-        outcome.error.add_note(f"The command has taken effect for {others}.")
-    raise outcome.error
+async def _make(queue: DurableQueue | Preview, change: Change, ids: Sequence[str]) -> Answers:
+    """Make a change to each task, and raise the error that ends the work early."""
+    answers = await call_each(queue, change, ids)
+    if answers.error is None:
+        return answers
+    if answers.by_id and not isinstance(queue, Preview):
+        others = describe_count(len(answers.by_id), "other task")
+        answers.error.add_note(f"The command has taken effect for {others}.")
+    raise answers.error
 
 
 async def _too_late(store: Store, tasks: Sequence[StoredTask], preview: Preview) -> dict[str, Exception]:
