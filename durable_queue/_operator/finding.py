@@ -12,6 +12,7 @@ import attrs
 from durable_queue._core.family import tops_of
 from durable_queue._engine.drafting import keyed_id
 from durable_queue._operator.display import SHORT_ID, label
+from durable_queue._util.checks import check_name
 from durable_queue.errors import CorruptRecordError
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -19,7 +20,7 @@ from durable_queue.tasks import StoredTask, TaskStatus
 MIN_SUFFIX = 4
 """The shortest end of an id that names a task; a shorter one could match by accident."""
 
-_ESCAPE = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u[02][0-9a-f]{3})")
+_ESCAPE = re.compile(r"\\(?:[nrt]|x[0-9a-f]{2}|u[02][0-9a-f]{3})")
 _SAMPLE = 50
 
 
@@ -63,22 +64,24 @@ class Finder:
         found = await self.find_by_id_or_name(text)
         # A control character is printed as an escape.
         unescaped = _ESCAPE.sub(lambda one: one[0].encode().decode("unicode_escape"), text)
-        if not found and unescaped != text and unescaped.strip():
+        if not found and unescaped != text:
             found = await self.find_by_id_or_name(unescaped)
         # A task without a name is printed as its type and its short id.
         if not found and (end := text.partition(" ")[2].strip()):
             found = [task for task in await self.find_by_id_or_name(end) if label(task) == text]
-        if not found and self.takes_keys:
+        if not found and self.takes_keys and _can_be_stored(text):
             found = self._in_group(await _find_by_key(self._queue, text))
         return found
 
     async def find_by_id_or_name(self, text: str) -> list[StoredTask]:
         """Return the task with this id, or else some with this name, or else some whose id ends so."""
+        if not _can_be_stored(text):
+            return []
         queue = self._queue
         if task := await queue.get_task(text):
             return [task]
         composed = unicodedata.normalize("NFC", text)
-        for name in dict.fromkeys([text, composed]):
+        for name in filter(_can_be_stored, dict.fromkeys([text, composed])):
             if named := await queue.get_tasks(name=name, group=self.group, newest_first=True, limit=10):
                 return named
         if self.find_other_names and (named := await self.find_other_names(composed)):
@@ -88,6 +91,15 @@ class Finder:
 
     def _in_group(self, tasks: list[StoredTask]) -> list[StoredTask]:
         return [task for task in tasks if self.group in (None, task.group)]
+
+
+def _can_be_stored(text: str) -> bool:
+    """Return whether a text is a valid id, name or key. The queue raises ValueError for any other text."""
+    try:
+        check_name(text, "text")
+    except ValueError:
+        return False
+    return True
 
 
 async def _find_by_key(queue: DurableQueue, text: str) -> list[StoredTask]:

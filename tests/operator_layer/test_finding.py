@@ -38,6 +38,16 @@ async def test_the_first_meaning_that_matches_counts(queue_with, text, ids):
     assert await found(Finder(queue), text) == ids
 
 
+@pytest.mark.parametrize(
+    "text",
+    [r"\u0000", r"a\x00", r"mail \u0000", "\0", "", " ", "a:\udcff", "x" * 1001, "\u0958" * 1000],
+    ids=lambda text: ascii(text[:12]),
+)
+async def test_a_text_that_cannot_be_stored_matches_nothing(queue_with, text):
+    """The last text becomes too long only when it is normalized."""
+    assert await found(Finder(await queue_with(task("a"))), text) == []
+
+
 async def test_the_end_of_an_id_can_be_limited_to_the_short_id(queue_with):
     finder = Finder(await queue_with(task("a", id=GENERATED)), takes_any_suffix=False)
     assert (await found(finder, "89abcdef"), await found(finder, "cdef")) == ([GENERATED], [])
