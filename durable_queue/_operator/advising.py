@@ -15,6 +15,11 @@ from durable_queue.explanations import Explanation, ExplanationReason, ReasonKin
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskStatus
 
+_MAX_TARGETS = 3
+"""The most tasks for which `offers_for` offers the same remedy."""
+
+_PLAIN_CHANGES = (Change("retry"), Change("hold"), Change("release"), Change("cancel"))
+
 _FOR_THE_PROGRAM = {
     ReasonKind.PARKED: "Start a version of the program that can run it.",
     ReasonKind.NO_HANDLER: "Register a handler for its type in the program.",
@@ -81,6 +86,23 @@ async def advise(queue: DurableQueue, task: StoredTask, explanation: Explanation
     if is_delayed and not (release or obstacles or is_damaged):
         retry = await _remedy(queue, Change("retry"), root.task_id)
     return Advice(retry=retry, release=release, obstacles=obstacles, needs_damaged_record=is_damaged)
+
+
+def offers_for(task: StoredTask, advice: Advice) -> list[tuple[Change, StoredTask]]:
+    """Return the changes to offer for a task, each with a single target. The remedies come first.
+
+    A retry of several causes is offered as a retry of the task itself. Make it with `retry_with_causes`.
+    """
+    offers = []
+    for remedy in advice.remedies:
+        if remedy.change.verb == "retry" and len(remedy.targets) > 1:
+            offers.append((Change("retry", causes=True), task))
+        else:
+            offers += [(remedy.change, target) for target in remedy.targets[:_MAX_TARGETS]]
+    # If a task has ended, its advice already has every retry that can help.
+    if not (task.status.is_terminal and advice.retry):
+        offers += [(change, task) for change in _PLAIN_CHANGES if change.applies_to(task)]
+    return list({(one.verb, one.fresh, target.id): (one, target) for one, target in offers}.values())
 
 
 def _advice_on(reason: ExplanationReason) -> str | None:

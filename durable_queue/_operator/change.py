@@ -1,4 +1,4 @@
-"""One of the four changes that an operator makes to a task, as a value."""
+"""The changes that an operator makes to one task: retry, hold, release and cancel."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import Literal
 
 import attrs
 
+from durable_queue.errors import TaskStateError
 from durable_queue.preview import Preview
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
@@ -51,3 +52,23 @@ class Change:
                 return int(await queue.cancel(task_id, force=self.force))
             case _:
                 return int(await queue.cancel(task_id))
+
+
+async def retry_with_causes(queue: DurableQueue, task_id: str) -> str:
+    """Retry a task and its dependents. If the queue refuses, retry the tasks that made it fail as well."""
+    try:
+        return await queue.retry(task_id, dependents=True)
+    except TaskStateError:
+        # A consumer of an earlier release cannot read a request with `causes`. Such a request is therefore sent only
+        # after the plain retry was refused, and only if the preview does not refuse it too.
+        await queue.preview().retry(task_id, causes=True)
+        return await queue.retry(task_id, causes=True)
+
+
+async def cancel_and_count(queue: DurableQueue, task_id: str) -> int:
+    """Cancel a task, and return how many tasks change with it, in its tree and among their dependents."""
+    # `cancel` answers only for the task itself, so the number comes from a preview.
+    preview = queue.preview()
+    await preview.cancel(task_id)
+    await queue.cancel(task_id)
+    return len(preview.changes)

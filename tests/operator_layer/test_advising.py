@@ -7,7 +7,8 @@ import pytest
 
 from durable_queue.__main__ import main
 from durable_queue._operator.advising import advise
-from tests.command.operate.support import FUTURE, Mail, nightly, store, task
+from tests.command.operate.support import FUTURE, Mail, nightly, states, store, task
+from tests.command.operate.test_trees import Site
 from tests.dashboard.conftest import file, mount, queue  # noqa: F401 - fixtures
 
 
@@ -38,6 +39,11 @@ async def remedies_for(queue, task_id):  # noqa: F811
     return [(one.change.verb, *one.ids) for one in advice.remedies]
 
 
+def command_from_why(path, name, capfd):
+    main(["why", str(path), name, "--json"])
+    return json.loads(capfd.readouterr().out)["command"].split()
+
+
 @each_case
 async def test_the_remedy_is_for_the_task_in_the_way(queue_with, tasks, verb, target):
     assert await remedies_for(await queue_with(*tasks), "id-last") == [(verb, f"id-{target}")]
@@ -59,9 +65,39 @@ def test_the_first_button_is_the_command_that_why_prints(file, queue, mount, cap
     store(*tasks, path=file)
     queue.register(Mail, lambda mail, context: None)
     queue.start()
-    main(["why", str(file), "last", "--json"])
-    words = json.loads(capfd.readouterr().out)["command"].split()
+    words = command_from_why(file, "last", capfd)
     button = parse_qs(urlsplit(mount(queue, allow_changes=True).get("task", id="id-last").actions[0]).query)
 
     assert (words[1], words[-1]) == (verb, target)
     assert (button["verb"], button["id"]) == ([verb], [f"id-{target}"])
+
+
+@pytest.mark.parametrize(("count", "arguments"), [(2, {"c0", "c1"}), (11, {"last", "--causes"})])
+def test_the_button_for_several_causes_does_what_the_command_does(
+    file, queue, mount, capfd, count, arguments
+):  # noqa: F811
+    names, copy = [f"c{number}" for number in range(count)], file.with_name("copy.db")
+    tasks = [*(task(name, "failed") for name in names), task("last", "cancelled", needs=names, cause="c0")]
+    store(*tasks, path=file)
+    store(*tasks, path=copy)
+    client = mount(queue, allow_changes=True)
+
+    words = command_from_why(copy, "last", capfd)
+    assert (words[1], set(words[3:])) == ("retry", arguments)
+    assert main([words[1], str(copy), *words[3:]]) == 0
+    [button] = client.get("task", id="id-last").actions
+    assert client.post(button).status == 303
+
+    assert states(file) == states(copy) == dict.fromkeys(names, "pending") | {"last": "waiting"}
+
+
+def test_both_offer_a_fresh_retry_of_the_root_after_a_purge(file, queue, mount, capfd):  # noqa: F811
+    root = Site(queue).crawl(2, broken=[0])
+    queue.purge()
+    [leaf] = queue.find_tasks("page 0")
+
+    words = command_from_why(file, leaf.id, capfd)
+    button = parse_qs(urlsplit(mount(queue, allow_changes=True).get("task", id=leaf.id).actions[0]).query)
+
+    assert (words[1], words[3:]) == ("retry", [root, "--fresh"])
+    assert (button["verb"], button["id"]) == (["fresh"], [root])
