@@ -1,6 +1,9 @@
-"""What an operator asks of a queue, decided once. The command and the dashboard only render the values.
+"""What an operator asks of a queue. The decisions are made here; the command and the dashboard only show them.
 
-`finding` says what a typed text means, `advising` which remedies apply to a task, and `changing` how a `change` is made
-to many tasks, such as those of a `selection`. `holds` and `reach` search trees for them. `states` and `display` have
-the words that both front ends use.
+- `finding` says which tasks a typed text means, and `selection` which tasks some filters match.
+- `advising` says which remedies apply to a task. `holds` finds the holds in its way.
+- `change` changes one task, and `changing` changes many. `reach` finds what a change does to the tree of a task.
+- `overview` sums up a whole queue, and `timeline` says when each task of a tree waited and ran.
+- `reading` and `trees` read records for those reports, with a limit on the number of reads.
+- `states` and `display` have the words that the command and the dashboard share.
 """

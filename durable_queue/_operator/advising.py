@@ -48,10 +48,12 @@ class Advice:
     """What an operator can do for a task.
 
     Attributes:
-        retry: reopens the task if it has ended, or ends the wait for a next attempt. One with `causes` is the last
-            resort, and the queue may refuse it. It is not tried out here, because that takes unbounded reads.
-        release: lifts the holds in the task's way. A task that has ended needs its retry first.
-        others: what is possible besides, but does not repair the whole.
+        retry: runs a task again that has ended, or starts a delayed attempt now. A retry with `causes` is advised
+            only if no other retry was found, and the queue may refuse it. `advise` does not check that, because the
+            check could read any number of records.
+        release: lifts the holds in the task's way. If the task has ended, make the retry first.
+        others: further changes for a task that has ended, such as cancelling its unfinished children. They do not
+            make the whole tree complete.
         obstacles: a sentence of advice for each problem that no change to a task can solve, such as a closed gate.
         needs_damaged_record: whether the task waits for a record that cannot be read.
     """
@@ -64,7 +66,7 @@ class Advice:
 
     @property
     def remedies(self) -> list[Remedy]:
-        """All remedies, the one to begin with first."""
+        """All remedies, in the order in which to try them."""
         return [one for one in (self.retry, self.release, *self.others) if one]
 
 
@@ -116,7 +118,7 @@ async def _release_for(
     queue: DurableQueue, task: StoredTask, explanation: Explanation | None
 ) -> Remedy | None:
     held = await held_among(queue, [task])
-    # In a wide or deep tree the cause may lie beyond the nearest tasks.
+    # `held_among` reads only the nearest dependencies, so it can miss a held cause in a large tree.
     cause = await queue.get_task(explanation.cause.task_id) if explanation and explanation.cause else None
     if cause and state_of(cause) == "held" and cause not in held:
         held.append(cause)

@@ -27,16 +27,20 @@ class Change:
 
     @property
     def statuses(self) -> frozenset[TaskStatus]:
-        """The statuses of the tasks that it can change."""
+        """The statuses of the tasks that this change applies to."""
         return _RETRIABLE if self.verb == "retry" else ACTIVE_STATUSES
 
     def applies_to(self, task: StoredTask) -> bool:
-        """Return whether it would change the task itself, and not only its tree."""
+        """Return whether the task itself would change. Its tree may change even if the answer is False."""
         is_done = {"hold": task.held, "release": not task.held, "cancel": task.cancel_requested}
         return task.status in self.statuses and not is_done.get(self.verb)
 
     async def make(self, queue: DurableQueue | Preview, task_id: str) -> int:
-        """Change a task. Return how many tasks a hold or release has changed; otherwise 1, or 0 if it is too late."""
+        """Change a task, and return a count.
+
+        A hold or a release returns how many tasks it changed. A retry returns 1. A cancellation returns 1, or 0 if
+        the task has already completed or failed.
+        """
         # A preview has no handlers to stop, so it takes neither `interrupt` nor `force`.
         match self.verb:
             case "retry":

@@ -161,7 +161,7 @@ async def _plan_and_call(queue: DurableQueue, change: Change, ids: Sequence[str]
 def _has_reached(preview: Preview, change: Change, task_id: str) -> bool:
     """Return whether the calls so far have made this change to a task."""
     task = preview.changes.get(task_id)
-    # The status does not tell for a retry, because a reopened parent may end again at once.
+    # For a retry any change counts, because a reopened parent may have failed again at once.
     return task is not None and (change.verb == "retry" or not change.applies_to(task))
 
 
@@ -184,5 +184,5 @@ async def _call_each(call: Callable[[str], Awaitable[int]], ids: Sequence[str], 
                 return outcome
         if len(outcome.refusals) in (0, len(ids)):
             return outcome
-        # A later call may have allowed what was refused.
+        # Repeat the refused calls: a later call may have removed the reason for a refusal.
         ids, outcome.refusals = [one for one in ids if one in outcome.refusals], {}

@@ -47,10 +47,11 @@ class Finder:
     """Finds the tasks that a text may mean.
 
     Attributes:
-        group: limits all but a whole id to this group.
-        takes_any_suffix: whether any `MIN_SUFFIX` or more characters may be the end of an id, or only a short id.
+        group: only tasks of this group are found, unless the text is a whole id.
+        takes_any_suffix: whether the end of an id may have any length from `MIN_SUFFIX` on. If not, the text must
+            look like a short id.
         takes_keys: whether the text may be a key.
-        find_other_names: returns the tasks that have a name somewhere else than in the field `name`.
+        find_other_names: finds tasks by a name that is not stored in the field `name`.
     """
 
     _queue: DurableQueue
@@ -60,7 +61,7 @@ class Finder:
     find_other_names: Callable[[str], Awaitable[list[StoredTask]]] | None = None
 
     async def find(self, text: str) -> list[StoredTask]:
-        """Return the tasks of the first meaning that matches any. A task can be typed as it is printed."""
+        """Try each meaning of a text in turn, and return the first matches. A printed label is accepted too."""
         found = await self.find_by_id_or_name(text)
         # A control character is printed as an escape.
         unescaped = _ESCAPE.sub(lambda one: one[0].encode().decode("unicode_escape"), text)
@@ -74,7 +75,7 @@ class Finder:
         return found
 
     async def find_by_id_or_name(self, text: str) -> list[StoredTask]:
-        """Return the task with this id, or else some with this name, or else some whose id ends so."""
+        """Return the task with this id, or else some with this name, or else some whose id ends with the text."""
         if not _can_be_stored(text):
             return []
         queue = self._queue
@@ -105,8 +106,8 @@ def _can_be_stored(text: str) -> bool:
 async def _find_by_key(queue: DurableQueue, text: str) -> list[StoredTask]:
     """Return the task meant by ``TYPE:KEY``, or else those with this key among the likely types.
 
-    An id is made from type and key, and no storage lists its types. Those of the oldest and newest tasks of each status
-    are tried, and of their roots.
+    The id of a task with a key is made from its type and the key, but no storage can list its types. The likely types
+    are those of the oldest and newest tasks of each status, and those of their roots.
     """
     records = QueueRecords(queue)
     ids = [keyed_id(text[:at], text[at + 1 :]) for at, one in enumerate(text) if one == ":"]

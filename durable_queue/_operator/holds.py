@@ -1,4 +1,4 @@
-"""Which holds are in the way of a task, and which releases lift them; with a bounded number of reads."""
+"""Finds the holds in the way of a task, and the releases that lift them. The number of reads is limited."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _MAX_SPAWNERS = 500
 
 
 async def held_among(queue: DurableQueue, tasks: Sequence[StoredTask]) -> list[StoredTask]:
-    """Return the held tasks among these and the nearest `NEAREST` that they need."""
+    """Return the held tasks among these tasks and their dependencies. At most `NEAREST` dependencies are read."""
     held: list[StoredTask] = []
     seen, level = {task.id for task in tasks}, tasks
     while level:
@@ -30,7 +30,7 @@ async def held_among(queue: DurableQueue, tasks: Sequence[StoredTask]) -> list[S
         ids = heapq.nsmallest(NEAREST + len(tasks) - len(seen), needed - seen)
         seen.update(ids)
         found = (await QueueRecords(queue).get_many(ids)).values()
-        # What lies behind a tolerated failure is in nobody's way.
+        # Do not search below a tolerated failure: the dependent goes on without that task.
         strict = {id_ for one in blocked for id_ in one.depends_on if not one.tolerates(id_)}
         level = sorted(
             (one for one in found if one.id in strict or not one.status.is_terminal), key=order_key
@@ -43,7 +43,7 @@ async def to_release(queue: DurableQueue, held: Collection[StoredTask]) -> list[
     records = QueueRecords(queue)
     holders = await holders_of(records, held)
     if any(task.held_with_owner for task in holders):
-        # A spawned task does not know its spawner, which has completed or is postponed.
+        # A spawned task does not record its spawner, so search the completed and the postponed tasks for it.
         wanted = TaskFilter(frozenset({TaskStatus.COMPLETED, TaskStatus.RETRY_SCHEDULED}))
         spawners = await engine_of(queue).storage.get_matching(
             wanted, newest_first=True, limit=_MAX_SPAWNERS, after=None

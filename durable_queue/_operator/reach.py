@@ -1,4 +1,7 @@
-"""What a change meets in the tree of a task, where the queue's answer does not tell."""
+"""Finds out what a change would do to the inputs and children of a task.
+
+The queue answers a change with only a flag or a count. To report more, the command reads the tree with these functions.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from durable_queue.tasks import StoredTask
 
 
 async def unfinished_below(records: StorageBoundary, tasks: Sequence[StoredTask]) -> dict[str, list[str]]:
-    """Return, by the id of each task that has ended, the unfinished tasks that its cancellation reaches."""
+    """For each of these tasks that has ended, return the ids of the unfinished tasks that `cancel` would stop."""
     tx = Transaction(records, SystemQueueClock().now())
     return {
         task.id: [one.id for one in (await reach(tx, [task])).tasks if not one.status.is_terminal]
@@ -24,7 +27,7 @@ async def unfinished_below(records: StorageBoundary, tasks: Sequence[StoredTask]
 
 
 async def interruptible(records: StorageBoundary, ids: Sequence[str], group: str | None) -> list[str]:
-    """Return the ids of the tasks whose handlers a hold would interrupt, those that are held already included."""
+    """Return the ids of the tasks whose handlers a hold would interrupt. Some of them may be held already."""
     tx, running = Transaction(records, SystemQueueClock().now()), set()
     for task_id in ids if group is None else [None]:
         running.update((await holding.hold(tx, task_id, group))[1])
@@ -32,7 +35,7 @@ async def interruptible(records: StorageBoundary, ids: Sequence[str], group: str
 
 
 async def is_over(records: StorageBoundary, task: StoredTask, preview: Preview) -> bool:
-    """Return whether a task and its tree have ended, so that the previewed hold or release had nothing to change."""
+    """Return whether a task and its whole tree had already ended before the previewed hold or release."""
 
     def is_open(one: StoredTask) -> bool:
         return bool(one.held_spawns) or one.id in preview.changes or not one.status.is_terminal

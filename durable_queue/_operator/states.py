@@ -1,4 +1,4 @@
-"""The state of a task as an operator sees it: its status, unless something else matters more."""
+"""The state of a task as an operator sees it: its status, or that it is held, parked or postponed."""
 
 from __future__ import annotations
 

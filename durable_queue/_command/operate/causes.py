@@ -124,7 +124,7 @@ def _cause_key(task: StoredTask) -> tuple[str, str, str | None]:
 
 
 def category_of(task: StoredTask) -> str:
-    """Return a task's state, told apart by what fixes it."""
+    """Return a task's state, with separate words for the cases that need different remedies."""
     state = state_of(task)
     if cause_id(task):
         return "ended by a dependency"
@@ -140,7 +140,7 @@ def category_of(task: StoredTask) -> str:
 
 
 def by_cause(tasks: Mapping[str, StoredTask], tolerated: Collection[str]) -> list[list[StoredTask]]:
-    """Return the root causes, those that need help first; more than a few of one kind and type are one cause."""
+    """Return the root causes, beginning with those that need help. Many of one kind and type count as one."""
     kinds: dict[tuple[str, str], list[StoredTask]] = defaultdict(list)
     for task in sorted(tasks.values(), key=order_key):
         cause = tasks.get(cause_id(task) or "")

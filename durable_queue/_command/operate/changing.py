@@ -1,6 +1,7 @@
 """The commands that change chosen tasks: `retry`, `cancel`, `hold` and `release`.
 
-Each is tried out in a `Preview` first. So a refusal changes nothing, and the dependents can be listed.
+Each command is tried out in a `Preview` first. The preview finds refusals before anything is changed, and shows which
+dependents change too.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     if planned and not options.dry_run:
         refused |= (await store.change(lambda queue: _make(queue, change, planned))).refusals
     reported = await _report(store, options, out, preview, before=before, without=refused)
-    # A parent may end at once, and its old children are cancelled by --fresh.
+    # Count only the tasks that will run: a parent may end at once, and --fresh cancels the old children.
     changed = [task for task in reported if not (task.status.is_terminal or task.cancel_requested)]
     if options.fresh:
         changed.sort(key=lambda task: task.id in planned[-1:])
@@ -181,7 +182,7 @@ async def release(store: Store, options: Namespace, out: Output) -> int:
     count, refused = outcome.changed, outcome.refusals
     changed = await _report(store, options, out, preview, before=before, without=refused)
     text = f"{'would release' if options.dry_run else 'released'} {describe_count(count, store.noun)}"
-    # The last is the one to follow.
+    # Reversed, because `_say_what_follows` suggests watching the last task of the list.
     active = [task for task in changed if not task.status.is_terminal][::-1]
     if active and not options.dry_run:
         await _say_what_follows(
@@ -239,7 +240,7 @@ async def _report(
     after = {
         one: task for one, task in preview.changes.items() if task and one in before and one not in without
     }
-    # Not the children that --fresh has only detached.
+    # Leave out a child if its only change is that --fresh has detached it from its parent.
     changed = [
         task
         for task in after.values()

@@ -92,7 +92,7 @@ async def list_tasks(store: Store, options: Namespace, out: Output) -> int:
     else:
         out.say(f"No {store.noun} matches.")
     if tops:
-        # A root is older than all its children, and so the first to fall out of the list.
+        # A root is older than all its children, so the limit cuts it from the list first.
         states = [
             f"{name_of(one)} ({note_on(one) if one.id in families else state_of(one)})" for one in tops[::-1]
         ]

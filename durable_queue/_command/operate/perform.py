@@ -90,7 +90,7 @@ async def _perform(options: Namespace) -> int:
 
 def _is_broken_pipe(error: Exception) -> bool:
     if sys.platform == "win32" and isinstance(error, OSError) and error.errno == errno.EINVAL:
-        # What a write gets there once the reader has left. The error for an invalid path has a file name.
+        # Windows reports a closed pipe as EINVAL. An invalid path is EINVAL too, but that error has a file name.
         with suppress(OSError):
             return error.filename is None and stat.S_ISFIFO(os.fstat(1).st_mode)
     return isinstance(error, BrokenPipeError)

@@ -89,7 +89,7 @@ class QueueDatabase(Store):
     async def writing(
         self, *, to_reencrypt: bool = False
     ) -> AsyncIterator[tuple[DurableQueue, PostgresQueueStorage]]:
-        """Open the queue for changes; only `to_reencrypt` can a key come into use."""
+        """Open the queue for changes. A new key comes into use only if `to_reencrypt` is true."""
         async with self._new_storage() as storage:
             queue = await (self.keys.queue_to_reencrypt if to_reencrypt else self.keys.queue_on)(storage)
             try:

@@ -130,7 +130,7 @@ class QueueFile(Store):
     async def writing(
         self, *, to_reencrypt: bool = False
     ) -> AsyncIterator[tuple[DurableQueue, SqliteQueueStorage]]:
-        """Open the file for changes; only `to_reencrypt` can a key come into use.
+        """Open the file for changes. A new key comes into use only if `to_reencrypt` is true.
 
         Raises:
             QueueInUseError: that would migrate the file under a consumer of an older release.

@@ -97,7 +97,7 @@ class Store(ABC):
     def writing(
         self, *, to_reencrypt: bool = False
     ) -> AbstractAsyncContextManager[tuple[DurableQueue, Compactable]]:
-        """Open the queue for changes; only `to_reencrypt` can a key come into use."""
+        """Open the queue for changes. A new key comes into use only if `to_reencrypt` is true."""
 
     async def change(self, work: Callable[[DurableQueue], Awaitable[_T]]) -> _T:
         """Return the result of work that may change tasks."""

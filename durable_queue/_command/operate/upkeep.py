@@ -38,7 +38,7 @@ async def check(store: Store, options: Namespace, out: Output) -> int:
             problems.append(describe_count(len(store.unreadable), "unreadable record"))
     notes: list[str] = []
     if consumer is not None and consumer.outage is not None:
-        # Only a problem after a while, as for a ready task: an adaptive cluster begins without workers.
+        # An adaptive cluster begins without workers, so only a long wait is a problem.
         waited = now - consumer.outage.since
         text = f"handed-off work waits {describe_duration(waited)}, because {consumer.outage.description}"
         is_late = options.max_age is not None and waited > options.max_age
@@ -90,7 +90,7 @@ async def purge(store: Store, options: Namespace, out: Output) -> int:
     statuses = [TaskStatus(word) for word in dict.fromkeys(options.status or ["completed"])]
     await store.check_purge()
     counts, sizes, shrunk = await store.queue.counts(), {}, ""
-    # An instant, because the queue takes no duration above a year.
+    # Pass an instant, because the queue refuses a duration of more than a year.
     now = datetime.now(UTC)
     before = now - min(options.older_than, now - datetime.min.replace(tzinfo=UTC))
     if options.dry_run:

@@ -100,7 +100,7 @@ async def watch(store: Store, options: Namespace, out: Output) -> int:
         outage = None
         unfinished = frame.total - frame.ended
         history.append((time.monotonic(), unfinished))
-        # By how fast the backlog shrinks: tasks may be enqueued and purged meanwhile.
+        # Estimate from how fast the backlog shrinks, because tasks may be enqueued and purged meanwhile.
         seconds, shrunk = history[-1][0] - history[0][0], history[0][1] - unfinished
         left = (
             timedelta(seconds=seconds * unfinished / shrunk) if shrunk > 0 and not frame.is_stalled else None

@@ -60,7 +60,7 @@ _START = "Start the program that runs these tasks."
 
 @attrs.define(kw_only=True)
 class _Finding:
-    """The explanation of a task, which may stand for several alike."""
+    """The explanation of one task, or of several tasks with the same cause."""
 
     task: StoredTask
     text: str
@@ -193,7 +193,7 @@ class _Examiner:
         findings = [
             one for one in (*answers, *refused) if one is not None and not one.task.status.is_terminal
         ]
-        # The stored state explains a hand-off, unless it is stuck.
+        # Keep the consumer's answer about a hand-off only if the task is stuck. Otherwise the record says enough.
         findings = [one for one in findings if one.is_stuck or category_of(one.task) != "handed off"]
         for finding in findings:
             if category_of(finding.task) == "handed off":
@@ -267,7 +267,7 @@ class _Examiner:
         if ended:
             finding.heading += f"; ended as a result: {some_of(ended)}"
         if kind == "cancelled":
-            # It was cancelled on request.
+            # A task that was cancelled on request needs no help.
             finding.is_stuck = False
         if finding.is_tolerated:
             finding.is_stuck, finding.command = False, None
