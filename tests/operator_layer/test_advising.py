@@ -1,5 +1,7 @@
 """The remedies for a task, and that the command and the dashboard offer the same."""
 
+# ruff: noqa: F811 - the tests take imported fixtures
+
 import json
 from urllib.parse import parse_qs, urlsplit
 
@@ -34,7 +36,7 @@ CASES = {
 each_case = pytest.mark.parametrize(("tasks", "verb", "target"), CASES.values(), ids=CASES)
 
 
-async def remedies_for(queue, task_id):  # noqa: F811
+async def remedies_for(queue, task_id):
     advice = await advise(queue, await queue.get_task(task_id), await queue.explain(task_id))
     return [(one.change.verb, *one.ids) for one in advice.remedies]
 
@@ -61,7 +63,7 @@ async def test_a_wait_is_not_ended_for_a_task_that_is_held(queue_with):
 
 
 @each_case
-def test_the_first_button_is_the_command_that_why_prints(file, queue, mount, capfd, tasks, verb, target):  # noqa: F811
+def test_the_first_button_is_the_command_that_why_prints(file, queue, mount, capfd, tasks, verb, target):
     store(*tasks, path=file)
     queue.register(Mail, lambda mail, context: None)
     queue.start()
@@ -75,7 +77,7 @@ def test_the_first_button_is_the_command_that_why_prints(file, queue, mount, cap
 @pytest.mark.parametrize(("count", "arguments"), [(2, {"c0", "c1"}), (11, {"last", "--causes"})])
 def test_the_button_for_several_causes_does_what_the_command_does(
     file, queue, mount, capfd, count, arguments
-):  # noqa: F811
+):
     names, copy = [f"c{number}" for number in range(count)], file.with_name("copy.db")
     tasks = [*(task(name, "failed") for name in names), task("last", "cancelled", needs=names, cause="c0")]
     store(*tasks, path=file)
@@ -91,7 +93,7 @@ def test_the_button_for_several_causes_does_what_the_command_does(
     assert states(file) == states(copy) == dict.fromkeys(names, "pending") | {"last": "waiting"}
 
 
-def test_both_offer_a_fresh_retry_of_the_root_after_a_purge(file, queue, mount, capfd):  # noqa: F811
+def test_both_offer_a_fresh_retry_of_the_root_after_a_purge(file, queue, mount, capfd):
     root = Site(queue).crawl(2, broken=[0])
     queue.purge()
     [leaf] = queue.find_tasks("page 0")
