@@ -82,7 +82,7 @@ class Finder:
         if task := await queue.get_task(text):
             return [task]
         composed = unicodedata.normalize("NFC", text)
-        for name in filter(_can_be_stored, dict.fromkeys([text, composed])):
+        for name in dict.fromkeys([text, composed]):
             if named := await queue.get_tasks(name=name, group=self.group, newest_first=True, limit=10):
                 return named
         if self.find_other_names and (named := await self.find_other_names(composed)):

@@ -44,7 +44,6 @@ async def test_the_first_meaning_that_matches_counts(queue_with, text, ids):
     ids=lambda text: ascii(text[:12]),
 )
 async def test_a_text_that_cannot_be_stored_matches_nothing(queue_with, text):
-    """The last text becomes too long only when it is normalized."""
     assert await found(Finder(await queue_with(task("a"))), text) == []
 
 
