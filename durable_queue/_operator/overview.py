@@ -1,6 +1,6 @@
 """What a queue is doing and what has gone wrong, from its stored records alone.
 
-Nothing here asks the consumer or writes. Each function reads a bounded number of records, and its result says when
+Nothing here asks the consumer or writes. Each function asks for a bounded number of records, and its result says when
 that was not all of them.
 """
 
@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
+from typing import Literal, TypeAlias, get_args
 
 import attrs
 
 from durable_queue._core.family import tops_of
+from durable_queue._core.scheduling import GROUP as SCHEDULES_GROUP
+from durable_queue._operator.needs import unneeded_among
 from durable_queue._operator.reading import MeteredReader
-from durable_queue._operator.selection import own_error_of
 from durable_queue._operator.trees import read_tree
 from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
@@ -27,16 +29,28 @@ MAX_SHOWN = 8
 """How many active trees are counted, and how many active groups."""
 
 _SMALLEST_TREE_BUDGET = 200
+_MAX_ENDED = 3
+_SEARCHED_ENDED = 50
 _SEARCHED = 250
 """Among how many tasks of each unfinished status trees and groups are looked for."""
 
 _RUNNING_FIRST = (TaskStatus.RUNNING, TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED, TaskStatus.WAITING)
 
 
+Prospect: TypeAlias = Literal["retriable", "stranded", "unneeded"]
+"""What a retry would do for a failed task.
+
+- ``retriable``: it has failed with an error of its own, and its result is still needed.
+- ``stranded``: it has failed because of another task, which is not failed any more. It needs a retry of its own.
+- ``unneeded``: no job can use its result any more.
+"""
+
+
 @attrs.frozen
 class FailureKind:
     """The failed tasks of one type whose last error has the same class, with the one that failed last."""
 
+    prospect: Prospect
     type: str
     error_type: str
     count: int
@@ -48,10 +62,11 @@ class Failures:
     """The newest failed tasks, sorted into kinds.
 
     Attributes:
-        kinds: the most frequent first.
+        kinds: in the order of `Prospect`, and then the most frequent first.
         consequences: how many tasks have failed only because a child or a dependency has. They are in no kind.
         examined: how many failed tasks were read.
         is_sample: whether there are older ones.
+        has_damage: whether a record could not be read.
         cost: see `MeteredReader`.
     """
 
@@ -59,25 +74,35 @@ class Failures:
     consequences: int
     examined: int
     is_sample: bool
+    has_damage: bool
     cost: int
 
 
 async def read_failures(queue: DurableQueue, budget: int) -> Failures:
     """Return the failed tasks by type and class of error, after reading about `budget` records."""
-    reader = MeteredReader(queue)
+    reader, engine = MeteredReader(queue), engine_of(queue)
     tasks, is_all = await reader.with_status(TaskStatus.FAILED, budget, newest_first=True)
-    alike = defaultdict(list)
+    has_damage = bool(await engine.faults.report_unreadable(engine.storage))
+    ids, unneeded = {task.id for task in tasks}, await unneeded_among(reader, tasks)
+    alike: dict[tuple[Prospect, str, str], list[StoredTask]] = defaultdict(list)
     for task in tasks:
-        if (error_type := own_error_of(task)) is not None:
-            alike[task.type, error_type].append(task)
+        if (failure := task.last_failure) is None:
+            continue
+        if failure.cause_task_id is None:
+            alike["unneeded" if task.id in unneeded else "retriable", task.type, failure.error_type].append(
+                task
+            )
+        elif is_all and failure.cause_task_id not in ids and not task.is_owned:
+            alike["stranded", task.type, failure.error_type].append(task)
     kinds = [
         FailureKind(*key, len(members), max(members, key=lambda task: task.updated_at))
         for key, members in alike.items()
     ]
-    kinds.sort(key=lambda kind: (-kind.count, kind.type, kind.error_type))
-    return Failures(
-        kinds, len(tasks) - sum(kind.count for kind in kinds), len(tasks), not is_all, reader.cost
+    kinds.sort(
+        key=lambda kind: (get_args(Prospect).index(kind.prospect), -kind.count, kind.type, kind.error_type)
     )
+    consequences = len(tasks) - sum(kind.count for kind in kinds)
+    return Failures(kinds, consequences, len(tasks), not is_all, has_damage, reader.cost)
 
 
 @attrs.frozen
@@ -98,12 +123,14 @@ class Activity:
     Attributes:
         trees: oldest first.
         groups: their names, in order.
+        ended: the roots of a few trees that are over, the latest first.
         may_have_more: whether there may be other such trees or groups.
         cost: see `MeteredReader`.
     """
 
     trees: list[TreeProgress]
     groups: list[str]
+    ended: list[StoredTask]
     may_have_more: bool
     cost: int
 
@@ -131,16 +158,28 @@ async def read_activity(queue: DurableQueue, counts: Mapping[TaskStatus, int], b
         trees.append(TreeProgress(root, tree.counts(), tree.missing, tree.is_sample, tree.is_cut))
         unfinished |= {id_: task for id_, task in tree.tasks.items() if not task.status.is_terminal}
 
-    groups = list(dict.fromkeys(task.group for task in unfinished.values() if task.group))
+    # The group of the schedules always has their next runs, so it has no progress to show.
+    names = dict.fromkeys(task.group for task in unfinished.values())
+    groups = [name for name in names if name and name != SCHEDULES_GROUP]
     has_seen_all = all(is_all for _, is_all in found.values()) or (
         len(unfinished) >= sum(counts[status] for status in found)
     )
     return Activity(
         sorted(trees, key=lambda tree: order_key(tree.root)),
         sorted(groups[:MAX_SHOWN]),
+        ended=[root for root in await _latest_ended_roots(reader) if root.id not in roots][:_MAX_ENDED],
         may_have_more=not has_seen_all or max(len(roots), len(groups)) > MAX_SHOWN,
         cost=reader.cost,
     )
+
+
+async def _latest_ended_roots(reader: MeteredReader) -> list[StoredTask]:
+    """Return the ended roots above the completed and failed tasks that were enqueued last."""
+    tasks: list[StoredTask] = []
+    for status in (TaskStatus.COMPLETED, TaskStatus.FAILED):
+        tasks += (await reader.with_status(status, _SEARCHED_ENDED, newest_first=True)).tasks
+    roots = [root for root in await _roots_of(reader, tasks) if root.status.is_terminal]
+    return sorted(roots, key=lambda root: root.updated_at, reverse=True)
 
 
 async def _roots_of(reader: MeteredReader, tasks: list[StoredTask]) -> Iterable[StoredTask]:

@@ -8,6 +8,8 @@ from typing import Literal, TypeAlias
 import attrs
 
 from durable_queue._operator.change import Change
+from durable_queue._operator.needs import unneeded_among
+from durable_queue._operator.reading import MeteredReader
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage import TaskFilter
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
@@ -28,7 +30,8 @@ def own_error_of(task: StoredTask) -> str | None:
 class Selection:
     """The filters of a list; None selects everything.
 
-    No storage can search for `error`, which is compared with `own_error_of`. So only `targets` applies that filter.
+    `error` selects one row of the overview: the failed tasks with this `own_error_of` that are still needed. No storage
+    can search for those, so only `targets` applies that filter.
     """
 
     status: State | None = None
@@ -81,10 +84,17 @@ class Selection:
     ) -> AsyncIterator[StoredTask]:
         """Yield the matching tasks that a change applies to, newest first."""
         after, only_held = None, change.verb == "release"
+        if self.error is not None and unreadable is None:
+            # A damaged record is in no row of the overview, so it must not keep a row from being retried.
+            unreadable = set()
         while page := await self.page(
             queue, _PAGE, after, change.statuses, only_held=only_held, unreadable=unreadable
         ):
-            for task in filter(change.applies_to, page):
-                if self.error in (None, own_error_of(task)):
-                    yield task
+            tasks = list(filter(change.applies_to, page))
+            if self.error is not None:
+                tasks = [task for task in tasks if own_error_of(task) == self.error]
+                unneeded = await unneeded_among(MeteredReader(queue), tasks)
+                tasks = [task for task in tasks if task.id not in unneeded]
+            for task in tasks:
+                yield task
             after = page[-1]

@@ -1,7 +1,7 @@
 """When each task of a tree has waited and run, and which of them have decided the total time.
 
 A record keeps only three times: when it was enqueued, when its latest attempt began, and when it last changed. So
-earlier attempts look like waiting, and the time of a parent's handler cannot be told from that of its children.
+earlier attempts cannot be told from the pauses between them, nor a parent's handler from its children.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ class Span:
         stopped: when that attempt ended. The attempt of a parent lasts until its children have ended.
         ended: when the task ended, or now.
         has_run: whether the times of an attempt are known.
+        is_repeated: whether it has had another attempt, or was retried, between `ready` and `started`.
     """
 
     task: StoredTask
@@ -43,6 +44,7 @@ class Span:
     stopped: datetime
     ended: datetime
     has_run: bool
+    is_repeated: bool
 
     @property
     def ran(self) -> timedelta:
@@ -50,9 +52,15 @@ class Span:
         return self.stopped - self.started
 
     @property
-    def waited(self) -> timedelta:
-        """How long the task waited to start although it needed no other task, also for its next attempt."""
-        return (self.started - self.ready) + (self.ended - self.stopped)
+    def queued(self) -> timedelta | None:
+        """How long the task was ready before its first attempt; None if other attempts hide that."""
+        return None if self.is_repeated else self.started - self.ready
+
+    @property
+    def lost(self) -> timedelta:
+        """How long its other attempts and the pauses between them took, including the wait for the next one."""
+        pause = self.ended - self.stopped
+        return pause + (self.started - self.ready) if self.is_repeated else pause
 
 
 @attrs.frozen
@@ -76,21 +84,24 @@ class Timeline:
     @property
     def has_started(self) -> bool:
         """Whether any task has had an attempt."""
-        return any(span.has_run or span.task.attempts for span in self.spans.values())
+        return any(span.task.started_at or span.task.attempts for span in self.spans.values())
 
     @property
-    def without_times(self) -> int:
-        """How many tasks have had an attempt whose beginning or end their record does not tell."""
-        return sum(1 for span in self.spans.values() if span.task.attempts and not span.has_run)
+    def chain_queued(self) -> timedelta:
+        """The sum of `Span.queued` along the chain."""
+        return sum(filter(None, (span.queued for span in self.chain)), timedelta(0))
 
     @property
-    def chain_waited(self) -> timedelta:
-        """The sum of `Span.waited` along the chain."""
-        return sum((span.waited for span in self.chain), timedelta(0))
+    def chain_lost(self) -> timedelta:
+        """The sum of `Span.lost` along the chain."""
+        return sum((span.lost for span in self.chain), timedelta(0))
 
 
-async def read_timeline(queue: DurableQueue, root: StoredTask) -> Timeline:
-    """Return the timeline of a task with its inputs, children and dependencies, at any depth."""
+async def read_timeline(queue: DurableQueue, root: StoredTask, *, is_consumed: bool = True) -> Timeline:
+    """Return the timeline of a task with its inputs, children and dependencies, at any depth.
+
+    Unless the queue `is_consumed`, the attempts that are stored as running were interrupted at an unknown time.
+    """
 
     def has_ended_earlier(task: StoredTask) -> bool:
         return task.updated_at < root.created_at and task.status.is_terminal and task is not root
@@ -102,23 +113,26 @@ async def read_timeline(queue: DurableQueue, root: StoredTask) -> Timeline:
     now = engine_of(queue).clock.now()
     tasks = {id_: task for id_, task in tree.tasks.items() if not has_ended_earlier(task)}
     ends = {id_: task.updated_at if task.status.is_terminal else now for id_, task in tasks.items()}
-    spans = {id_: _span_of(task, ends) for id_, task in tasks.items()}
+    spans = {id_: _span_of(task, ends, is_consumed=is_consumed) for id_, task in tasks.items()}
     return Timeline(tree, spans, _chain_of(spans[root.id], spans), len(tree.tasks) - len(tasks), reader.cost)
 
 
-def _span_of(task: StoredTask, ends: Mapping[str, datetime]) -> Span:
+def _span_of(task: StoredTask, ends: Mapping[str, datetime], *, is_consumed: bool) -> Span:
     enqueued = ready = task.created_at
     ended = ends[task.id]
-    attempt = _attempt_of(task, ended)
+    is_interrupted = not is_consumed and task.status is TaskStatus.RUNNING and task.hand_off_reference is None
+    attempt = None if is_interrupted else _attempt_of(task, ended)
     started, stopped = attempt or (ended, ended)
     if task.status is TaskStatus.WAITING and attempt is None:
         ready = started
     elif task.depends_on:
         ready = min(started, max([enqueued, *(ends[id_] for id_ in task.own_dependencies if id_ in ends)]))
+    has_begun = task.attempts > 0 or task.started_at is not None
+    is_repeated = task.attempts > 1 or task.attempts_reset or (has_begun and attempt is None)
     if not enqueued <= ready <= started <= stopped <= ended:
         # A clock was set back, or the clocks of two machines differ.
         enqueued, ready, started, stopped, ended = accumulate((enqueued, ready, started, stopped, ended), max)
-    return Span(task, enqueued, ready, started, stopped, ended, attempt is not None)
+    return Span(task, enqueued, ready, started, stopped, ended, attempt is not None, is_repeated)
 
 
 def _attempt_of(task: StoredTask, ended: datetime) -> tuple[datetime, datetime] | None:
@@ -128,10 +142,8 @@ def _attempt_of(task: StoredTask, ended: datetime) -> tuple[datetime, datetime] 
         return None
     if task.children is not None or task.status in (TaskStatus.RUNNING, TaskStatus.COMPLETED):
         return started, ended
-    if task.is_postponed:
-        return started, task.updated_at
     if task.status is TaskStatus.CANCELLED:
-        # Otherwise it was cancelled between two attempts, which has replaced the failure with the end of the last one.
+        # A cancellation between two attempts overwrites the failure, and with it the time at which the attempt ended.
         was_running = task.cancel_requested or task.hand_off_reference is not None
         return (started, ended) if was_running else None
     if failure and failure.failed_at >= started and failure.cause_task_id is None and task.attempts:

@@ -39,7 +39,13 @@ def say(text: str) -> None:
 def continuing(root: StoredTask, done: int, total: int) -> str:
     """Return the line of a run that goes on."""
     verb = "is" if 1 in (done, total) else "are"
-    return f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
+    line = f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
+    # Only the results of cached functions are compared with the present code and files.
+    return (
+        f"{line}. Uncached results are kept even if code or files have changed; fresh=True drops them."
+        if done
+        else line
+    )
 
 
 def replacing_outdated(changes: str) -> str:

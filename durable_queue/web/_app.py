@@ -24,6 +24,7 @@ from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskState
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask
 from durable_queue.web._address import Query, origin_of, url
+from durable_queue.web._cache import Cache
 from durable_queue.web._html import environment
 from durable_queue.web._pages import Context, Pages
 from durable_queue.web._reports import Reports
@@ -57,8 +58,9 @@ class Dashboard:
             source=source, allow_changes=allow_changes, show_payloads=show_payloads
         )
         self._templates.filters["label"] = self._label
-        pages = self._pages = Pages(self._clock, self._label)
-        self._reports = Reports(self._clock)
+        cache = Cache(self._clock)
+        pages = self._pages = Pages(self._clock, cache, self._label)
+        self._reports = Reports(cache)
         read_only = "This dashboard is read-only."
         hidden = f"Payloads are shown only with {source.payload_option}."
         routes = [
@@ -134,7 +136,6 @@ class Dashboard:
             outcome = await self._source.change(lambda queue: change_many(queue, change, selection, newest))
         finally:
             self._pages.expire()
-            self._reports.expire()
         if outcome.refusals or outcome.error:
             context = {"verb": verb, "selection": selection, "outcome": outcome}
             return self._render("outcome", context, 503 if outcome.error else 409)

@@ -12,6 +12,7 @@ import jinja2
 
 from durable_queue._operator import display
 from durable_queue._sentences import describe_statuses
+from durable_queue._util.storage_faults import describe_failed_write
 from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout
 from durable_queue.web._address import origin_of, url
@@ -45,6 +46,7 @@ def environment() -> jinja2.Environment:
         children=display.describe_family,
         counted=display.describe_count,
         duration=_duration,
+        failed_write=describe_failed_write,
         fit=_fit,
         indented=_indented,
         message=display.message_of,

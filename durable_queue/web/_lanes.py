@@ -54,7 +54,7 @@ _Interval: TypeAlias = tuple[datetime, datetime]
 
 
 class Shape(NamedTuple):
-    """A rectangle in a lane. Its `kind` is ``blocked``, ``queued``, ``attempt`` or ``parent``."""
+    """A rectangle in a lane. Its `kind` is ``blocked``, ``queued``, ``lost``, ``attempt`` or ``parent``."""
 
     kind: str
     status: TaskStatus | None
@@ -103,39 +103,40 @@ def _tick_steps() -> Iterator[timedelta]:
 
 @attrs.frozen
 class Row:
-    """One task, or several that are folded, in the order in which they have started."""
+    """One task, or several that are folded.
+
+    Attributes:
+        spans: in the order in which they have started.
+        type: the type of the tasks; None if they differ.
+        counts: how many have each status that occurs.
+        on_chain: how many are on the critical path.
+        queued: the median of `Span.queued`; None if no task has one.
+        ran: the median of `Span.ran`; None if no task has run.
+        lanes: into how many thin lanes the row is divided.
+        shapes: in the order in which to draw them.
+    """
 
     spans: list[Span]
+    type: str | None
+    counts: dict[TaskStatus, int]
     on_chain: int
+    queued: timedelta | None
+    ran: timedelta | None
     lanes: int
     shapes: list[Shape]
-
-    @property
-    def counts(self) -> dict[TaskStatus, int]:
-        """How many of its tasks have each status that occurs."""
-        return Counter(span.task.status for span in self.spans)
-
-    @property
-    def waited(self) -> timedelta:
-        """The median of `Span.waited`."""
-        return median_low(span.waited for span in self.spans)
-
-    @property
-    def ran(self) -> timedelta | None:
-        """The median of `Span.ran`, or None if no task has run."""
-        durations = [span.ran for span in self.spans if span.has_run]
-        return median_low(durations) if durations else None
 
 
 class Picture:
     """A timeline as rows.
 
     Attributes:
+        timeline: what it shows.
         axis: the time that the rows cover.
         rows: the root, and then the others in the order in which they have started.
     """
 
     def __init__(self, timeline: Timeline) -> None:
+        self.timeline = timeline
         spans, root = timeline.spans, timeline.tree.root
         start = min(span.enqueued for span in spans.values())
         self.axis = Axis(start, max(span.ended for span in spans.values()) - start)
@@ -155,6 +156,11 @@ class Picture:
         self.rows = sorted(
             rows, key=lambda row: (row.spans[0].task is not root, self._start_order(row.spans[0]))
         )
+
+    def row_with(self, task_id: str) -> Row | None:
+        """Return the row that has a task."""
+        span = self.timeline.spans.get(task_id)
+        return next((row for row in self.rows if span in row.spans), None)
 
     def unfold(self, row: Row, most: int) -> list[Row]:
         """Return a row for each task of a folded row. If there are too many, prefer failed and then slow ones."""
@@ -178,20 +184,39 @@ class Picture:
         shapes.sort(
             key=lambda shape: (shape.status is TaskStatus.FAILED, shape.status is not None, shape.kind)
         )
-        return Row(spans, len(self._chain.intersection(spans)), lanes, shapes)
+        types = {span.task.type for span in spans}
+        return Row(
+            spans,
+            type=types.pop() if len(types) == 1 else None,
+            counts=Counter(span.task.status for span in spans),
+            on_chain=len(self._chain.intersection(spans)),
+            # A task that still waits for others has not been queued yet.
+            queued=_median(span.queued for span in spans if span.has_run or span.ready < span.started),
+            ran=_median(span.ran for span in spans if span.has_run),
+            lanes=lanes,
+            shapes=shapes,
+        )
+
+
+def _median(durations: Iterable[timedelta | None]) -> timedelta | None:
+    known = [one for one in durations if one is not None]
+    return median_low(known) if known else None
 
 
 def _own_time(span: Span) -> timedelta:
     """Return how much of the total time a task of the chain accounts for."""
-    return span.waited if span.task.children else span.waited + span.ran
+    return span.started - span.ready if span.task.children else span.ended - span.ready
 
 
 def _intervals_of(spans: list[Span]) -> dict[tuple[str, TaskStatus | None], list[_Interval]]:
     """Return the times that some tasks have spent in each phase, by the kind and the status of its shape."""
     found: dict[tuple[str, TaskStatus | None], list[_Interval]] = defaultdict(list)
     found["blocked", None] = [(one.enqueued, one.ready) for one in spans if one.enqueued < one.ready]
-    found["queued", None] = [(one.ready, one.started) for one in spans if one.ready < one.started]
-    found["queued", None] += [(one.stopped, one.ended) for one in spans if one.stopped < one.ended]
+    found["queued", None] = [(one.ready, one.started) for one in spans if one.queued]
+    found["lost", None] = [
+        (one.ready, one.started) for one in spans if one.is_repeated and one.ready < one.started
+    ]
+    found["lost", None] += [(one.stopped, one.ended) for one in spans if one.stopped < one.ended]
     for one in spans:
         if one.has_run:
             found["parent" if one.task.children else "attempt", one.task.status].append(

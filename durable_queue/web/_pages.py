@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeAlias
 
@@ -20,6 +20,7 @@ from durable_queue.health import ProgressReport, QueueHealth, RunState
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 from durable_queue.web._address import Query, url
+from durable_queue.web._cache import COST_PER_SECOND, COUNTED_PER_RECORD, Cache
 from durable_queue.web._graph import Graph
 from durable_queue.web._layout import draw
 from durable_queue.web._verbs import RELEASE, VERBS, buttons_for
@@ -41,16 +42,16 @@ class Pages:
     Another process takes up to a second to answer, so only a refresh of a page that is already shown waits that long.
     """
 
-    def __init__(self, clock: QueueClock, label: Callable[[StoredTask], str]) -> None:
+    def __init__(self, clock: QueueClock, cache: Cache, label: Callable[[StoredTask], str]) -> None:
         self._clock = clock
+        self._cache = cache
         self._label = label
         self._health: QueueHealth | None = None
         self._health_expires = 0.0
-        self._counts: dict[str | None, tuple[dict[TaskStatus, int], float]] = {}
 
     def expire(self) -> None:
         """Have the cached figures read again."""
-        self._counts = {}
+        self._cache.clear()
         self._health_expires = min(self._health_expires, self._clock.monotonic())
 
     async def tasks(self, queue: DurableQueue, query: Query, is_refresh: bool) -> Context:
@@ -67,7 +68,7 @@ class Pages:
         may_ask = is_refresh or await _answers_at_once(queue)
         health, progress = await asyncio.gather(self._get_health(queue, may_ask), _progress(queue, may_ask))
         is_whole = after is None and len(tasks) <= PAGE_SIZE
-        counts = (await self._get_counts(queue, [selection.group]))[selection.group]
+        counts = (await self._cache.for_page(queue).counts([selection.group]))[selection.group]
         present = {status for status in selection.statuses if counts[status]}
         verbs = [
             verb
@@ -142,7 +143,7 @@ class Pages:
         """The groups by name, with their counts."""
         after = query.optional("after")
         names = await queue.groups(limit=PAGE_SIZE + 1, after=after)
-        groups = await self._get_counts(queue, names[:PAGE_SIZE])
+        groups = await self._cache.for_page(queue).counts(names[:PAGE_SIZE])
         return {"groups": groups, "after": after, "has_more": len(names) > PAGE_SIZE}
 
     async def schedules(self, queue: DurableQueue, _query: Query, _: bool) -> Context:
@@ -172,23 +173,10 @@ class Pages:
         if may_ask and overdue >= 0:
             health = self._health = await queue.health()
             unfinished = sum(filter(None, (health.ready, health.scheduled, health.waiting, health.held)))
-            self._health_expires = self._clock.monotonic() + max(_HEALTH_SECONDS, _rest_after(unfinished))
+            self._health_expires = self._clock.monotonic() + max(
+                _HEALTH_SECONDS, unfinished // COUNTED_PER_RECORD // COST_PER_SECOND
+            )
         return self._health if may_ask or overdue < _STALE_SECONDS else None
-
-    async def _get_counts(
-        self, queue: DurableQueue, groups: Sequence[str | None]
-    ) -> dict[str | None, dict[TaskStatus, int]]:
-        now = self._clock.monotonic()
-        cache = self._counts = {key: entry for key, entry in self._counts.items() if entry[1] > now}
-        read = {group: await queue.counts(group=group) for group in groups if group not in cache}
-        until = now + _rest_after(sum(sum(counts.values()) for counts in read.values()))
-        cache.update({group: (counts, until) for group, counts in read.items()})
-        return {group: cache[group][0] for group in groups}
-
-
-def _rest_after(counted: int) -> int:
-    """Return for how many seconds to keep a count, so that counting takes about 2 % of the time at any size."""
-    return counted // 100_000
 
 
 async def _open_if_one_task(queue: DurableQueue, text: str) -> None:

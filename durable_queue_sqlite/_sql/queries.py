@@ -250,7 +250,7 @@ FROM (
     SELECT updated_at FROM tasks INDEXED BY by_status WHERE status = ?
     ORDER BY created_at DESC, sequence DESC, id DESC
     LIMIT ?
-)
+) AS found
 GROUP BY minute
 """
 """The limit bounds the work. An index of `updated_at` would make it unnecessary, but would slow every outcome."""

@@ -29,7 +29,8 @@ def serve(app, prefix, root_path=""):
 
 def check_pages(client, queue):
     task_id = queue.enqueue(Work(), name="first")
-    assert client.get().names == ["first"]
+    assert client.get("tasks").names == ["first"]
+    assert "Overview" in client.get().text
     assert client.get("static/page.css").status == 200
     assert client.get("unknown").status == 404
     assert "first" in client.get(client.post(verb="cancel", id=task_id).headers["Location"]).text

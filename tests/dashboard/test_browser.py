@@ -189,11 +189,13 @@ def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
     with BlockingQueue(MemoryQueueStorage(), id_generator=ids.__next__) as queue:
         queue.register(Odd, fail)
         queue.register(outer)
+        queue.pause()
         root = queue.enqueue(Odd(), name=text, group=text, deduplication_key=text)
         fan = queue.enqueue_all([Odd()] * 30, depends_on=[root])
         join = queue.enqueue(Odd(), depends_on=fan)
         later = queue.enqueue(outer.bind(outer.bind(1).output), delay=3600, name=text, group=text)
         queue.schedule(text, Odd(), every=timedelta(hours=1))
+        queue.resume()
         queue.drain()
         base = mount(queue, allow_changes=True, show_payloads=True).base
         browser.emulate(360, 640, "dark")
@@ -213,8 +215,8 @@ def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
             f"confirm?verb=retry&group={quote(text)}": [".callout"],
             "schedules": [".title"],
             "": [".failure .title", ".failure .clipped", "[id^=tree-]", "[id^=group-]"],
-            f"timeline?id={quote(join)}": ["h1", ".critical .title", "[href$='#fold']"],
-            f"timeline?id={quote(later)}": ["title", "h1"],
+            f"timeline?id={quote(join)}": ["h1", ".critical .small", "[href$='#fold']"],
+            f"timeline?id={quote(later)}": ["title", "h1", ".timeline .title"],
             f"confirm?verb=retry&error={quote(text)}": [".callout"],
             f"?name={quote(text)}": [".title", "#durations"],
         }.items():

@@ -33,7 +33,10 @@ def test_a_queue_that_cannot_decrypt_says_so(file, failed, mount, keys, note):
     """S27.10."""
     with program(file, keys) as queue:
         client = mount(queue, show_payloads=True)
-        pages = {page: client.get(page, id=failed) for page in ("", "groups", "schedules", "task", "payload")}
+        pages = {
+            page: client.get(page, id=failed)
+            for page in ("", "tasks", "timeline", "groups", "schedules", "task", "payload")
+        }
 
     for page in pages.values():
         assert (page.status, "$encrypted" in page.body) == (200, False)

@@ -15,7 +15,12 @@ def test_by_default_nothing_changes_and_no_payload_is_shown(queue, mount):
     upload = failed_branch(queue)["upload"]
     client = mount(queue)
 
-    for page in (client.get(), client.get("task", id=upload)):
+    for page in (
+        client.get(),
+        client.get("tasks"),
+        client.get("timeline", id=upload),
+        client.get("task", id=upload),
+    ):
         assert "ConnectionError" in page.text
         assert page.find('secret|987654321|method="post"|confirm') == []
         assert "default-src 'none'" in page.headers["Content-Security-Policy"]
@@ -37,7 +42,7 @@ def test_a_queue_of_the_same_loop_with_a_minimal_adapter(mount, prefix):
 
     client = mount(queue, prefix, lifespan, allow_changes=True)
 
-    links = set(client.get().find('(?:href|src)="([^"#]+)"'))
+    links = set(client.get("tasks").find('(?:href|src)="([^"#]+)"'))
     assert len(links) > 10
     assert {client.get(link).status for link in links} == {200}
     assert "Cancelled 2 tasks." in client.get(client.change_all("cancel").headers["Location"]).text
@@ -91,7 +96,7 @@ def test_a_change_to_all_takes_what_matched_at_the_confirmation(queue, mount):
     client.post(*confirmation.actions)
 
     assert [task.id for task in queue.get_tasks() if not task.held] == [outside, late]
-    assert client.change_all("release").headers["Location"] == "./?done=release&count=510"
+    assert client.change_all("release").headers["Location"] == "./tasks?done=release&count=510"
     assert queue.health().held == 0
 
 
@@ -102,7 +107,7 @@ def test_retrying_all_reports_refusals_and_counts_dependents_once(queue, mount):
     refused = client.change_all("retry", status="cancelled")
     assert refused.status == 409
     assert "Retried 0 tasks 2 tasks could not be changed" in refused.text
-    assert client.change_all("retry").headers["Location"] == "./?done=retry&count=3"
+    assert client.change_all("retry").headers["Location"] == "./tasks?done=retry&count=3"
     queue.drain()
     assert queue.counts()[TaskStatus.COMPLETED] == 16
 
@@ -112,7 +117,7 @@ def test_cancelling_all_is_undone_by_retrying_all(queue, mount):
     client = mount(queue, allow_changes=True)
 
     for verb in ("cancel", "retry"):
-        assert client.change_all(verb).headers["Location"] == f"./?done={verb}&count=20"
+        assert client.change_all(verb).headers["Location"] == f"./tasks?done={verb}&count=20"
     assert queue.counts()[TaskStatus.WAITING] == 19
 
 
@@ -135,7 +140,7 @@ def test_what_cannot_be_done_is_explained(queue, mount, file):
     client = mount(queue, allow_changes=True)
 
     for answer, status, text in [
-        (client.get(), 200, "A record on this page cannot be read"),
+        (client.get("tasks"), 200, "A record on this page cannot be read"),
         (client.get("task", id=task), 200, "is ready"),
         (client.get("task", id=damaged), 503, "attempts"),
         (client.get(status="done"), 400, "status must be one of pending, "),
@@ -175,7 +180,7 @@ def test_held_tasks_are_listed_and_changed_apart_from_the_others(queue, mount):
     queue.hold(held)
     client = mount(queue, allow_changes=True)
 
-    page = client.get(*client.get().find('id="held"[^>]*href="([^"]*)'))
+    page = client.get(*client.get("tasks").find('id="held"[^>]*href="([^"]*)'))
     assert page.names == ["held"]
     assert client.get(*page.find('class="pending" href="([^"]*)')).names == ["free", "held"]
     confirmation = client.get(*page.find('id="all-cancel"[^>]*href="([^"]*)'))

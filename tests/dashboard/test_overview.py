@@ -36,6 +36,11 @@ def send(errors):
     return send
 
 
+def retry_the_only_row(client):
+    [confirm] = client.get().find(r'href="(\./confirm[^"]*)')
+    return client.post(*client.get(confirm).actions).headers["Location"]
+
+
 def test_it_needs_no_consumer_and_writes_nothing(site, file, web):
     """S15.14: neither without a consumer nor beside one, although `--ask` allows questions."""
     root = site.crawl(5, slow=[0, 1])
@@ -65,7 +70,8 @@ def test_each_kind_of_failure_has_its_own_retry(queue, mount, send, errors):
     queue.drain()
     client = mount(queue, allow_changes=True)
     page = client.get()
-    assert ("2 send · OSError" in page.text, "1 send · KeyError" in page.text) == (True, True)
+    assert "2 send · OSError" in page.text
+    assert "1 send · KeyError" in page.text
     assert "1 task failed only because a child or a dependency did." in page.text
     assert "secret" not in page.body
     assert "Retry…" not in mount(queue).get().text
@@ -74,9 +80,51 @@ def test_each_kind_of_failure_has_its_own_retry(queue, mount, send, errors):
     assert client.post(*client.get(first).actions).headers["Location"] == "./?done=retry&count=2"
     queue.drain()
     page = client.get()
-    assert ("OSError" in page.text, "1 send · KeyError" in page.text) == (False, True)
+    assert "OSError" not in page.text
+    assert "1 send · KeyError" in page.text
     client.post(*client.get(second).actions)
     assert queue.result(root, timeout=60) == [1, 1, 1, 1]
+
+
+def test_a_row_does_not_retry_the_child_that_a_fresh_retry_has_replaced(site, mount):
+    root = site.crawl(1, broken=[0])
+    site.queue.retry(root, fresh=True)
+    site.broken = {0}
+    site.queue.start()
+    site.queue.drain()
+    site.broken = set()
+    site.calls.clear()
+    client = mount(site.queue, allow_changes=True)
+    assert client.get().text.count("1 fetch · OSError") == 2
+    assert retry_the_only_row(client) == "./?done=retry&count=1"
+    site.queue.drain()
+    assert (site.queue.result(root), site.calls) == (1, {0: 1, "total": 1})
+
+
+@pytest.mark.parametrize("as_inputs", [False, True])
+@pytest.mark.parametrize("end", ["complete", "cancel"])
+def test_a_tolerated_failure_has_a_retry_only_while_its_job_is_unfinished(site, mount, end, as_inputs):
+    root = site.crawl(2, broken=[0], slow=[1], tolerant=True, as_inputs=as_inputs)
+    client = mount(site.queue, allow_changes=True)
+    assert "Retry…" in client.get().text
+    site.queue.cancel(root if end == "cancel" else site.queue.find_tasks("page 1")[0].id)
+    site.queue.start()
+    site.queue.drain()
+    text = client.get().text
+    assert "No job needs these any more." in text
+    assert "Retry…" not in text
+    assert (
+        f"{root[-8:]} {'cancelled' if end == 'cancel' else 'completed'}"
+        in text.partition("Trees that have")[2]
+    )
+
+
+def test_a_root_that_the_retry_of_its_cause_cannot_reopen_gets_a_row(site, mount):
+    site.crawl(2, broken=[0])
+    site.queue.purge()
+    client = mount(site.queue, allow_changes=True)
+    retry_the_only_row(client)
+    assert "1 crawl · DependencyFailedError" in client.get().text
 
 
 def test_the_progress_of_a_tree_counts_the_children_of_children(queue, mount):
@@ -96,6 +144,7 @@ def test_the_progress_of_a_tree_counts_the_children_of_children(queue, mount):
         queue.register(function)
     queue.enqueue(trunk.bind(), name="tree")
     queue.enqueue(Work(), group="over")
+    queue.schedule("nightly", Work(), every=timedelta(days=1))
     queue.enqueue_all([Work()] * 3, group="mail")
     queue.enqueue(Work(), group="mail", delay=3600)
     queue.start()
@@ -124,7 +173,8 @@ def test_the_chart_follows_the_clock_of_the_queue(mount, send, errors):
             clock.advance(timedelta(minutes=minutes))
         client = mount(queue)
         hour, day = client.get(), client.get(last="day")
-        assert ("4 completed 1 failed" in hour.text, "6 completed 1 failed" in day.text) == (True, True)
+        assert "4 completed 1 failed" in hour.text
+        assert "6 completed 1 failed" in day.text
         assert hour.body.count('class="bar completed"') == 2
         assert "3 0" in hour.text.partition("From Completed Failed")[2][:30]
         clock.advance(timedelta(hours=1))
@@ -149,7 +199,8 @@ def test_it_says_which_figures_are_samples(site, mount, monkeypatch):
     assert 50 < int(completed) < 140
     assert "aria-busy" in page.body
     refreshed = client.get("", REFRESH).text
-    assert ("5 fetch · OSError" in refreshed, f"{root[-8:]} 95 of 402" in refreshed) == (True, True)
+    assert "5 fetch · OSError" in refreshed
+    assert f"{root[-8:]} 95 of 402" in refreshed
 
 
 def test_it_names_the_retention_time_if_it_knows_it(queue, mount):
@@ -159,7 +210,7 @@ def test_it_names_the_retention_time_if_it_knows_it(queue, mount):
 
 
 def test_a_kept_figure_has_its_time_and_is_read_again_after_a_change(queue, mount, monkeypatch):
-    monkeypatch.setattr("durable_queue.web._reports._COST_PER_SECOND", 0.001)
+    monkeypatch.setattr("durable_queue.web._cache.COST_PER_SECOND", 0.001)
     first = queue.enqueue(Work(), group="one")
     client = mount(queue, allow_changes=True)
     assert "take long to count" not in client.get("", REFRESH).text
@@ -181,7 +232,11 @@ def test_a_damaged_record_does_not_hide_the_others(queue, file, mount, send, err
         database.execute("UPDATE tasks SET details = '{' WHERE id = ?", (ids[0],))
         database.execute("UPDATE tasks SET updated_at = ? WHERE id = ?", (2**62, ids[2]))
     assert queue.counts()[TaskStatus.FAILED] == 2
-    assert "1 send · OSError" in mount(queue).get().text
+    client = mount(queue, allow_changes=True)
+    page = client.get()
+    assert "1 send · OSError" in page.text
+    assert "Damaged records are left out." in page.text
+    assert retry_the_only_row(client) == "./?done=retry&count=1"
 
 
 def test_the_addresses_of_the_list_in_0_3_0_still_show_it(queue, mount):

@@ -38,7 +38,7 @@ def test_a_locked_file_is_named_in_place_of_a_silent_consumer(queue, file, mount
     ):
         other.counts()
         forgotten.execute("BEGIN IMMEDIATE")
-        page = mount(other).get(headers=REFRESH).text
+        page = mount(other).get("tasks", headers=REFRESH).text
 
     assert page.count("another connection holds its lock") == 1
     assert "does not answer" not in page

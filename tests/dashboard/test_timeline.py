@@ -7,11 +7,14 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from durable_queue import DurableQueue, FakeQueueClock, MemoryQueueStorage, RetryPolicy, StoredTask, task
-from durable_queue._operator.timeline import read_timeline
+from durable_queue._core.family import QUERY_COST
+from durable_queue._operator.timeline import BUDGET, read_timeline
 from durable_queue.web._lanes import Picture
+from tests.command.operate.support import store
+from tests.command.operate.support import task as record
 from tests.command.operate.test_trees import Site
 from tests.settling import settle
-from tests.support import Work
+from tests.support import Other, Work
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
@@ -86,7 +89,7 @@ async def test_the_chain_leads_through_what_ended_last_and_not_what_ran_longest(
         "late": [0, 0, 3, 7, 7],
         "join": [0, 7, 7, 8, 8],
     }
-    assert (chain, shop.timeline.chain_waited) == (["late", "join"], 3 * SECOND)
+    assert (chain, shop.timeline.chain_queued) == (["late", "join"], 3 * SECOND)
     rows = {row.spans[0].task.name: row for row in Picture(shop.timeline).rows}
     assert [(one.kind, one.x, one.width) for one in rows["late"].shapes] == [
         ("queued", 0, 37.5),
@@ -116,9 +119,40 @@ async def test_only_the_latest_attempt_is_drawn_and_the_wait_for_the_next_is_not
     policy = RetryPolicy.fixed(max_attempts=3, delay=3)
     root = await shop.queue.enqueue(shop.call("flaky", 1, fails=True), retry_policy=policy)
     assert (await shop.after(7, root))[0]["flaky"] == [0, 0, 4, 5, 7]
+    [span] = shop.timeline.chain
+    assert (span.queued, span.lost) == (None, 6 * SECOND)
     await shop.queue.cancel(root)
     assert (await shop.after(1, root))[0]["flaky"] == [0, 0, 7, 7, 7]
-    assert shop.timeline.without_times == 1
+    assert [shape.kind for shape in Picture(shop.timeline).rows[0].shapes] == ["lost"]
+
+
+async def test_the_time_until_a_retry_is_not_queued_time(shop):
+    root = await shop.queue.enqueue(shop.call("bad", 1, fails=True))
+    await shop.after(5, root)
+    await shop.queue.retry(root)
+    assert (await shop.after(1, root))[0]["bad"] == [0, 0, 5, 6, 6]
+    assert (shop.timeline.chain_queued, shop.timeline.chain_lost) == (0 * SECOND, 5 * SECOND)
+
+
+async def test_a_hold_does_not_make_a_postponement_look_like_running(shop):
+    async def later(task, context):
+        return context.postpone(delay=60)
+
+    shop.queue.register(Other, later)
+    root = await shop.queue.enqueue(Other(), name="later")
+    await shop.after(3, root)
+    await shop.queue.hold(root)
+    await shop.after(1, root)
+    [span] = shop.timeline.chain
+    assert (span.task.is_postponed, span.ran, span.lost) == (True, 0 * SECOND, 4 * SECOND)
+
+
+def test_an_attempt_that_a_crash_has_interrupted_does_not_keep_running(file, web):
+    store(record("a", "running", started_at=NOON.replace(year=2020)), path=file)
+    page = web(file).get("timeline", id="id-a")
+    assert "No program runs this queue" in page.text
+    assert "interrupted" in page.text
+    assert 'class="attempt' not in page.body
 
 
 async def test_dependencies_count_unless_they_had_ended_before(shop):
@@ -137,8 +171,8 @@ async def test_a_very_deep_tree_is_cut_and_a_clock_that_went_back_gives_no_negat
         await storage.save(StoredTask(id=str(number), type="link", created_at=NOON, depends_on=needs))
     queue = DurableQueue(storage, clock=FakeQueueClock(NOON - SECOND))
     timeline = await read_timeline(queue, await storage.get("1999"))
-    assert (timeline.tree.is_cut, len(timeline.spans)) == (True, 601)
-    assert {span.waited for span in timeline.spans.values()} == {timedelta(0)}
+    assert (timeline.tree.is_cut, len(timeline.spans)) == (True, 1 + BUDGET // QUERY_COST)
+    assert {span.queued for span in timeline.spans.values()} == {timedelta(0)}
     assert len(Picture(timeline).rows) < 20
 
 
@@ -149,7 +183,7 @@ def test_a_large_tree_is_folded_and_a_fold_opens(queue, mount):
     [leaf] = queue.find_tasks("page 7")
     page = client.get(*client.get("task", id=leaf.id).find('id="timeline"[^>]*href="([^"]*)'))
     assert f"Critical path: crawl {root[-8:]} → page 69 → total " in page.text
-    assert page.names[:2] == [f"crawl {root[-8:]}", "page 7"]
+    assert page.names[:4] == [f"crawl {root[-8:]}", "68 \N{MULTIPLICATION SIGN} fetch", "page 7", "page 69"]
     assert "68 \N{MULTIPLICATION SIGN} fetch 68 completed" in page.text
     assert "A bar shows only the latest attempt of a task." in page.text
     [fold] = page.find('href="([^"]*)#fold"')
@@ -176,4 +210,5 @@ def test_it_says_what_is_sampled_or_deleted(queue, mount, monkeypatch):
 def test_a_tree_that_has_not_started_has_no_critical_path(queue, mount):
     root = queue.enqueue(Work(), depends_on=[queue.enqueue(Work())])
     text = mount(queue).get("timeline", id=root).text
-    assert ("No task has started yet." in text, "· critical path" in text) == (True, False)
+    assert "No task has started yet." in text
+    assert "· critical path" not in text

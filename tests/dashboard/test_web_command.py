@@ -61,7 +61,9 @@ def test_a_file_of_the_earlier_release_is_migrated_only_by_a_change(file, web):
     before = file.read_bytes()
     client = web(file, "--payload")
 
-    assert {client.get(link).status for link in client.get().find('class="title" href="([^"]*)')} == {200}
+    assert {client.get(link).status for link in client.get("tasks").find('class="title" href="([^"]*)')} == {
+        200
+    }
     assert file.read_bytes() == before
     assert client.change_all("hold").status == 303
     assert "Nothing to hold" in client.get("confirm", verb="hold").text
@@ -98,6 +100,6 @@ def test_a_failed_job_has_its_exit_status_and_its_log(tmp_path, web):
     jobs.write_text('[[job]]\nname = "pack"\nrun = "exit 7"\n')
     main(["run", str(jobs)])
     client = web(jobs)
-    page = client.get(*client.get().find('class="title" href="([^"]*)'))
+    page = client.get(*client.get("tasks").find('class="title" href="([^"]*)'))
     assert "Attempt 1: exit status 7" in page.text
     assert "pack.log" in page.text

@@ -23,7 +23,9 @@ def test_both_show_and_change_a_queue_across_a_restart(postgres, schema, store, 
     store(*nightly())
     clients = [web(postgres.dsn, "--schema", schema), mount(queue, allow_changes=True)]
     pages = [
-        client.get(page) for client in clients for page in ("", "task?id=id-prune", "groups", "schedules")
+        client.get(page)
+        for client in clients
+        for page in ("", "tasks", "timeline?id=id-prune", "task?id=id-prune", "groups", "schedules")
     ]
     assert {page.status for page in pages} == {200}
     assert pages[0].names == pages[4].names == ["prune", "upload", "dump"]
@@ -49,6 +51,6 @@ def test_a_role_with_select_sees_the_stored_state(schema, store, queue, role, we
     queue.start(paused=True)
     client = web(role(), "--schema", schema)
 
-    assert "this role may only read" in client.get(headers={"X-Refresh": "1"}).text
+    assert "this role may only read" in client.get("tasks", headers={"X-Refresh": "1"}).text
     assert "was not asked" in client.get("task", {"X-Refresh": "1"}, id="id-a").text
     assert "permission denied" in client.post(verb="hold", id="id-a").text

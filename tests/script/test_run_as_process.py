@@ -48,7 +48,9 @@ def test_a_killed_run_goes_on_and_a_pipe_gets_no_bar():
         pass
     done = finish("a", "b", "c")
     assert done.stdout.splitlines() == ["a b c", "False"]
-    assert re.fullmatch(r"Continuing the run of [-\d :]+: 1 of 4 tasks is done\n", done.stderr)
+    assert re.fullmatch(
+        r"Continuing the run of [-\d :]+: 1 of 4 tasks is done\. .*fresh=True drops them\.\n", done.stderr
+    )
     assert calls() == ["a", "b", "b", "c"]
 
 

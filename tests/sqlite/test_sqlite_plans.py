@@ -43,12 +43,13 @@ SCANS = {
 """Walks over everything: all of it is asked for, or it is counted by an index alone; or that end at the first row."""
 
 SMALL = re.compile(
-    r"(new|json_each|given|wanted|found|allowed|ended|dependent|best|link|\(subquery-\d+\)"
+    r"(new|json_each|given|wanted|found|code|allowed|ended|dependent|best|link|\(subquery-\d+\)"
     r"|CONSTANT ROW|\d+ CONSTANT ROWS|\d+-ROW VALUES CLAUSE)\b"
 )
 """What comes from the parameters, or has been found by an index one line before."""
 
 SORTED_IN_MEMORY = {
+    "COUNT_BY_MINUTE",
     "GET_ALL",
     "GET_BLOCKED_BY",
     "GET_BY_GROUP",
