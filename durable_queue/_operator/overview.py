@@ -31,7 +31,7 @@ MAX_SHOWN = 8
 _SMALLEST_TREE_BUDGET = 200
 _MAX_ENDED = 3
 _SEARCHED_ENDED = 50
-_SEARCHED = 250
+_SEARCHED = 100
 """Among how many tasks of each unfinished status trees and groups are looked for."""
 
 _RUNNING_FIRST = (TaskStatus.RUNNING, TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED, TaskStatus.WAITING)
@@ -41,7 +41,7 @@ Prospect: TypeAlias = Literal["retriable", "stranded", "unneeded"]
 """What a retry would do for a failed task.
 
 - ``retriable``: it has failed with an error of its own, and its result is still needed.
-- ``stranded``: it has failed because of another task, which is not failed any more. It needs a retry of its own.
+- ``stranded``: it has failed because of another task, and that task is not retriable.
 - ``unneeded``: no job can use its result any more.
 """
 
@@ -82,8 +82,9 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
     """Return the failed tasks by type and class of error, after reading about `budget` records."""
     reader, engine = MeteredReader(queue), engine_of(queue)
     tasks, is_all = await reader.with_status(TaskStatus.FAILED, budget, newest_first=True)
+    unneeded = await unneeded_among(reader, tasks)
+    needed = {task.id for task in tasks} - unneeded
     has_damage = bool(await engine.faults.report_unreadable(engine.storage))
-    ids, unneeded = {task.id for task in tasks}, await unneeded_among(reader, tasks)
     alike: dict[tuple[Prospect, str, str], list[StoredTask]] = defaultdict(list)
     for task in tasks:
         if (failure := task.last_failure) is None:
@@ -92,7 +93,7 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
             alike["unneeded" if task.id in unneeded else "retriable", task.type, failure.error_type].append(
                 task
             )
-        elif is_all and failure.cause_task_id not in ids and not task.is_owned:
+        elif is_all and failure.cause_task_id not in needed and not task.is_owned:
             alike["stranded", task.type, failure.error_type].append(task)
     kinds = [
         FailureKind(*key, len(members), max(members, key=lambda task: task.updated_at))

@@ -147,7 +147,7 @@ def _attempt_of(task: StoredTask, ended: datetime) -> tuple[datetime, datetime] 
         was_running = task.cancel_requested or task.hand_off_reference is not None
         return (started, ended) if was_running else None
     if failure and failure.failed_at >= started and failure.cause_task_id is None and task.attempts:
-        return started, failure.failed_at
+        return started, ended if task.status is TaskStatus.FAILED else failure.failed_at
     return None
 
 

@@ -81,9 +81,13 @@ async def _read_some(
 ) -> tuple[dict[str, StoredTask], int]:
     """Return records until the budget is spent, and the number of ids that were asked for."""
     # Tasks end roughly in the order of their ids, so the first ones would make a tree look further than it is.
+    # If all ids fit into the budget, neighbours stay together, because a storage reads those faster.
+    ordered = sorted(wanted)
+    size = BATCH if len(ordered) <= budget else 1
+    runs = [ordered[start : start + size] for start in range(0, len(ordered), size)]
     # The seed is fixed, so that a refresh of the page shows the same sample.
-    ids = sorted(wanted)
-    random.Random(0).shuffle(ids)  # noqa: S311 - nothing secret depends on it
+    random.Random(0).shuffle(runs)  # noqa: S311 - nothing secret depends on it
+    ids = [id_ for run in runs for id_ in run]
     found: dict[str, StoredTask] = {}
     asked, end = 0, reader.cost + budget
     while batch := ids[asked : asked + max(0, min(BATCH, end - reader.cost))]:

@@ -81,6 +81,11 @@ class Dashboard:
             routes=routes, exception_handlers={HTTPException: self._error, DurableQueueError: self._error}
         )
 
+    def compile_pages(self) -> None:
+        """Compile all templates now. Otherwise the first request for each page does that."""
+        for name in self._templates.list_templates():
+            self._templates.get_template(name)
+
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":

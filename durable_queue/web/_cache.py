@@ -14,10 +14,10 @@ from durable_queue.tasks import TaskStatus
 T = TypeVar("T")
 
 COST_PER_SECOND = 1000
-"""An answer is kept for one second for each so many records that it has cost. So a small queue is always read anew."""
+"""An answer is kept for as many seconds as its cost divided by this number. So a small queue is always read anew."""
 
 COUNTED_PER_RECORD = 100
-"""The storage counts about so many tasks in an index in the time in which it reads one."""
+"""Counting this many tasks in an index costs about as much as reading one record."""
 
 
 class _Kept(NamedTuple):

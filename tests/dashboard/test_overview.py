@@ -127,6 +127,21 @@ def test_a_root_that_the_retry_of_its_cause_cannot_reopen_gets_a_row(site, mount
     assert "1 crawl · DependencyFailedError" in client.get().text
 
 
+def test_a_root_gets_a_row_if_a_purge_has_cut_it_off_from_its_cause(site, mount):
+    site.crawl(2, broken=[0])
+    site.queue.purge(statuses=[TaskStatus.CANCELLED])
+    assert "1 crawl · DependencyFailedError" in mount(site.queue).get().text
+
+
+def test_a_failure_whose_dependent_is_damaged_keeps_its_retry(site, file, mount):
+    root = site.crawl(1, broken=[0], as_inputs=True)
+    with closing(sqlite3.connect(file)) as database, database:
+        database.execute("UPDATE tasks SET details = '{' WHERE id = ?", (root,))
+    text = mount(site.queue, allow_changes=True).get().text
+    assert "Retry…" in text
+    assert "Damaged records are left out." in text
+
+
 def test_the_progress_of_a_tree_counts_the_children_of_children(queue, mount):
     @task
     async def leaf() -> int:

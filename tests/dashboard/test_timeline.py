@@ -192,6 +192,13 @@ def test_a_large_tree_is_folded_and_a_fold_opens(queue, mount):
     assert len(opened.names) == len(page.names) + 50
 
 
+def test_the_moment_until_a_failure_is_stored_is_no_other_attempt(queue, mount):
+    root = Site(queue).crawl(1, broken=[0])
+    text = mount(queue).get("timeline", id=root).text
+    assert "failed with OSError · critical path" in text
+    assert "the pauses between them took" not in text
+
+
 def test_it_says_what_is_sampled_or_deleted(queue, mount, monkeypatch):
     """S15.14."""
     root = Site(queue).crawl(100)

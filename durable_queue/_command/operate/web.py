@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import socket
 import sys
@@ -43,6 +44,9 @@ def serve(
     except (CommandError, EncryptionError) as error:
         return _fail(*error.args)
     app = Dashboard(source, allow_changes=not read_only, show_payloads=show_payloads)
+    # Both shorten the first answers. The collector would otherwise visit all modules while a large tree is read.
+    app.compile_pages()
+    gc.freeze()
     try:
         listener = socket.create_server((_HOST, port))
     except OSError as error:
