@@ -22,9 +22,6 @@ from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 
-MAX_ENDS = 100_000
-"""How many completed tasks, and how many failed ones, are counted for the chart."""
-
 MAX_SHOWN = 8
 """How many active trees are counted, and how many active groups."""
 
@@ -195,7 +192,7 @@ class Ends:
 
     Attributes:
         by_minute: by the beginning of the minute. The earliest possible minute also has all tasks before it.
-        is_sample: whether only the `MAX_ENDS` tasks that were enqueued last are counted.
+        is_sample: whether only the tasks that were enqueued last are counted.
     """
 
     by_minute: dict[datetime, int]
@@ -207,8 +204,17 @@ class Ends:
         return sum(self.by_minute.values()) // 20
 
 
-async def read_ends(queue: DurableQueue, status: TaskStatus, counts: Mapping[TaskStatus, int]) -> Ends:
-    """Return when the tasks with a terminal status have ended, given how many tasks the queue has of each status."""
+async def read_ends(
+    queue: DurableQueue, status: TaskStatus, counts: Mapping[TaskStatus, int], limit: int
+) -> Ends:
+    """Return when the tasks with a terminal status have ended.
+
+    Args:
+        queue: where they are counted.
+        status: completed or failed.
+        counts: how many tasks the queue has of each status.
+        limit: how many tasks to count at most.
+    """
     engine = engine_of(queue)
     since = engine.clock.now().replace(second=0, microsecond=0) - timedelta(days=1, minutes=1)
-    return Ends(await engine.storage.count_by_minute(status, since, MAX_ENDS), counts[status] > MAX_ENDS)
+    return Ends(await engine.storage.count_by_minute(status, since, limit), counts[status] > limit)

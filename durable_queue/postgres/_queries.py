@@ -105,8 +105,8 @@ COUNT_GROUP: Final = (
 COUNT_BY_MINUTE: Final = """
 SELECT greatest(minute COLLATE "C", left(%(since)s, 16)), count(*)
 FROM (
-    SELECT substr(
-        fields, coalesce(nullif(strpos(fields, '"updatedAt":"'), 0), strpos(fields, '"createdAt":"')) + 13, 16
+    SELECT left(
+        coalesce(nullif(split_part(fields, '"updatedAt":"', 2), ''), split_part(fields, '"createdAt":"', 2)), 16
     ) AS minute
     FROM tasks WHERE status_key = %(status)s
     ORDER BY created_at DESC, sequence DESC, id DESC LIMIT %(limit)s

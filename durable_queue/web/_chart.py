@@ -45,12 +45,15 @@ class Bar:
 
 @attrs.frozen
 class Chart:
-    """The bars, oldest first, and the number at the top of the vertical axis."""
+    """The bars, oldest first, and the number at the top of the vertical axis.
+
+    `sample` is the most tasks that were counted of one status, or None if all were counted.
+    """
 
     period: Period
     bars: list[Bar]
     top: int
-    is_sample: bool
+    sample: int | None
 
 
 def chart_of(completed: Ends, failed: Ends, period: Period, now: datetime) -> Chart:
@@ -67,7 +70,8 @@ def chart_of(completed: Ends, failed: Ends, period: Period, now: datetime) -> Ch
             bars[number].completed += completed.by_minute.get(minute, 0)
             bars[number].failed += failed.by_minute.get(minute, 0)
     highest = max(bar.completed + bar.failed for bar in bars)
-    return Chart(period, bars, _round_top(highest), bool(samples))
+    sizes = [sum(ends.by_minute.values()) for ends in (completed, failed) if ends.is_sample]
+    return Chart(period, bars, _round_top(highest), max(sizes, default=None))
 
 
 def _has_label(start: datetime, period: Period) -> bool:

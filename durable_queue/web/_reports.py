@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from operator import attrgetter
+from typing import NamedTuple
 
-from durable_queue._operator.overview import MAX_ENDS, read_activity, read_ends, read_failures
+from durable_queue._operator.overview import read_activity, read_ends, read_failures
 from durable_queue._operator.reading import MeteredReader
 from durable_queue._operator.timeline import read_timeline
 from durable_queue.health import RunState
@@ -19,9 +20,18 @@ from durable_queue.web._lanes import Picture
 from durable_queue.web._pages import PAGE_SIZE, Context, require_task
 
 _MAX_RUNNING = 12
-_FIRST_BUDGETS = (500, 2000)
-_REFRESH_BUDGETS = (5000, 12_000)
-"""How many records the overview reads for its failures, and how many for its trees."""
+
+
+class _Budget(NamedTuple):
+    """How many tasks the overview reads for its failures and its trees, and how many it counts for its chart."""
+
+    failures: int
+    trees: int
+    chart: int
+
+
+_FIRST_BUDGET = _Budget(failures=500, trees=2000, chart=20_000)
+_REFRESH_BUDGET = _Budget(failures=5000, trees=12_000, chart=100_000)
 
 
 class Reports:
@@ -35,13 +45,15 @@ class Reports:
         period, reads = query.period(), self._cache.for_page(queue)
         counts = (await reads.counts([None]))[None]
         # The first answer has to come quickly. The page's first refresh then replaces its samples.
-        failures_budget, trees_budget = _REFRESH_BUDGETS if is_refresh else _FIRST_BUDGETS
+        budget = _REFRESH_BUDGET if is_refresh else _FIRST_BUDGET
         cost_of = attrgetter("cost") if is_refresh else lambda _: 0
         completed, failed, failures, activity = await asyncio.gather(
-            reads.get("completed", partial(read_ends, queue, TaskStatus.COMPLETED, counts)),
-            reads.get("failed", partial(read_ends, queue, TaskStatus.FAILED, counts)),
-            reads.get("failures", partial(read_failures, queue, failures_budget), cost_of),
-            reads.get("activity", partial(read_activity, queue, counts, trees_budget), cost_of),
+            reads.get(
+                "completed", partial(read_ends, queue, TaskStatus.COMPLETED, counts, budget.chart), cost_of
+            ),
+            reads.get("failed", partial(read_ends, queue, TaskStatus.FAILED, counts, budget.chart), cost_of),
+            reads.get("failures", partial(read_failures, queue, budget.failures), cost_of),
+            reads.get("activity", partial(read_activity, queue, counts, budget.trees), cost_of),
         )
         unfinished = sum(counts[status] for status in ACTIVE_STATUSES)
         health, progress = None, {}
@@ -61,8 +73,11 @@ class Reports:
             "groups": await reads.counts(activity.groups),
             "chart": chart_of(completed, failed, period, engine_of(queue).clock.now()),
             "is_preliminary": not is_refresh
-            and (failures.is_sample or any(tree.is_sample or tree.is_cut for tree in activity.trees)),
-            "max_ends": MAX_ENDS,
+            and (
+                completed.is_sample
+                or failures.is_sample
+                or any(tree.is_sample or tree.is_cut for tree in activity.trees)
+            ),
             "as_of": reads.as_of,
         }
 

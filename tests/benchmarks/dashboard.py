@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from durable_queue import DurableQueue, MemoryQueueStorage, TaskFailure, TaskStatus, task
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.benchmarks.filling import history, put, ready, record
-from tests.benchmarks.measuring import Row, Table, duration, median, rounds
+from tests.benchmarks.measuring import Row, Table, duration, median
 from tests.benchmarks.stock import stored
 from tests.dashboard.support import Client
 
@@ -80,7 +80,7 @@ async def add_a_busy_day(storage, count):
 def page_rows(store, state, root, arguments, quick):
     """Return the times of both pages, served by the command with these arguments."""
     times = {"": [], f"timeline?id={root}": []}
-    for _ in range(rounds(quick)):
+    for _ in range(1 if quick else 5):
         command = [sys.executable, "-m", "durable_queue", "web", *arguments]
         with subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True

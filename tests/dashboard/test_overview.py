@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from durable_queue import BlockingQueue, FakeQueueClock, MemoryQueueStorage, TaskStatus, task
+from durable_queue.web import _reports
 from tests.command.operate.test_trees import Site
 from tests.support import Work
 
@@ -200,13 +201,13 @@ def test_the_chart_follows_the_clock_of_the_queue(mount, send, errors):
 def test_it_says_which_figures_are_samples(site, mount, monkeypatch):
     """S15.14."""
     root = site.crawl(400, broken=range(5), slow=range(100, 400), tolerant=True)
-    monkeypatch.setattr("durable_queue._operator.overview.MAX_ENDS", 10)
-    monkeypatch.setattr("durable_queue.web._reports._FIRST_BUDGETS", (3, 200))
+    monkeypatch.setattr(_reports, "_FIRST_BUDGET", _reports._Budget(failures=3, trees=200, chart=10))
     client = mount(site.queue)
     page = client.get()
     assert "3+ fetch · OSError" in page.text
     assert "This is a sample: the newest 3 of 5 failed tasks." in page.text
     assert "The sample does not reach back into the shaded part." in page.text
+    assert "at most the 10 that were enqueued last" in page.text
     assert "estimated from a sample" in page.text
     assert "there may be other trees" in page.text
     # Of the 400, the first 100 have ended. A sample of the first ones would show nearly all as completed.
