@@ -19,6 +19,7 @@ INTEGRATION_FOLDERS = {
         "cluster",
         "dashboard",
         "desktop",
+        "operator_layer",
         "postgres",
         "pydantic_models",
         "sqlalchemy_sessions",

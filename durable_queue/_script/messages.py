@@ -36,14 +36,14 @@ def say(text: str) -> None:
             sys.stderr.flush()
 
 
-def continuing(root: StoredTask, done: int, total: int) -> str:
+def continuing(root: StoredTask, done: int, total: int, *, keeps_uncached: bool) -> str:
     """Return the line of a run that goes on."""
     verb = "is" if 1 in (done, total) else "are"
     line = f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
     # Only the results of cached functions are compared with the present code and files.
     return (
         f"{line}. Uncached results are kept even if code or files have changed; fresh=True drops them."
-        if done
+        if keeps_uncached
         else line
     )
 

@@ -129,7 +129,11 @@ class Session:
             return self._finish(root_id, progress, hits=0)
         self._internals.retry_together([task.id for task in last.to_retry()])
         completed = [task for task in last.tasks.values() if task.status is TaskStatus.COMPLETED]
-        say(messages.continuing(root, len(completed), len(last.tasks)))
+        say(
+            messages.continuing(
+                root, len(completed), len(last.tasks), keeps_uncached=bool(last.completed_uncached())
+            )
+        )
         if instance_data:
             say(messages.ABOUT_INSTANCE)
         try:
