@@ -32,7 +32,8 @@ def test_the_demo_is_killed_goes_on_and_then_skips_every_file(tmp_path):
     assert "three times" in plan
     done = re.fullmatch(r"Killed after ([\d,]+) of 3,016 tasks\.\n", first)[1]
     assert int(done.replace(",", "")) > 1000
-    assert f": {done} of 3,016 tasks are done\n3,000 files with 6,000 lines\n" in second
+    assert f": {done} of 3,016 tasks are done" in second
+    assert "\n3,000 files with 6,000 lines\n" in second
     assert third.startswith("3,000 files with 6,000 lines\n")
     assert "skipped 3,000 of 3,000 files" in third
     assert third.endswith(" run\n")

@@ -28,7 +28,7 @@ def test_both_show_and_change_a_queue_across_a_restart(postgres, schema, store, 
         for page in ("", "tasks", "timeline?id=id-prune", "task?id=id-prune", "groups", "schedules")
     ]
     assert {page.status for page in pages} == {200}
-    assert pages[0].names == pages[4].names == ["prune", "upload", "dump"]
+    assert pages[1].names == pages[7].names == ["prune", "upload", "dump"]
     title = f"postgresql://tester@127.0.0.1:{postgres.port}/postgres, schema '{schema}'"
     assert pages[0].find("<title>.* · (.*)</title>") == [title]
 

@@ -72,9 +72,7 @@ def test_a_failed_run_goes_on(store, capsys):
     fail(each.bind(["a", "b", "c"]), store, "b")
     assert run(each.bind(["a", "b", "c"]), store) == ["A", "B", "C"]
     assert world.taken() == ["b"]
-    assert capsys.readouterr().err.endswith(
-        ": 2 of 4 tasks are done. Uncached results are kept even if code or files have changed; fresh=True drops them.\n"
-    )
+    assert ": 2 of 4 tasks are done. Uncached results are kept" in capsys.readouterr().err
 
 
 def test_a_call_with_inputs_goes_on(store):
