@@ -20,6 +20,7 @@ queue drops its unwritten outcomes at once. It cancels its coroutines, and asks 
 running in the storage, and the next consumer recovers them. A stop that is under way waits no longer, and reports
 these tasks as interrupted. Without a stop, the queue becomes a standby if the storage is still open or the queue has
 ``standby=True``. In every other case it is idle. It does not consume again until those handlers have ended.
+A new queue object knows nothing of them, so a stop waits a second for the cancelled coroutines, and then warns.
 """
 
 from __future__ import annotations
@@ -181,7 +182,11 @@ class Lifecycle:
         self._status.move(Move.BEGIN_START)
         self._is_stop_asked = False
         try:
-            await self._wait_for_cancelled()
+            if names := await self._wait_for_cancelled():
+                raise QueueStateError(
+                    f"handlers from before the lock was lost are still running: tasks {names}; "
+                    "start when they have ended"
+                )
             await self._acquire_lock()
             await self._parts.encrypting.agree(as_consumer=True)
             self._status.note_recovery(await recover(self._parts, self._writer, self._check_lock))
@@ -203,20 +208,16 @@ class Lifecycle:
                 self._status.move(Move.LEAVE_START)
             self._notifier.check_conditions()
 
-    async def _wait_for_cancelled(self) -> None:
-        """Give cancelled coroutines a second to end, because their tasks must not start again beside them."""
+    async def _wait_for_cancelled(self) -> str:
+        """Give the coroutines that a lost lock has cancelled a second to end, and name the tasks of the rest."""
         # A coroutine of another event loop has ended with that loop.
         loop = asyncio.get_running_loop()
         running = [one for one in _still_running(self._cancelled) if one.main_task.get_loop() is loop]
         if running:
-            # In real time, because nobody advances a fake clock during a start.
+            # In real time, because nobody advances a fake clock during a start or a stop.
             await asyncio.wait([one.main_task for one in running], timeout=CLEANUP_GRACE.total_seconds())
         self._cancelled = _still_running(running)
-        if self._cancelled:
-            names = ", ".join(repr(attempt.task.id) for attempt in self._cancelled)
-            raise QueueStateError(
-                f"handlers from before the lock was lost are still running: tasks {names}; start when they have ended"
-            )
+        return ", ".join(repr(attempt.task.id) for attempt in self._cancelled)
 
     async def _acquire_lock(self) -> None:
         if self._starts_as_standby and self._status.phase is Phase.STARTING:
@@ -302,6 +303,12 @@ class Lifecycle:
                 self._limit_grace(stop, grace)
             # The shield lets the stop go on when a caller is cancelled.
             interrupted = list(await asyncio.shield(stop.task))
+        if names := await self._wait_for_cancelled():
+            logger.warning(
+                "handlers from before the lock was lost are still running: tasks %s; another queue may start "
+                "these tasks beside them; if the storage was closed, close the queue first next time",
+                names,
+            )
         # Another caller of the same stop may have started the queue again by now.
         if self._status.state is RunState.IDLE:
             self._dispatcher.stop()

@@ -180,6 +180,35 @@ async def test_a_task_does_not_start_again_beside_its_cancelled_handler(clock, f
     assert log == ["begins", "ends", "begins", "ends"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("ends_in_time", [True, False])
+async def test_close_waits_for_a_cancelled_handler_or_warns(clock, file, ends_in_time, caplog):
+    """S19.2: a new queue object knows nothing of the handler, and would start its task beside it."""
+    storage, may_end, has_ended = SqliteQueueStorage(file), asyncio.Event(), asyncio.Event()
+
+    async def handler(task, context):
+        try:
+            await may_end.wait()
+        finally:
+            await may_end.wait()
+            await settle()
+            has_ended.set()
+
+    queue = DurableQueue(storage, clock=clock)
+    queue.register(Work, handler)
+    async with storage:
+        task_id = await queue.enqueue(Work())
+        await queue.start()
+        await settle()
+    if ends_in_time:
+        may_end.set()
+    await queue.close()
+    assert has_ended.is_set() is ends_in_time
+    assert (f"still running: tasks '{task_id}'; another queue may start" in caplog.text) is not ends_in_time
+    may_end.set()
+    await has_ended.wait()
+
+
 async def test_a_stop_whose_storage_is_closed_ends_and_names_what_is_left(clock, handler, file):
     """S7.5: without a grace it would wait for ever for a write that can no longer come."""
     async with SqliteQueueStorage(file) as storage:
