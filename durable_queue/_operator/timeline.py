@@ -21,6 +21,9 @@ from durable_queue.tasks import StoredTask, TaskStatus
 BUDGET = 12_000
 """How many records are read for one timeline."""
 
+QUICK_BUDGET = 4000
+"""How many are read for a timeline that has to appear at once."""
+
 
 @attrs.define(eq=False)
 class Span:
@@ -73,6 +76,7 @@ class Timeline:
         chain: the critical path in the order of time: each task with the dependency and the child that ended last.
         ended_earlier: how many tasks have no span because they had ended before the root was enqueued.
         cost: see `MeteredReader`.
+        is_preliminary: whether a quick read has left out tasks.
     """
 
     tree: Tree
@@ -80,6 +84,7 @@ class Timeline:
     chain: list[Span]
     ended_earlier: int
     cost: int
+    is_preliminary: bool
 
     @property
     def has_started(self) -> bool:
@@ -97,24 +102,34 @@ class Timeline:
         return sum((span.lost for span in self.chain), timedelta(0))
 
 
-async def read_timeline(queue: DurableQueue, root: StoredTask, *, is_consumed: bool = True) -> Timeline:
+async def read_timeline(
+    queue: DurableQueue, root: StoredTask, *, is_consumed: bool = True, is_quick: bool = False
+) -> Timeline:
     """Return the timeline of a task with its inputs, children and dependencies, at any depth.
 
     Unless the queue `is_consumed`, the attempts that are stored as running were interrupted at an unknown time.
+    A read that `is_quick` takes only a sample of a large tree.
     """
 
     def has_ended_earlier(task: StoredTask) -> bool:
         return task.updated_at < root.created_at and task.status.is_terminal and task is not root
 
-    reader = MeteredReader(queue)
+    reader, budget = MeteredReader(queue), QUICK_BUDGET if is_quick else BUDGET
     tree = await read_tree(
-        reader, root, BUDGET, lambda task: () if has_ended_earlier(task) else task.depends_on
+        reader, root, budget, lambda task: () if has_ended_earlier(task) else task.depends_on
     )
     now = engine_of(queue).clock.now()
     tasks = {id_: task for id_, task in tree.tasks.items() if not has_ended_earlier(task)}
     ends = {id_: task.updated_at if task.status.is_terminal else now for id_, task in tasks.items()}
     spans = {id_: _span_of(task, ends, is_consumed=is_consumed) for id_, task in tasks.items()}
-    return Timeline(tree, spans, _chain_of(spans[root.id], spans), len(tree.tasks) - len(tasks), reader.cost)
+    return Timeline(
+        tree,
+        spans,
+        _chain_of(spans[root.id], spans),
+        ended_earlier=len(tree.tasks) - len(tasks),
+        cost=reader.cost,
+        is_preliminary=is_quick and (tree.is_sample or tree.is_cut),
+    )
 
 
 def _span_of(task: StoredTask, ends: Mapping[str, datetime], *, is_consumed: bool) -> Span:

@@ -81,19 +81,27 @@ class Reports:
             "as_of": reads.as_of,
         }
 
-    async def timeline(self, queue: DurableQueue, query: Query, _: bool) -> Context:
+    async def timeline(self, queue: DurableQueue, query: Query, is_refresh: bool) -> Context:
         """When each task of a tree has waited and run."""
         root, reads, common = (
             await require_task(queue, query),
             self._cache.for_page(queue),
             await _common(queue),
         )
+        unfolded = query.optional("fold")
+        # A sample may lack the task that names the row to unfold.
+        is_quick = not is_refresh and not unfolded
 
         async def read() -> Picture:
-            return Picture(await read_timeline(queue, root, is_consumed=not common["is_abandoned"]))
+            is_consumed = not common["is_abandoned"]
+            return Picture(await read_timeline(queue, root, is_consumed=is_consumed, is_quick=is_quick))
 
-        picture = await reads.get(("timeline", root.id), read, lambda picture: picture.timeline.cost)
-        fold = picture.row_with(unfolded) if (unfolded := query.optional("fold")) else None
+        def cost_of(picture: Picture) -> int:
+            # A preliminary picture is not kept, so that the page's first refresh replaces it.
+            return 0 if picture.timeline.is_preliminary else picture.timeline.cost
+
+        picture = await reads.get(("timeline", root.id), read, cost_of)
+        fold = picture.row_with(unfolded) if unfolded else None
         return common | {
             "task": picture.timeline.tree.root,
             "timeline": picture.timeline,

@@ -48,7 +48,9 @@ def tables(quick):
                 "SQLite", f"{count:,} stored, {state}", asyncio.run(add_to(path)), [path], quick
             )
     yield Table(
-        title="The dashboard", rows=rows, notes=("The first request for a page, so nothing is kept.",)
+        title="The dashboard",
+        rows=rows,
+        notes=("The first request for a page and its first update, so nothing is kept.",),
     )
 
 
@@ -79,7 +81,15 @@ async def add_a_busy_day(storage, count):
 
 def page_rows(store, state, root, arguments, quick):
     """Return the times of both pages, served by the command with these arguments."""
-    times = {"": [], f"timeline?id={root}": []}
+    timeline, refresh = f"timeline?id={root}", {"X-Refresh": "1"}
+    # Each request with its headers and a text of its answer. A page asks for its first update at once.
+    requests = {
+        "the overview": ("", {}, f"of {TREE:,} · "),
+        f"the timeline of a tree of {TREE:,}": (timeline, {}, f"About {TREE:,} tasks in"),
+        "the overview's exact update": ("", refresh, f"8,999 of {TREE:,}"),
+        "the timeline's exact update": (timeline, refresh, f"{TREE:,} tasks in"),
+    }
+    times = {name: [] for name in requests}
     for _ in range(1 if quick else 5):
         command = [sys.executable, "-m", "durable_queue", "web", *arguments]
         with subprocess.Popen(
@@ -87,24 +97,20 @@ def page_rows(store, state, root, arguments, quick):
         ) as process:
             try:
                 client = Client(process.stdout.readline().strip())
-                for page, taken in times.items():
+                for name, (page, headers, expected) in requests.items():
                     began = time.perf_counter()
-                    answer = client.get(page)
-                    taken.append(time.perf_counter() - began)
-                    expected = f"{TREE:,} tasks in" if page else f"of {TREE:,} · "
-                    assert expected in answer.text, answer.text
-                # The first answer estimates the progress of so large a tree.
-                assert f"8,999 of {TREE:,}" in client.get("", {"X-Refresh": "1"}).text
+                    text = client.get(page, headers).text
+                    times[name].append(time.perf_counter() - began)
+                    assert expected in text, text
+                # The last answer is the whole timeline.
+                assert "sample" not in text, text
             finally:
                 process.kill()
-    names = f"the overview on {store}, {state}", f"the timeline of a tree of {TREE:,} on {store}, {state}"
-    return [
-        Row(
-            measure=name,
-            ours=duration(median(taken)),
-            wanted="at most 1 s",
-            met=median(taken) <= 1,
-            section="million",
+    rows = []
+    for name, (_, headers, _) in requests.items():
+        seconds = median(times[name])
+        bound = {} if headers else {"wanted": "at most 1 s", "met": seconds <= 1}
+        rows.append(
+            Row(measure=f"{name} on {store}, {state}", ours=duration(seconds), section="million", **bound)
         )
-        for name, taken in zip(names, times.values(), strict=True)
-    ]
+    return rows

@@ -16,6 +16,8 @@ from tests.command.operate.test_trees import Site
 from tests.settling import settle
 from tests.support import Other, Work
 
+REFRESH = {"X-Refresh": "1"}
+
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 
@@ -206,12 +208,37 @@ def test_it_says_what_is_sampled_or_deleted(queue, mount, monkeypatch):
     assert 'id="gaps"' not in client.get("timeline", id=root).body
     with monkeypatch.context() as patch:
         patch.setattr("durable_queue._operator.timeline.BUDGET", 80)
-        assert re.search(
-            r"About 102 tasks .* This is a sample of \d\d tasks", client.get("timeline", id=root).text
-        )
+        text = client.get("timeline", REFRESH, id=root).text
+    assert re.search(r"About 102 tasks .* This is a sample of \d\d tasks", text)
+    assert "being read" not in text
     queue.delete(queue.find_tasks("page 3")[0].id)
     assert "deleted them, or because they are damaged: 1 task" in client.get("timeline", id=root).text
     assert client.get("timeline", id="none").status == 404
+
+
+def test_the_first_answer_for_a_large_tree_is_a_sample_that_the_refresh_replaces(queue, mount, monkeypatch):
+    """S15.14."""
+    monkeypatch.setattr("durable_queue._operator.timeline.QUICK_BUDGET", 80)
+    # So that even this small tree is kept.
+    monkeypatch.setattr("durable_queue.web._cache.COST_PER_SECOND", 1)
+    root, client = Site(queue).crawl(100), mount(queue)
+
+    first = client.get("timeline", id=root)
+    assert re.search(r"About 102 tasks .* This is a sample of .* More tasks are being read", first.text)
+    assert "aria-busy" in first.body
+
+    refreshed, reloaded = client.get("timeline", REFRESH, id=root), client.get("timeline", id=root)
+    for page in (refreshed, reloaded):
+        assert "102 tasks in" in page.text
+        assert 'id="gaps"' not in page.body
+        assert "aria-busy" not in page.body
+
+
+def test_a_row_unfolds_whole_although_the_first_answer_would_be_a_sample(queue, mount, monkeypatch):
+    monkeypatch.setattr("durable_queue._operator.timeline.QUICK_BUDGET", 80)
+    root = Site(queue).crawl(100)
+    text = mount(queue).get("timeline", id=root, fold=queue.find_tasks("page 3")[0].id).text
+    assert re.search(r"\b(99|100) folded tasks", text)
 
 
 def test_a_tree_that_has_not_started_has_no_critical_path(queue, mount):
