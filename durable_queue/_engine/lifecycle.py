@@ -20,7 +20,8 @@ queue drops its unwritten outcomes at once. It cancels its coroutines, and asks 
 running in the storage, and the next consumer recovers them. A stop that is under way waits no longer, and reports
 these tasks as interrupted. Without a stop, the queue becomes a standby if the storage is still open or the queue has
 ``standby=True``. In every other case it is idle. It does not consume again until those handlers have ended.
-A new queue object knows nothing of them, so a stop waits a second for the cancelled coroutines, and then warns.
+A new queue object knows nothing of them, so a stop waits up to a second for the cancelled coroutines. It warns if
+one still runs.
 """
 
 from __future__ import annotations
@@ -107,6 +108,7 @@ class Lifecycle:
         self._abandoned: list[Attempt] = []
         # The coroutines that a lost lock has cancelled. They may take a while to clean up.
         self._cancelled: list[Attempt] = []
+        self._has_warned_of_cancelled = False
 
     def can_block(self) -> bool:
         """Whether the event loop may be blocked for a moment, because no handler and no stop needs it."""
@@ -182,7 +184,8 @@ class Lifecycle:
         self._status.move(Move.BEGIN_START)
         self._is_stop_asked = False
         try:
-            if names := await self._wait_for_cancelled():
+            if ids := await self._wait_for_cancelled():
+                names = ", ".join(map(repr, ids))
                 raise QueueStateError(
                     f"handlers from before the lock was lost are still running: tasks {names}; "
                     "start when they have ended"
@@ -208,8 +211,8 @@ class Lifecycle:
                 self._status.move(Move.LEAVE_START)
             self._notifier.check_conditions()
 
-    async def _wait_for_cancelled(self) -> str:
-        """Give the coroutines that a lost lock has cancelled a second to end, and name the tasks of the rest."""
+    async def _wait_for_cancelled(self) -> list[str]:
+        """Give the coroutines that a lost lock has cancelled a second to end, and return the ids of the rest."""
         # A coroutine of another event loop has ended with that loop.
         loop = asyncio.get_running_loop()
         running = [one for one in _still_running(self._cancelled) if one.main_task.get_loop() is loop]
@@ -217,7 +220,7 @@ class Lifecycle:
             # In real time, because nobody advances a fake clock during a start or a stop.
             await asyncio.wait([one.main_task for one in running], timeout=CLEANUP_GRACE.total_seconds())
         self._cancelled = _still_running(running)
-        return ", ".join(repr(attempt.task.id) for attempt in self._cancelled)
+        return [attempt.task.id for attempt in self._cancelled]
 
     async def _acquire_lock(self) -> None:
         if self._starts_as_standby and self._status.phase is Phase.STARTING:
@@ -303,17 +306,24 @@ class Lifecycle:
                 self._limit_grace(stop, grace)
             # The shield lets the stop go on when a caller is cancelled.
             interrupted = list(await asyncio.shield(stop.task))
-        if names := await self._wait_for_cancelled():
-            logger.warning(
-                "handlers from before the lock was lost are still running: tasks %s; another queue may start "
-                "these tasks beside them; if the storage was closed, close the queue first next time",
-                names,
-            )
         # Another caller of the same stop may have started the queue again by now.
         if self._status.state is RunState.IDLE:
             self._dispatcher.stop()
             self.binding.unbind()
+        # This comes last, so that the stop is complete if the caller gives up or another one starts the queue.
+        await self._warn_of_cancelled()
         return interrupted
+
+    async def _warn_of_cancelled(self) -> None:
+        """Wait for the coroutines that a lost lock has cancelled, once for each loss, and log those that go on."""
+        if self._has_warned_of_cancelled or not (ids := await self._wait_for_cancelled()):
+            return
+        self._has_warned_of_cancelled = True
+        logger.warning(
+            "handlers from before the lock was lost are still running: tasks %s; another queue may start "
+            "these tasks beside them; always close a queue before its storage",
+            ", ".join(map(repr, ids)),
+        )
 
     def notice_stop(self) -> None:
         """Note that the caller, in any thread, is about to stop the queue, and whether Ctrl+C is the reason."""
@@ -484,6 +494,7 @@ class Lifecycle:
         in_threads = [attempt for attempt in running if attempt.has_threads]
         self._abandoned = _still_running(self._abandoned) + in_threads
         self._cancelled = [attempt for attempt in running if not attempt.has_threads]
+        self._has_warned_of_cancelled = False
         self._status.move(Move.STAND_BY if stands_by else Move.LOSE_LOCK)
         dropped = self._drop_unwritten_work()
         if self._stop is not None:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import threading
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -180,10 +181,9 @@ async def test_a_task_does_not_start_again_beside_its_cancelled_handler(clock, f
     assert log == ["begins", "ends", "begins", "ends"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("ends_in_time", [True, False])
-async def test_close_waits_for_a_cancelled_handler_or_warns(clock, file, ends_in_time, caplog):
-    """S19.2: a new queue object knows nothing of the handler, and would start its task beside it."""
+@pytest.fixture
+async def cleaning_up(clock, file):
+    """A queue whose storage was closed, while its cancelled handler cleans up until `may_end` is set."""
     storage, may_end, has_ended = SqliteQueueStorage(file), asyncio.Event(), asyncio.Event()
 
     async def handler(task, context):
@@ -200,13 +200,37 @@ async def test_close_waits_for_a_cancelled_handler_or_warns(clock, file, ends_in
         task_id = await queue.enqueue(Work())
         await queue.start()
         await settle()
-    if ends_in_time:
-        may_end.set()
-    await queue.close()
-    assert has_ended.is_set() is ends_in_time
-    assert (f"still running: tasks '{task_id}'; another queue may start" in caplog.text) is not ends_in_time
+    yield SimpleNamespace(queue=queue, storage=storage, id=task_id, may_end=may_end, has_ended=has_ended)
     may_end.set()
     await has_ended.wait()
+
+
+async def test_close_waits_for_a_cancelled_handler(cleaning_up, caplog):
+    """S19.2: a new queue object knows nothing of the handler, and would start its task beside it."""
+    cleaning_up.may_end.set()
+    await cleaning_up.queue.close()
+    assert cleaning_up.has_ended.is_set()
+    assert "still running" not in caplog.text
+
+
+@pytest.mark.slow
+async def test_a_stop_warns_once_of_a_cancelled_handler_that_goes_on(cleaning_up, caplog):
+    """S19.2."""
+    await cleaning_up.queue.stop()
+    await cleaning_up.queue.close()
+    assert caplog.text.count(f"still running: tasks '{cleaning_up.id}'; another queue may start") == 1
+
+
+async def test_a_queue_that_starts_while_a_stop_waits_keeps_its_event_loop(cleaning_up):
+    queue = cleaning_up.queue
+    async with cleaning_up.storage:
+        calls = asyncio.gather(queue.stop(), queue.start())
+        await settle()
+        cleaning_up.may_end.set()
+        await calls
+        with pytest.raises(QueueStateError, match="belongs to another event loop"):
+            await asyncio.to_thread(asyncio.run, queue.pause())
+        await queue.close()
 
 
 async def test_a_stop_whose_storage_is_closed_ends_and_names_what_is_left(clock, handler, file):
