@@ -17,6 +17,7 @@ from durable_queue._core.family import tops_of
 from durable_queue._core.scheduling import GROUP as SCHEDULES_GROUP
 from durable_queue._operator.needs import unneeded_among
 from durable_queue._operator.reading import MeteredReader
+from durable_queue._operator.selection import own_error_of
 from durable_queue._operator.trees import read_tree
 from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
@@ -79,7 +80,7 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
     """Return the failed tasks by type and class of error, after reading about `budget` records."""
     reader, engine = MeteredReader(queue), engine_of(queue)
     tasks, is_all = await reader.with_status(TaskStatus.FAILED, budget, newest_first=True)
-    unneeded = await unneeded_among(reader, tasks)
+    unneeded = await _unneeded_by_row(reader, tasks)
     needed = {task.id for task in tasks} - unneeded
     has_damage = bool(await engine.faults.report_unreadable(engine.storage))
     alike: dict[tuple[Prospect, str, str], list[StoredTask]] = defaultdict(list)
@@ -101,6 +102,15 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
     )
     consequences = len(tasks) - sum(kind.count for kind in kinds)
     return Failures(kinds, consequences, len(tasks), not is_all, has_damage, reader.cost)
+
+
+async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask]) -> set[str]:
+    """Judge each row alone, as its button does. Otherwise a doubt about one row would give all others a button."""
+    rows: dict[tuple[str, str] | None, list[StoredTask]] = defaultdict(list)
+    for task in tasks:
+        error = own_error_of(task)
+        rows[None if error is None else (task.type, error)].append(task)
+    return {id_ for row in rows.values() for id_ in await unneeded_among(reader, row)}
 
 
 @attrs.frozen

@@ -261,3 +261,32 @@ def test_the_addresses_of_the_list_in_0_3_0_still_show_it(queue, mount):
     for query in ("status=pending", "type=work", "group=g", "name=one", "name=&type=&group="):
         assert "Name, id or key" in client.get(f"?{query}").text, query
         assert client.get(f"?{query}").names == client.get(f"tasks?{query}").names == ["one"]
+
+
+def test_a_failure_with_hundreds_of_dependents_counts_as_needed_and_leaves_other_rows_alone(
+    site, queue, mount
+):
+    @task
+    async def settings() -> int:
+        raise KeyError
+
+    @task
+    async def use(value: int, number: int) -> int:
+        return value
+
+    @task
+    async def job() -> list[int]:
+        shared = settings.bind()
+        return [use.bind(shared.output, number).output for number in range(300)]
+
+    site.crawl(5, broken=[0, 1], tolerant=True)
+    for function in (settings, use, job):
+        queue.register(function)
+    root = queue.enqueue(job.bind())
+    queue.start()
+    queue.drain()
+    page = mount(queue, allow_changes=True).get()
+    assert queue.get_task(root).status is TaskStatus.FAILED
+    assert "No job needs these any more." in page.text
+    [confirm] = page.find(r'href="(\./confirm[^"]*)')
+    assert "KeyError" in confirm
