@@ -90,7 +90,7 @@ class Reports:
         )
         unfolded = query.optional("fold")
         # A sample may lack the task that names the row to unfold.
-        is_quick = not is_refresh and not unfolded
+        is_quick = not (is_refresh or unfolded or "whole" in query)
 
         async def read() -> Picture:
             is_consumed = not common["is_abandoned"]

@@ -210,7 +210,7 @@ def test_it_says_what_is_sampled_or_deleted(queue, mount, monkeypatch):
         patch.setattr("durable_queue._operator.timeline.BUDGET", 80)
         text = client.get("timeline", REFRESH, id=root).text
     assert re.search(r"About 102 tasks .* This is a sample of \d\d tasks", text)
-    assert "being read" not in text
+    assert "next update" not in text
     queue.delete(queue.find_tasks("page 3")[0].id)
     assert "deleted them, or because they are damaged: 1 task" in client.get("timeline", id=root).text
     assert client.get("timeline", id="none").status == 404
@@ -224,7 +224,9 @@ def test_the_first_answer_for_a_large_tree_is_a_sample_that_the_refresh_replaces
     root, client = Site(queue).crawl(100), mount(queue)
 
     first = client.get("timeline", id=root)
-    assert re.search(r"About 102 tasks .* This is a sample of .* More tasks are being read", first.text)
+    assert re.search(
+        r"About 102 tasks .* This is a sample of .* More tasks appear with the next update", first.text
+    )
     assert "aria-busy" in first.body
 
     refreshed, reloaded = client.get("timeline", REFRESH, id=root), client.get("timeline", id=root)
@@ -232,6 +234,17 @@ def test_the_first_answer_for_a_large_tree_is_a_sample_that_the_refresh_replaces
         assert "102 tasks in" in page.text
         assert 'id="gaps"' not in page.body
         assert "aria-busy" not in page.body
+
+
+def test_a_first_answer_that_is_cut_gives_a_lower_bound_and_a_link_to_the_whole(queue, mount, monkeypatch):
+    monkeypatch.setattr("durable_queue._operator.timeline.QUICK_BUDGET", 3 * QUERY_COST)
+    last, client = queue.enqueue(Work()), mount(queue)
+    for _ in range(9):
+        last = queue.enqueue(Work(), depends_on=[last])
+    first = client.get("timeline", id=last)
+    assert "At least 4 tasks in" in first.text
+    [link] = first.find(r'href="([^"]*whole=[^"]*)')
+    assert "10 tasks in" in client.get(link).text
 
 
 def test_a_row_unfolds_whole_although_the_first_answer_would_be_a_sample(queue, mount, monkeypatch):
