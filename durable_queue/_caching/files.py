@@ -7,6 +7,7 @@ import stat
 from collections import deque
 from collections.abc import Iterable, Mapping
 from datetime import date, time, timedelta
+from itertools import islice
 from pathlib import Path, PurePath
 from types import FunctionType, ModuleType
 from typing import NamedTuple
@@ -15,6 +16,7 @@ from durable_queue._caching.code_objects import attributes_of
 from durable_queue._util.json_text import SCALARS
 
 _WITHOUT_PATHS = (str, bytes, int, float, date, time, timedelta, PurePath, type, FunctionType, ModuleType)
+_MOST_NAMES = 100
 
 
 class FileState(NamedTuple):
@@ -58,13 +60,28 @@ def parts_of(root: object) -> list[object]:
         if type(value) in SCALARS or id(value) in seen:
             continue
         seen[id(value)] = value
-        if isinstance(value, Mapping):
-            left += [*value.keys(), *value.values()]
-        elif isinstance(value, list | tuple | set | frozenset | deque):
-            left += value
-        elif not isinstance(value, _WITHOUT_PATHS):
-            left += attributes_of(value).values()
+        left += _members_of(value)
     return list(seen.values())
+
+
+def _members_of(value: object) -> Iterable[object]:
+    if isinstance(value, Mapping):
+        return [*value.keys(), *value.values()]
+    if isinstance(value, list | tuple | set | frozenset | deque):
+        return value
+    return () if isinstance(value, _WITHOUT_PATHS) else attributes_of(value).values()
+
+
+def possible_file_names_in(root: object) -> list[str]:
+    """Return some of the strings at any depth of a value that have a dot or a slash, as most names of files do."""
+    texts = (one for part in parts_of(root) for one in _members_of(part) if isinstance(one, str))
+    return list(islice((text for text in texts if "." in text or "/" in text or os.sep in text), _MOST_NAMES))
+
+
+def names_another_file(texts: Iterable[str], paths: Iterable[str]) -> bool:
+    """Whether one of some strings names a file that none of the paths leads to. It may block as a disk does."""
+    files = {os.path.realpath(text) for text in texts if os.path.isfile(text)}  # noqa: PTH113 - this one never raises
+    return bool(files and files.difference(map(os.path.realpath, paths)))
 
 
 def states_of(paths: Iterable[str]) -> list[FileState]:

@@ -163,6 +163,12 @@ FOLDER_IS_NOT_CACHED = Notice(
     "file; pass the file that it reads or writes, or drop cache=True",
 )
 
+FILE_NAME_IS_NOT_WATCHED = Notice(
+    "file name",
+    "a str among the arguments of {} names a file, and the cache will not notice when that file changes; "
+    "if the function reads it, pass it as a Path",
+)
+
 MOST_GLOBAL_PATHS = 100
 """How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
 

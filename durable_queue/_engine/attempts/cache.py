@@ -21,7 +21,7 @@ from typing import TypeVar, cast
 import attrs
 
 from durable_queue._caching.entries import Remembered
-from durable_queue._caching.files import are_unchanged, paths_in
+from durable_queue._caching.files import are_unchanged, names_another_file, paths_in, possible_file_names_in
 from durable_queue._caching.watch import Watch
 from durable_queue._engine import notices
 from durable_queue._engine.attempts.backend import HandlerReturn
@@ -75,6 +75,7 @@ class Cache:
         self._faults, self._threads, self._is_started = faults, threads, is_started
         self._functions = CachedFunctions()
         self._prefetched: dict[str, CachedCall] = {}
+        self._has_missed: set[TaskType] = set()
 
     def start(self) -> None:
         """Forget what an earlier start has found out: code and globals may have changed since."""
@@ -119,7 +120,17 @@ class Cache:
             if steps:
                 # They are of an earlier attempt, and may have read the files when those were different.
                 return None
+        if task_type not in self._has_missed:
+            self._has_missed.add(task_type)
+            await self._warn_of_file_names(call, arguments)
         return Miss(call, Watch(call.paths, call.global_paths))
+
+    async def _warn_of_file_names(self, call: CachedCall, arguments: object) -> None:
+        """Warn of a file that is passed as a string. One call is enough, because the others usually look alike."""
+        texts = possible_file_names_in(vars(arguments))
+        look = partial(names_another_file, texts, [*call.paths, *call.global_paths])
+        if await self._in_thread(look, if_=bool(texts)):
+            call.task_type.notices.warn(notices.FILE_NAME_IS_NOT_WATCHED)
 
     async def look_before(self, miss: Miss) -> None:
         """Look at the files of a call whose function does not get a thread of ours, in which that could be done."""

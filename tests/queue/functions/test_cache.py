@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import RateLimit, StorageError, TaskCompleted, TaskStatus
+from durable_queue import RateLimit, StorageError, TaskCompleted, TaskStatus, task
 from durable_queue._engine.attempts import cache
 from durable_queue.capabilities import SaveEntry
 from durable_queue.testing import FlakyStorage, advance, collect_events
@@ -316,6 +316,34 @@ async def test_a_folder_is_not_cached_and_the_log_says_so_once_for_each_function
 
     assert watched.entries == []
     assert caplog.text.count("the path of a folder") == 2
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("names", "file", "warnings"),
+    [
+        (["a.txt"], None, 1),
+        (["a.txt"], Path("a.txt"), 0),
+        (["b.txt", "./", "no\0name.", "." * 5000], None, 0),
+    ],
+    ids=["a file", "also as a Path", "no file"],
+)
+async def test_the_log_warns_of_a_file_that_is_passed_as_a_string(program, caplog, names, file, warnings):
+    """S29.6."""
+
+    @task(cache=True)
+    async def measure(names: list[str], file: Path | None, number: int) -> int:
+        return number
+
+    put("a.txt", "")
+    program.queue.register(measure)
+    for number in range(2):
+        assert (
+            await program.queue.result(await program.queue.enqueue(measure.bind(names, file, number)))
+            == number
+        )
+
+    assert caplog.text.count("pass it as a Path") == warnings
 
 
 # What is remembered
