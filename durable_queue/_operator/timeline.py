@@ -12,11 +12,12 @@ from itertools import accumulate
 
 import attrs
 
+from durable_queue._core.family import MAX_ANCESTORS
 from durable_queue._operator.reading import MeteredReader
 from durable_queue._operator.trees import Tree, read_tree
 from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 BUDGET = 12_000
 """How many records are read for one timeline."""
@@ -92,6 +93,11 @@ class Timeline:
         return any(span.task.started_at or span.task.attempts for span in self.spans.values())
 
     @property
+    def has_ended(self) -> bool:
+        """Whether all tasks have ended."""
+        return all(span.task.status.is_terminal for span in self.spans.values())
+
+    @property
     def chain_queued(self) -> timedelta:
         """The sum of `Span.queued` along the chain."""
         return sum(filter(None, (span.queued for span in self.chain)), timedelta(0))
@@ -118,6 +124,8 @@ async def read_timeline(
     tree = await read_tree(
         reader, root, budget, lambda task: () if has_ended_earlier(task) else task.depends_on
     )
+    if tree.is_sample or tree.is_cut:
+        await _add_cause(reader, tree)
     now = engine_of(queue).clock.now()
     tasks = {id_: task for id_, task in tree.tasks.items() if not has_ended_earlier(task)}
     ends = {id_: task.updated_at if task.status.is_terminal else now for id_, task in tasks.items()}
@@ -130,6 +138,20 @@ async def read_timeline(
         cost=reader.cost,
         is_preliminary=is_quick and (tree.is_sample or tree.is_cut),
     )
+
+
+async def _add_cause(reader: MeteredReader, tree: Tree) -> None:
+    """Add the task that has ended the root, and its parents, because a sample would usually miss them."""
+    task_id = tree.root.last_failure.cause_task_id if tree.root.last_failure else None
+    depth = max(tree.depths.values())
+    for _ in range(MAX_ANCESTORS):
+        if task_id is None or task_id in tree.tasks:
+            return
+        if (task := (await reader.get_many([task_id])).get(task_id)) is None:
+            return
+        # The sample stands for this task already, so it adds nothing to the estimates.
+        tree.tasks[task_id], tree.weights[task_id], tree.depths[task_id] = task, 0, depth
+        task_id = task.parent_id
 
 
 def _span_of(task: StoredTask, ends: Mapping[str, datetime], *, is_consumed: bool) -> Span:
@@ -157,6 +179,9 @@ def _attempt_of(task: StoredTask, ended: datetime) -> tuple[datetime, datetime] 
         return None
     if task.children is not None or task.status in (TaskStatus.RUNNING, TaskStatus.COMPLETED):
         return started, ended
+    if kind_of(failure) == "interrupted":
+        # The failure has the time of the recovery, which may be long after the crash.
+        return None
     if task.status is TaskStatus.CANCELLED:
         # A cancellation between two attempts overwrites the failure, and with it the time at which the attempt ended.
         was_running = task.cancel_requested or task.hand_off_reference is not None

@@ -220,7 +220,7 @@ def test_it_says_which_figures_are_samples(site, mount, monkeypatch):
 
 
 def test_it_names_the_retention_time_if_it_knows_it(queue, mount):
-    assert "Those that a retention time or a purge has deleted are missing." in mount(queue).get().text
+    assert "a purge or a script's next run has deleted are missing." in mount(queue).get().text
     with BlockingQueue(MemoryQueueStorage(), retention=timedelta(minutes=10)) as other:
         assert "deletes completed tasks after 10 min" in mount(other).get().text
 

@@ -6,7 +6,15 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from durable_queue import DurableQueue, FakeQueueClock, MemoryQueueStorage, RetryPolicy, StoredTask, task
+from durable_queue import (
+    DurableQueue,
+    FakeQueueClock,
+    MemoryQueueStorage,
+    RetryPolicy,
+    StoredTask,
+    TaskStatus,
+    task,
+)
 from durable_queue._core.family import QUERY_COST
 from durable_queue._operator.timeline import BUDGET, read_timeline
 from durable_queue.web._lanes import Picture
@@ -155,6 +163,60 @@ def test_an_attempt_that_a_crash_has_interrupted_does_not_keep_running(file, web
     assert "No program runs this queue" in page.text
     assert "interrupted" in page.text
     assert 'class="attempt' not in page.body
+
+
+@pytest.mark.parametrize("end", ["cancelled", "failed", "pending"])
+async def test_the_time_between_a_crash_and_the_recovery_is_not_shown_as_running(end):
+    storage, clock = MemoryQueueStorage(), FakeQueueClock(NOON + 3600 * SECOND)
+    crashed = StoredTask(
+        id="a",
+        type=Work.task_type,
+        status=TaskStatus.RUNNING,
+        attempts=1,
+        created_at=NOON,
+        started_at=NOON,
+        cancel_requested=end == "cancelled",
+    )
+    await storage.save(crashed)
+    queue = DurableQueue(storage, clock=clock)
+    queue.register(Work, lambda task, context: None, rerun_interrupted=end == "pending")
+    await queue.start(paused=True)
+    [span] = (await read_timeline(queue, await queue.get_task("a"))).chain
+    await queue.close()
+    assert (span.task.status.value, span.has_run, span.ran) == (end, False, 0 * SECOND)
+
+
+def test_it_names_a_hold_and_says_that_nothing_runs_below_a_root_that_has_ended(file, web):
+    store(record("a", held=True), record("b", "failed", needs=["a"]), path=file)
+    text = web(file).get("timeline", id="id-b").text
+    assert "pending, held" in text
+    assert "No program runs this queue" in text
+
+
+@pytest.mark.parametrize("broken", [0, 50, 99])
+async def test_a_sample_has_the_failure_that_has_ended_the_tree(shop, monkeypatch, broken):
+    @task
+    async def leaf(fails: bool) -> int:
+        if fails:
+            raise OSError
+        return 1
+
+    @task
+    async def branch(number: int) -> int:
+        return leaf.bind(number == broken).output
+
+    @task
+    async def trunk() -> list[int]:
+        return [branch.bind(number).output for number in range(100)]
+
+    monkeypatch.setattr("durable_queue._operator.timeline.BUDGET", 60)
+    async with DurableQueue(MemoryQueueStorage(), clock=shop.clock, tasks=[leaf, branch, trunk]) as queue:
+        root = await queue.enqueue(trunk.bind())
+        await queue.drain()
+        timeline = await read_timeline(queue, await queue.get_task(root))
+    assert timeline.tree.is_sample
+    chain = [(span.task.type, span.task.status.value) for span in timeline.chain]
+    assert chain == [("trunk", "failed"), ("branch", "failed"), ("leaf", "failed")]
 
 
 async def test_dependencies_count_unless_they_had_ended_before(shop):
