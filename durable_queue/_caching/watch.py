@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-from durable_queue._caching.files import FileState, NoFileError, states_of
+from durable_queue._caching.files import FileState, NoFileError, names_another_file, states_of
 
 
 class Watch:
@@ -14,20 +14,23 @@ class Watch:
     Args:
         given: the paths among the arguments.
         named: the paths that the function reads from globals.
+        texts: strings among the arguments, which should not be names of files.
 
     Attributes:
         is_done: whether `look_after` has been called.
         files: what an entry has to keep; None if no entry could tell when the result is out of date.
         has_folder: whether the reason for that is a folder among the arguments or in the result.
         has_changed_file: whether the reason is an argument that has changed and was not returned.
+        has_file_name: whether one of `texts` names a file that is not looked at.
     """
 
-    is_done = has_folder = has_changed_file = False
+    is_done = has_folder = has_changed_file = has_file_name = False
     files: list[FileState] | None = None
     _before: list[FileState] | None = None
     _named_before: Sequence[FileState] = ()
 
-    def __init__(self, given: Sequence[str], named: Sequence[str]) -> None:
+    def __init__(self, given: Sequence[str], named: Sequence[str], texts: Sequence[str] = ()) -> None:
+        self.texts = texts
         self._given = given
         self._named = named
 
@@ -44,6 +47,8 @@ class Watch:
     def look_after(self, in_result: Sequence[str]) -> None:
         """Take the states once the function has returned, given the paths in its result; set the attributes."""
         self.is_done = True
+        with suppress(OSError, ValueError):
+            self.has_file_name = names_another_file(self.texts, [*self._given, *self._named, *in_result])
         if self._before is None:
             return
         after, returned = self._states_of(self._given), self._states_of(in_result)

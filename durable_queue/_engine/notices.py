@@ -166,7 +166,7 @@ FOLDER_IS_NOT_CACHED = Notice(
 FILE_NAME_IS_NOT_WATCHED = Notice(
     "file name",
     "a str among the arguments of {} names a file, and the cache will not notice when that file changes; "
-    "if the function reads it, pass it as a Path",
+    "pass it as a Path",
 )
 
 MOST_GLOBAL_PATHS = 100

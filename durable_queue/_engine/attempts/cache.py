@@ -21,7 +21,7 @@ from typing import TypeVar, cast
 import attrs
 
 from durable_queue._caching.entries import Remembered
-from durable_queue._caching.files import are_unchanged, names_another_file, paths_in, possible_file_names_in
+from durable_queue._caching.files import are_unchanged, paths_in, possible_file_names_in
 from durable_queue._caching.watch import Watch
 from durable_queue._engine import notices
 from durable_queue._engine.attempts.backend import HandlerReturn
@@ -120,17 +120,10 @@ class Cache:
             if steps:
                 # They are of an earlier attempt, and may have read the files when those were different.
                 return None
-        if task_type not in self._has_missed:
-            self._has_missed.add(task_type)
-            await self._warn_of_file_names(call, arguments)
-        return Miss(call, Watch(call.paths, call.global_paths))
-
-    async def _warn_of_file_names(self, call: CachedCall, arguments: object) -> None:
-        """Warn of a file that is passed as a string. One call is enough, because the others usually look alike."""
-        texts = possible_file_names_in(vars(arguments))
-        look = partial(names_another_file, texts, [*call.paths, *call.global_paths])
-        if await self._in_thread(look, if_=bool(texts)):
-            call.task_type.notices.warn(notices.FILE_NAME_IS_NOT_WATCHED)
+        # One call of each function is enough for this warning, because the others usually look alike.
+        texts = [] if task_type in self._has_missed else possible_file_names_in(vars(arguments))
+        self._has_missed.add(task_type)
+        return Miss(call, Watch(call.paths, call.global_paths, texts))
 
     async def look_before(self, miss: Miss) -> None:
         """Look at the files of a call whose function does not get a thread of ours, in which that could be done."""
@@ -146,7 +139,11 @@ class Cache:
             return
         if not watch.is_done:
             paths = paths_in(returned.value)
-            await self._in_thread(partial(watch.look_after, paths), if_=watch.has_paths or bool(paths))
+            await self._in_thread(
+                partial(watch.look_after, paths), if_=watch.has_paths or bool(paths or watch.texts)
+            )
+        if watch.has_file_name:
+            call.task_type.notices.warn(notices.FILE_NAME_IS_NOT_WATCHED)
         if watch.has_folder:
             call.task_type.notices.warn(notices.FOLDER_IS_NOT_CACHED)
         elif watch.has_changed_file:

@@ -346,6 +346,22 @@ async def test_the_log_warns_of_a_file_that_is_passed_as_a_string(program, caplo
     assert caplog.text.count("pass it as a Path") == warnings
 
 
+@memory_only
+async def test_the_look_for_file_names_does_not_change_the_order_of_starts(make_queue):
+    started = []
+
+    @task(cache=True)
+    async def get(address: str) -> None:
+        started.append(address)
+
+    addresses = [f"a/{number}" for number in range(12)]
+    queue = make_queue(tasks=[get], max_concurrent_tasks=4)
+    await queue.enqueue_all([get.bind(address) for address in addresses])
+    await queue.start()
+    await queue.drain()
+    assert started == addresses
+
+
 # What is remembered
 
 
