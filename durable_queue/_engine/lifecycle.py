@@ -316,7 +316,9 @@ class Lifecycle:
 
     async def _warn_of_cancelled(self) -> None:
         """Wait for the coroutines that a lost lock has cancelled, once for each loss, and log those that go on."""
-        if self._has_warned_of_cancelled or not (ids := await self._wait_for_cancelled()):
+        ids = [] if self._has_warned_of_cancelled else await self._wait_for_cancelled()
+        # Another caller may have warned during the wait.
+        if not ids or self._has_warned_of_cancelled:
             return
         self._has_warned_of_cancelled = True
         logger.warning(

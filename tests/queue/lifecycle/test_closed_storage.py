@@ -216,7 +216,7 @@ async def test_close_waits_for_a_cancelled_handler(cleaning_up, caplog):
 @pytest.mark.slow
 async def test_a_stop_warns_once_of_a_cancelled_handler_that_goes_on(cleaning_up, caplog):
     """S19.2."""
-    await cleaning_up.queue.stop()
+    await asyncio.gather(cleaning_up.queue.stop(), cleaning_up.queue.stop())
     await cleaning_up.queue.close()
     assert caplog.text.count(f"still running: tasks '{cleaning_up.id}'; another queue may start") == 1
 
