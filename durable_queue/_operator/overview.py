@@ -80,7 +80,7 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
     """Return the failed tasks by type and class of error, after reading about `budget` records."""
     reader, engine = MeteredReader(queue), engine_of(queue)
     tasks, is_all = await reader.with_status(TaskStatus.FAILED, budget, newest_first=True)
-    unneeded = await _unneeded_by_row(reader, tasks)
+    unneeded = await _unneeded_by_row(reader, tasks, budget)
     needed = {task.id for task in tasks} - unneeded
     has_damage = bool(await engine.faults.report_unreadable(engine.storage))
     alike: dict[tuple[Prospect, str, str], list[StoredTask]] = defaultdict(list)
@@ -104,13 +104,18 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
     return Failures(kinds, consequences, len(tasks), not is_all, has_damage, reader.cost)
 
 
-async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask]) -> set[str]:
+async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask], budget: int) -> set[str]:
     """Judge each row alone, as its button does. Otherwise a doubt about one row would give all others a button."""
     rows: dict[tuple[str, str] | None, list[StoredTask]] = defaultdict(list)
     for task in tasks:
         error = own_error_of(task)
         rows[None if error is None else (task.type, error)].append(task)
-    return {id_ for row in rows.values() for id_ in await unneeded_among(reader, row)}
+    unneeded: set[str] = set()
+    left, end = list(rows.values()), reader.cost + budget
+    while left and reader.cost < end:
+        unneeded |= await unneeded_among(reader, left.pop())
+    # Many rows may share their dependents, so the rest is judged together, which reads those only once.
+    return unneeded | await unneeded_among(reader, [task for row in left for task in row])
 
 
 @attrs.frozen

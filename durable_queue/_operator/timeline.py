@@ -25,6 +25,9 @@ BUDGET = 12_000
 QUICK_BUDGET = 4000
 """How many are read for a timeline that has to appear at once."""
 
+_MAX_PATHS = 20
+"""How many dependents of each level are followed in the search for a path from a failure to the root."""
+
 
 @attrs.define(eq=False)
 class Span:
@@ -141,17 +144,35 @@ async def read_timeline(
 
 
 async def _add_cause(reader: MeteredReader, tree: Tree) -> None:
-    """Add the task that has ended the root, and its parents, because a sample would usually miss them."""
-    task_id = tree.root.last_failure.cause_task_id if tree.root.last_failure else None
-    depth = max(tree.depths.values())
+    """Add the failure that has ended the root, and the tasks that lead to it, because a sample may miss them."""
+    if (cause := _cause_of(tree.root)) is None:
+        return
+    # The search goes upwards. Each path begins with the cause, and has only tasks that the cause has ended.
+    paths = [[task] for task in (await reader.get_many([cause])).values()]
     for _ in range(MAX_ANCESTORS):
-        if task_id is None or task_id in tree.tasks:
-            return
-        if (task := (await reader.get_many([task_id])).get(task_id)) is None:
-            return
-        # The sample stands for this task already, so it adds nothing to the estimates.
-        tree.tasks[task_id], tree.weights[task_id], tree.depths[task_id] = task, 0, depth
-        task_id = task.parent_id
+        if not paths or any(path[-1].id == tree.root.id for path in paths):
+            break
+        by_top = {path[-1].id: path for path in paths}
+        above = await reader.get_many(sorted(await reader.get_dependent_ids(by_top))[:_MAX_PATHS])
+        longer = [
+            [*by_top[below], task]
+            for task in above.values()
+            if _cause_of(task) == cause
+            and (below := next(filter(by_top.__contains__, task.depends_on), None))
+        ]
+        if not longer:
+            break
+        paths = longer
+    # If no path has reached the root, only the cause is known to belong to the tree.
+    found = next((path for path in paths if path[-1].id == tree.root.id), paths[0][:1] if paths else [])
+    for depth, task in enumerate(reversed(found)):
+        if task.id not in tree.tasks:
+            # The sample stands for this task already, so it adds nothing to the estimates.
+            tree.tasks[task.id], tree.weights[task.id], tree.depths[task.id] = task, 0, depth
+
+
+def _cause_of(task: StoredTask) -> str | None:
+    return task.last_failure.cause_task_id if task.last_failure else None
 
 
 def _span_of(task: StoredTask, ends: Mapping[str, datetime], *, is_consumed: bool) -> Span:
@@ -227,6 +248,7 @@ def _tie_break(span: Span) -> tuple[object, ...]:
     task = span.task
     if not task.status.is_terminal:
         # The last in order will probably end last, and this choice does not change with each refresh.
-        return 2, order_key(task)
-    # A failure ends other tasks at the same instant.
-    return int(task.status is TaskStatus.FAILED), span.ran, order_key(task)
+        return 3, order_key(task)
+    # A failure ends other tasks at the same instant. Those that it has ended directly name it as their cause.
+    blame = 2 if task.status is TaskStatus.FAILED else int(_cause_of(task) is not None)
+    return blame, span.ran, order_key(task)

@@ -6,7 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from durable_queue import BlockingQueue, FakeQueueClock, MemoryQueueStorage, TaskStatus, task
+from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, MemoryQueueStorage, TaskStatus, task
+from durable_queue._operator.overview import read_failures
 from durable_queue.web import _reports
 from tests.command.operate.test_trees import Site
 from tests.support import Work
@@ -290,3 +291,26 @@ def test_a_failure_with_hundreds_of_dependents_counts_as_needed_and_leaves_other
     assert "No job needs these any more." in page.text
     [confirm] = page.find(r'href="(\./confirm[^"]*)')
     assert "KeyError" in confirm
+
+
+async def test_many_rows_with_the_same_dependents_cost_little_more_than_one():
+    @task
+    async def fail(kind: int) -> int:
+        raise type(f"Error{kind}", (Exception,), {})
+
+    @task
+    async def join(values: list[int]) -> int:
+        return 0
+
+    async def cost(kinds):
+        call = join.bind([fail.bind(kind).output_or(0) for kind in kinds])
+        for _ in range(50):
+            call = join.bind([call.output])
+        async with DurableQueue(MemoryQueueStorage(), tasks=[fail, join]) as queue:
+            await queue.enqueue(call)
+            await queue.drain()
+            failures = await read_failures(queue, 500)
+        assert len(failures.kinds) == len(set(kinds))
+        return failures.cost
+
+    assert await cost(range(30)) < 3 * await cost([0] * 30)

@@ -193,8 +193,9 @@ def test_it_names_a_hold_and_says_that_nothing_runs_below_a_root_that_has_ended(
     assert "No program runs this queue" in text
 
 
+@pytest.mark.parametrize("as_input", [False, True])
 @pytest.mark.parametrize("broken", [0, 50, 99])
-async def test_a_sample_has_the_failure_that_has_ended_the_tree(shop, monkeypatch, broken):
+async def test_a_sample_has_the_failure_that_has_ended_the_tree(shop, monkeypatch, broken, as_input):
     @task
     async def leaf(fails: bool) -> int:
         if fails:
@@ -206,17 +207,30 @@ async def test_a_sample_has_the_failure_that_has_ended_the_tree(shop, monkeypatc
         return leaf.bind(number == broken).output
 
     @task
+    async def twig(value: int) -> int:
+        return value
+
+    @task
     async def trunk() -> list[int]:
+        if as_input:
+            return [twig.bind(leaf.bind(number == broken).output).output for number in range(100)]
         return [branch.bind(number).output for number in range(100)]
 
     monkeypatch.setattr("durable_queue._operator.timeline.BUDGET", 60)
-    async with DurableQueue(MemoryQueueStorage(), clock=shop.clock, tasks=[leaf, branch, trunk]) as queue:
+    async with DurableQueue(
+        MemoryQueueStorage(), clock=shop.clock, tasks=[leaf, branch, twig, trunk]
+    ) as queue:
         root = await queue.enqueue(trunk.bind())
         await queue.drain()
         timeline = await read_timeline(queue, await queue.get_task(root))
     assert timeline.tree.is_sample
     chain = [(span.task.type, span.task.status.value) for span in timeline.chain]
-    assert chain == [("trunk", "failed"), ("branch", "failed"), ("leaf", "failed")]
+    below = (
+        [("leaf", "failed"), ("twig", "cancelled")]
+        if as_input
+        else [("branch", "failed"), ("leaf", "failed")]
+    )
+    assert chain == [("trunk", "failed"), *below]
 
 
 async def test_dependencies_count_unless_they_had_ended_before(shop):
