@@ -303,7 +303,7 @@ async def test_many_rows_with_the_same_dependents_cost_little_more_than_one():
         return 0
 
     async def cost(kinds):
-        call = join.bind([fail.bind(kind).output_or(0) for kind in kinds])
+        call = join.bind([fail.bind(kind).output for kind in kinds])
         for _ in range(50):
             call = join.bind([call.output])
         async with DurableQueue(MemoryQueueStorage(), tasks=[fail, join]) as queue:
