@@ -1,7 +1,8 @@
 """Five processes on one PostgreSQL schema, with kills, cut connections, partitions, restarts and restores.
 
 No acknowledged task is lost, a key is never active twice, a deposed consumer writes nothing, marked effects happen
-once, and somebody consumes within two seconds of a kill and within 30 of a silent partition.
+once, and somebody consumes within two seconds of a kill and within 30 of a silent partition. Just after an outage, a
+standby first leaves the consumer three seconds to come back, so a kill may then take that much longer.
 
 Triggers record each commit, independently of the adapter. That record is compared with the journals of the processes.
 The seed repeats the events, but not the timing.
@@ -20,6 +21,7 @@ from contextlib import closing
 from pathlib import Path
 
 from durable_queue.postgres import PostgresQueueStorage
+from durable_queue.postgres._consumer_lock import COME_BACK_WITHIN
 from tests.postgres.server import WITHOUT_SYNC, Server
 from tests.torture import journal, postgres_audit
 from tests.torture.postgres_checks import check_all
@@ -27,7 +29,7 @@ from tests.torture.postgres_events import ALL, Events
 from tests.torture.postgres_processes import Processes, StuckError
 from tests.torture.postgres_sabotage import SABOTAGE
 
-BOUNDS = {"kill_consumer": 2, "partition": 30}
+BOUNDS = {"kill_consumer": 2, "kill_after_outage": 2 + COME_BACK_WITHIN, "partition": 30}
 """The most seconds from an event until another process starts a task."""
 
 _SETTINGS = {**WITHOUT_SYNC, "max_connections": 300, "log_line_prefix": "%n %a %p "}

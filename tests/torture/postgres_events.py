@@ -1,5 +1,6 @@
 """What happens to the processes and the server of `postgres`. After each event, somebody has to consume again."""
 
+import math
 import os
 import signal
 import time
@@ -17,6 +18,10 @@ ALL = (
     "suspend",
 )
 """One round; the cheap events come more often."""
+
+_OUTAGES = ("cut", "lose_answers", "restart_server", "kill_server", "restore")
+_STANDBYS_ARE_BACK = 2
+"""Seconds after an outage within which each standby has reconnected and has seen the consumer again."""
 
 _CLAIM = """
 SELECT time FROM audit.changes
@@ -54,12 +59,15 @@ class Events:
         self.take_overs = defaultdict(list)
         self._server, self._processes, self._chance = server, processes, chance
         self._connection = None
+        self._outage_ended = -math.inf
 
     def play(self, name):
         """Make an event happen, and wait until five processes are there and one consumes."""
         getattr(self, name)()
         self._processes.fill()
         self._consumer()
+        if name in _OUTAGES:
+            self._outage_ended = time.time()
 
     def select(self, statement, parameters=None):
         """Ask the server directly, on a connection that is kept because waits ask often."""
@@ -75,8 +83,9 @@ class Events:
         consumer = self._consumer()
         began = time.time()
         self._processes.kill(consumer)
+        follows_outage = began < self._outage_ended + _STANDBYS_ARE_BACK
         # Before the replacement starts, which would otherwise hide standbys that never take over.
-        self._await_successor("kill_consumer", consumer, began)
+        self._await_successor("kill_after_outage" if follows_outage else "kill_consumer", consumer, began)
 
     def kill_standby(self):
         consumer = self._consumer()
