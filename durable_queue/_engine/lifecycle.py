@@ -20,8 +20,8 @@ queue drops its unwritten outcomes at once. It cancels its coroutines, and asks 
 running in the storage, and the next consumer recovers them. A stop that is under way waits no longer, and reports
 these tasks as interrupted. Without a stop, the queue becomes a standby if the storage is still open or the queue has
 ``standby=True``. In every other case it is idle. It does not consume again until those handlers have ended.
-A new queue object knows nothing of them, so a stop waits up to a second for the cancelled coroutines. It warns if
-one still runs.
+A new queue object knows nothing of those handlers, so a stop waits up to a second for the cancelled coroutines.
+The stop warns if one still runs.
 """
 
 from __future__ import annotations

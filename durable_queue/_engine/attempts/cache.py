@@ -75,7 +75,7 @@ class Cache:
         self._faults, self._threads, self._is_started = faults, threads, is_started
         self._functions = CachedFunctions()
         self._prefetched: dict[str, CachedCall] = {}
-        self._has_missed: set[TaskType] = set()
+        self._checked_for_names: set[TaskType] = set()
 
     def start(self) -> None:
         """Forget what an earlier start has found out: code and globals may have changed since."""
@@ -121,8 +121,7 @@ class Cache:
                 # They are of an earlier attempt, and may have read the files when those were different.
                 return None
         # One call of each function is enough for this warning, because the others usually look alike.
-        texts = [] if task_type in self._has_missed else possible_file_names_in(vars(arguments))
-        self._has_missed.add(task_type)
+        texts = [] if task_type in self._checked_for_names else possible_file_names_in(vars(arguments))
         return Miss(call, Watch(call.paths, call.global_paths, texts))
 
     async def look_before(self, miss: Miss) -> None:
@@ -142,6 +141,7 @@ class Cache:
             await self._in_thread(
                 partial(watch.look_after, paths), if_=watch.has_paths or bool(paths or watch.texts)
             )
+        self._checked_for_names.add(call.task_type)
         if watch.has_file_name:
             call.task_type.notices.warn(notices.FILE_NAME_IS_NOT_WATCHED)
         if watch.has_folder:

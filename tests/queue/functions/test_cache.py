@@ -333,10 +333,12 @@ async def test_the_log_warns_of_a_file_that_is_passed_as_a_string(program, caplo
 
     @task(cache=True)
     async def measure(names: list[str], file: Path | None, number: int) -> int:
-        return number
+        return number if number >= 0 else int("no")
 
     put("a.txt", "")
     program.queue.register(measure)
+    # A first call that fails must not use up the check.
+    await program.queue.wait(await program.queue.enqueue(measure.bind(names, file, -1)))
     for number in range(2):
         assert (
             await program.queue.result(await program.queue.enqueue(measure.bind(names, file, number)))
