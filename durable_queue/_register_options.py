@@ -9,7 +9,7 @@ Classes are named through the package, which loads them on first use: defining a
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, TypeAlias, TypedDict
+from typing import Any, Literal, TypeAlias, TypedDict
 
 import durable_queue
 from durable_queue._times import Duration
@@ -19,6 +19,16 @@ Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
 
 ErrorGates: TypeAlias = Mapping[type[BaseException], str]
 """Maps exception classes to the gates that they close."""
+
+Caching: TypeAlias = bool | Literal["arguments"]
+
+
+class _Default(int):
+    """A number that can be told from an equal one that the application has given."""
+
+
+FIRST_VERSION: int = _Default(1)
+"""The default of `version`."""
 
 
 class RegisterOptions(TypedDict, total=False):
@@ -40,4 +50,4 @@ class RegisterOptions(TypedDict, total=False):
     migrate: Migrate | None
     replace: bool
     run_in: durable_queue.queue.RunIn
-    cache: bool
+    cache: Caching

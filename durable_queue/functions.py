@@ -10,6 +10,7 @@ import durable_queue
 from durable_queue._methods import TaskMethod
 from durable_queue._register_options import RegisterOptions
 from durable_queue._util.checks import check_option_names, is_coroutine_function, is_generator_function
+from durable_queue._util.running import current_backend
 from durable_queue.calls import Call, Declaration
 
 __all__ = ["TaskFunction", "task"]
@@ -110,7 +111,8 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
         )
     if is_generator_function(function):
         raise TypeError("a task function must not be a generator function; return the result, without yield")
-    decorated = _wrapped(function)
+    name = getattr(function, "__name__", type(function).__name__)
+    decorated = _wrapped(function, name if options.get("cache") else None)
     declaration = vars(decorated)["bind"] = Declaration(function, decorated, options)
     for parameter in declaration.signature.parameters.values():
         if _is_context(parameter.annotation):
@@ -131,13 +133,28 @@ def _is_context(annotation: object) -> bool:
     return annotation == "TaskContext"
 
 
-def _wrapped(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a new function and not an object, so that pickle, `inspect` and other decorators see no difference."""
+def _wrapped(function: Callable[..., Any], cached_name: str | None) -> Callable[..., Any]:
+    """Return a new function and not an object, so that pickle, `inspect` and other decorators see no difference.
+
+    Args:
+        function: the user's.
+        cached_name: its name if it is cached, otherwise None.
+    """
 
     async def awaiting(*args: Any, **kwargs: Any) -> Any:
+        if cached_name is not None:
+            _note_cached_call(cached_name)
         return await function(*args, **kwargs)
 
     def calling(*args: Any, **kwargs: Any) -> Any:
+        if cached_name is not None:
+            _note_cached_call(cached_name)
         return function(*args, **kwargs)
 
     return wraps(function)(awaiting if is_coroutine_function(function) else calling)
+
+
+def _note_cached_call(name: str) -> None:
+    # Apart from the wrappers, which Dask copies with their globals. It could not copy a `ContextVar`.
+    if (backend := current_backend.get()) is not None:
+        backend.note_cached_call(name)

@@ -24,6 +24,7 @@ class Completed:
         skipped: whether nothing was called, because the effect had been marked as done or the cache had the result.
         result_facts: see `StoredTask`.
         entry: what the cache is to remember, in the transaction that stores this outcome; or None.
+        folders_entry: the cache's list of working directories, if that is to be stored with `entry`; or None.
     """
 
     result_text: JsonText | None = attrs.field(default=None, repr=False)
@@ -31,6 +32,7 @@ class Completed:
     skipped: bool = False
     result_facts: str | None = attrs.field(default=None, repr=False)
     entry: CacheEntry | None = None
+    folders_entry: CacheEntry | None = None
 
 
 @attrs.frozen(kw_only=True)

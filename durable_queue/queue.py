@@ -55,6 +55,7 @@ from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
 from durable_queue._options import EnqueueOptions, SharedOptions, label
+from durable_queue._register_options import FIRST_VERSION
 from durable_queue._util.checks import (
     check_choice,
     check_count,
@@ -256,11 +257,11 @@ class DurableQueue:
         limit_by: Callable[..., object] | None = None,
         requires: Collection[str] = (),
         defer_on: ErrorGates | None = None,
-        version: int = 1,
+        version: int = FIRST_VERSION,
         migrate: Migrate | None = None,
         replace: bool = False,
         run_in: RunIn = "thread",
-        cache: bool = False,
+        cache: bool | Literal["arguments"] = False,
     ) -> None:
         """Register a task function, or a task class with its handler.
 
@@ -288,7 +289,8 @@ class DurableQueue:
             defer_on: maps exception classes to gates. Such an error closes the gate, the task waits for it to open,
                 and the attempt does not count.
             version: the version of the payload, counted from 1; tasks are stored with it. A task of a newer version
-                waits for a program that knows it. With `cache`, another version also makes every call run again.
+                waits for a program that knows it. With `cache`, another version also makes every call run again,
+                and giving one turns off the warnings about globals, modules and files that are not compared.
             migrate: ``migrate(payload, version)`` takes the payload of an older task, a dict of its own, and returns
                 that of version + 1. It is called before each attempt, once for each missing version; if it
                 raises, the task fails. Without it older payloads are decoded as they are.
@@ -296,11 +298,11 @@ class DurableQueue:
                 type name, as when a cell of a notebook is run again. Running tasks keep the old ones.
             run_in: where a plain function runs: in a "thread", in a "process" of a pool, or on the cluster of a
                 `durable_queue.dask.DaskRunner`.
-            cache: declares that the result of a function depends only on its code, its arguments and its files. A call
-                is then skipped if it has returned before, and none of these has changed. The files are each `Path`
-                among the arguments and in the result, so return each file that the function writes. The code includes
-                the functions, classes and plain globals of its module that it uses; raise `version` after any other
-                change.
+            cache: True declares that the result of a function depends only on its code, its arguments and its files.
+                A call is then skipped if it has returned before, and none of these has changed. The files are each
+                `Path` among the arguments and in the result, so return each file that the function writes. The code
+                includes the functions, classes and plain globals that it uses from your own modules. With
+                ``"arguments"``, code and globals do not count: raise `version` when the results are out of date.
 
         Raises:
             DuplicateTaskTypeError: the type name is registered already and `replace` is false, or the class is

@@ -1,114 +1,117 @@
-"""The digest of a function's code, and of the values that this code reads.
-
-The function is the root of a graph: it leads to its constants and globals, a global helper leads to its own, a list to
-its items. `code_values` describes one node, and this module walks the graph in an order that every process repeats.
-"""
+"""All that the cache knows about the code of one function or class, taken at one moment."""
 
 from __future__ import annotations
 
-import hashlib
 import os
 import sys
-from collections import deque
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from hashlib import sha256
+from pathlib import Path
 from types import FunctionType
-from typing import Any, NamedTuple
 
-from durable_queue._caching.code_definitions import Description, homes_of
-from durable_queue._caching.code_objects import attributes_of, is_a, name_of
-from durable_queue._caching.code_paths import paths_read_by
-from durable_queue._caching.code_values import Describer
+from durable_queue._caching import names
+from durable_queue._caching.blind_spots import BlindSpots, blind_spots_of, is_read
+from durable_queue._caching.code_definitions import default_of
+from durable_queue._caching.code_instructions import changed_names_of
+from durable_queue._caching.code_objects import attributes_of, is_a
+from durable_queue._caching.earlier import EarlierCode
 from durable_queue._caching.files import paths_among
+from durable_queue._caching.parts import Kind, Part, Parts
+from durable_queue._caching.reach import CONSTRUCTORS, Reach, reach_of
+from durable_queue._caching.settings import Settings
 
-_NODES_FOR_ORDER = (64, 16, 0)
-"""How far the members of a set are compared to sort them. A tie can cause a needless miss, but no stale hit."""
 
+class Code:
+    """What a function depends on besides its arguments. No function of the application is called to find it.
 
-class Code(NamedTuple):
-    """What a function depends on besides its arguments.
+    Args:
+        root: the function with its decorators, or the class of an argument.
+        defaults: the defaults of the function, by parameter.
 
     Attributes:
-        digest: covers the loaded code of the function, the functions and classes of its module that it uses, and the
-            plain data that they read from globals and closures. Comments, line numbers and the process do not count,
-            but the minor version of Python does.
-        paths: each `Path` that this code can read from a variable, such as ``TEMPLATE`` or ``self.templates``.
-        modules: the names of the modules whose code counts.
+        scope: says which modules count.
+        digest: covers the loaded code, and the plain data that it reads. Comments, line numbers and the process do not
+            count, but the minor version of Python does.
+        parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
+        defaults: by parameter, the name and the digest of its default.
+        instance: those of `parts` that are the class and the plain data of a method's instance.
+        lasting: those of `parts` that are the same in each process that has imported the same program.
+        paths: each `Path` that the code can read, with the name of the variable that has it.
+        blind_spots: what is not compared.
+        settings: the plain variables that must keep their values for `digest` to stay true.
+        instance_settings: those of them that are attributes of the instance.
+        earlier: the same code as 0.4.0 saw it. It is taken at once, because a call may change a global.
     """
 
-    digest: str
-    paths: list[str]
-    modules: Collection[str]
+    def __init__(self, root: object, defaults: Mapping[str, object] | None = None) -> None:
+        given = {parameter: default_of(parameter, value) for parameter, value in (defaults or {}).items()}
+        parts = Parts(root, given.values())
+        found, self.scope = parts.found, parts.scope
+        python = "{}.{}".format(*sys.version_info)
+        self.digest = _digest([python, parts.whole])
+        self.parts = {names.PYTHON: python} | _by_name(found)
+        own = {part.name: part.digest for part in reversed(found)}
+        self.defaults = {parameter: (one.name, own[one.name]) for parameter, one in given.items()}
+        of_instance = [part for part in found if part.kind in (Kind.INSTANCE, Kind.ATTRIBUTE)]
+        self.instance = _by_name(part for part in of_instance if _is_plain(part, parts))
+        self.earlier = EarlierCode(root)
 
-
-def code_of(function: object) -> Code:
-    """Return what a function or a class depends on, without calling any function of the application."""
-    walk = _Walk(function)
-    digest = walk.digest(function).hex()
-    try:
-        paths = paths_among(paths_read_by(function, walk.functions, walk.homes))
-    except Exception:  # noqa: BLE001 - a global can be anything
-        # Its files may have changed, so no other digest is to equal this one.
-        digest, paths = os.urandom(32).hex(), []
-    return Code(digest, sorted(paths), walk.homes.keys())
-
-
-def digests_of_attributes(instance: object) -> dict[str, str]:
-    """Return a digest of the name and the plain data of each attribute. Functions and classes count by their names."""
-    walk = _Walk(instance, with_code=False)
-    # With its class, an instance that has no attributes yet still has a digest.
-    attributes = {"__class__": type(instance), **attributes_of(instance)}
-    return {name: walk.digest((name, value)).hex() for name, value in attributes.items()}
-
-
-class _Walk:
-    def __init__(self, function: object, *, with_code: bool = True) -> None:
-        self.homes = homes_of(function)
-        self.functions: list[FunctionType] = []
-        self._with_code = with_code
-        self._describer = Describer(self.homes, self._order)
-        self._depth_of_sets = 0
-
-    def digest(self, root: object, limit: int = sys.maxsize) -> bytes:
-        """Return the digest of the first `limit` nodes that the root leads to, nearest first."""
-        digest = hashlib.sha256(repr(sys.version_info[:2]).encode() if self._with_code else b"")
-        # The values are kept, so that no later one gets the same address.
-        seen: dict[int, tuple[int, object]] = {}
-        waiting = deque([root])
-        while waiting and limit:
-            limit -= 1
-            value = waiting.popleft()
-            if id(value) in seen:
-                digest.update(b"again %d;" % seen[id(value)][0])
-                continue
-            try:
-                label, parts = self._describe(value)
-            except Exception:  # noqa: BLE001 - a global can be anything, such as a released buffer
-                # What cannot be read may have changed, so no other digest is to equal this one.
-                label, parts = os.urandom(16), ()
-            # Whether two equal constants are one object depends on how the module was loaded.
-            if parts and not is_a(value, self._describer.without_identity):
-                seen[id(value)] = len(seen), value
-            encoded = label.encode("utf-8", "surrogatepass") if isinstance(label, str) else label
-            digest.update(b"%d %d;" % (len(encoded), len(parts)))
-            digest.update(encoded)
-            waiting += parts
-        return digest.digest()
-
-    def _describe(self, value: Any) -> Description:
-        if not self._with_code and is_a(value, (type, FunctionType)):
-            return name_of(value) if is_a(value, type) else value.__qualname__, ()
-        if type(value) is FunctionType:
-            self.functions.append(value)
-        return self._describer.describe(value)
-
-    def _order(self, member: object) -> bytes:
-        """Return the key by which a member of a set is sorted.
-
-        A member may lead back to its set, so the sets inside a member are sorted by less, and theirs not at all.
-        """
-        limit = _NODES_FOR_ORDER[self._depth_of_sets]
-        self._depth_of_sets += 1
+        functions = [part.variable.value for part in found if _is_function(part)]
+        changed = {
+            name
+            for function in functions
+            if self.scope.has_function(function) and function.__name__ not in CONSTRUCTORS
+            for name in changed_names_of(function.__code__)
+        }
         try:
-            return self.digest(member, limit)
-        finally:
-            self._depth_of_sets -= 1
+            reach = reach_of(root, functions, self.scope)
+            self.blind_spots = blind_spots_of(parts, reach)
+            self.paths = _paths_with_names(reach, found)
+            read = [part for part in found if is_read(part, reach)]
+            self.settings = Settings((part.variable for part in read), changed)
+            self.instance_settings = Settings((one.variable for one in read if one in of_instance), changed)
+        except Exception:  # noqa: BLE001 - a global can be anything
+            # Its files may have changed, so no other digest is to equal this one.
+            self.digest, self.paths = os.urandom(16).hex(), {}
+            self.blind_spots = BlindSpots([], [], {})
+            self.settings = self.instance_settings = Settings((), ())
+        passing = {part.name for part in found if part in of_instance or _is_changed(part, changed)}
+        self.lasting = {name: digest for name, digest in self.parts.items() if name not in passing}
+
+
+def _digest(texts: Iterable[str]) -> str:
+    return sha256(" ".join(texts).encode()).hexdigest()[:32]
+
+
+def _by_name(parts: Iterable[Part]) -> dict[str, str]:
+    digests = defaultdict(set)
+    for part in parts:
+        digests[part.name].add(part.digest)
+    return {name: _digest(sorted(found))[:16] for name, found in digests.items()}
+
+
+def _is_function(part: Part) -> bool:
+    return part.kind is Kind.DEFINITION and type(part.variable.value) is FunctionType
+
+
+def _is_plain(part: Part, parts: Parts) -> bool:
+    """Whether a part of the instance is data, and not a client, a logger or the like."""
+    value = part.variable.value
+    return part.kind is Kind.INSTANCE or not (
+        any(one is value for one in part.objects[:1]) and parts.describer.is_opaque(value)
+    )
+
+
+def _is_changed(part: Part, changed: set[str]) -> bool:
+    """Whether calls change a part, so that it depends on what the process has run so far."""
+    attributes = (name for one in part.objects for name in attributes_of(one))
+    return part.kind is not Kind.DEFINITION and not changed.isdisjoint([*part.variable.words, *attributes])
+
+
+def _paths_with_names(reach: Reach, parts: list[Part]) -> dict[str, str]:
+    holders = {id(one): part.name for part in reversed(parts) for one in part.objects if is_a(one, Path)}
+    found = {
+        text: holders.get(id(held), "a global") for path, held in reach.paths for text in paths_among([path])
+    }
+    return dict(sorted(found.items()))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dis
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from itertools import takewhile
 from types import CodeType
 from typing import NamedTuple
@@ -14,6 +15,14 @@ _JUMPS = {*dis.hasjrel, *dis.hasjabs}
 _LOADS_GLOBAL = {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
 _LOADS_CELL = {"LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"}
 _LOADS_ATTRIBUTE = {"LOAD_ATTR", "LOAD_METHOD"}
+_LOADS_BY_NAME = _LOADS_GLOBAL | _LOADS_CELL | _LOADS_ATTRIBUTE
+_ASSIGNS_VARIABLE = {"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_DEREF"}
+_LONGEST_TARGET = 50
+"""How many instructions the target of an assignment may have, as in ``counts[key(row)] += 1``."""
+_CHANGING_METHODS = {
+    *("add", "append", "appendleft", "clear", "discard", "extend", "extendleft", "insert", "move_to_end"),
+    *("pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault", "sort", "subtract", "update"),
+}
 
 
 class Use(NamedTuple):
@@ -99,29 +108,94 @@ def words_of(code: CodeType) -> Iterator[str]:
 
 def joined_names_of(code: CodeType) -> Iterator[str]:
     """Yield each text that this code joins to a path: ``a/b.txt`` for ``folder / "a" / "b.txt"``."""
-    instructions, index = _instructions(code), 0
-    while index < len(instructions):
-        names = []
-        while (name := _text_operand(instructions, index, "/")) is not None:
-            names.append(name)
-            index += 2
-        if names:
-            yield "/".join(names)
-        index += 1
+    for inner in _nested(code):
+        instructions, index = _instructions(inner), 0
+        while index < len(instructions):
+            names = []
+            while (name := _text_operand(instructions, index, "/")) is not None:
+                names.append(name)
+                index += 2
+            if names:
+                yield "/".join(names)
+            index += 1
+
+
+def texts_of(code: CodeType) -> Iterator[str]:
+    """Yield the constant strings that this code and the code inside it load; a docstring is none of them."""
+    for inner in _nested(code):
+        for one in _instructions(inner):
+            if one.opcode in dis.hasconst:
+                members = one.argval if isinstance(one.argval, tuple) else (one.argval,)
+                yield from (member for member in members if isinstance(member, str))
+
+
+def imports_of(code: CodeType) -> Iterator[str]:
+    """Yield the modules that this code and the code inside it import. A relative import begins with a dot."""
+    for inner in _nested(code):
+        instructions = _instructions(inner)
+        for index, one in enumerate(instructions):
+            if one.opname == "IMPORT_NAME":
+                # The two instructions before it load the level and the imported names.
+                level, names = (instructions[index - back].argval for back in (2, 1))
+                yield "." * level + (one.argval or names[0])
+
+
+def changed_names_of(code: CodeType) -> Iterator[str]:
+    """Yield the outer variables and the attributes that this code assigns to, or changes in place.
+
+    A change through another name, such as a parameter, is not found.
+    """
+    for inner in _nested(code):
+        instructions = _instructions(inner)
+        for index, one in enumerate(instructions):
+            if one.opname in _ASSIGNS_VARIABLE:
+                if one.argval not in inner.co_cellvars:
+                    yield one.argval
+            elif one.opname in ("STORE_ATTR", "DELETE_ATTR") or (
+                one.opname in _LOADS_BY_NAME
+                and _is_changed(instructions[index + 1 : index + _LONGEST_TARGET])
+            ):
+                yield one.argval
+
+
+def _is_changed(following: Sequence[dis.Instruction]) -> bool:
+    """Whether these instructions change the items of the collection that has just been loaded, at any depth."""
+    above = 0
+    for one in following:
+        if one.opname in ("STORE_SUBSCR", "DELETE_SUBSCR", "COPY") and above == 1:
+            # `COPY` keeps the collection and the key for an augmented assignment.
+            return True
+        if one.opname == "STORE_SLICE" and above == 2:
+            return True
+        if one.opname in _LOADS_ATTRIBUTE and above == 0:
+            return one.argval in _CHANGING_METHODS
+        is_lookup = above == 1 and _operator_of(one) == "[]"
+        above += dis.stack_effect(one.opcode, one.arg)
+        if (above <= 0 and not is_lookup) or one.opcode in _JUMPS:
+            break
+    return False
+
+
+def _nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from joined_names_of(constant)
+            yield from _nested(constant)
+
+
+def _operator_of(one: dis.Instruction) -> str | None:
+    return {"BINARY_OP": one.argrepr, "BINARY_SUBSCR": "[]"}.get(one.opname)
 
 
 def _text_operand(instructions: Sequence[dis.Instruction], index: int, operator: str) -> str | None:
     """Return the text that is loaded at an index, if it is the right operand of this operator."""
     match instructions[index : index + 2]:
         case [load, use] if load.opname == "LOAD_CONST" and type(load.argval) is str:
-            found = {"BINARY_OP": use.argrepr, "BINARY_SUBSCR": "[]"}.get(use.opname)
-            return load.argval if found == operator else None
+            return load.argval if _operator_of(use) == operator else None
     return None
 
 
+@lru_cache(maxsize=512)
 def _instructions(code: CodeType) -> list[dis.Instruction]:
     return [one for one in dis.get_instructions(code) if one.opname not in _PADDING]
 

@@ -5,10 +5,26 @@ A global may be a lazy proxy, which connects to a server when it is asked for an
 
 from __future__ import annotations
 
+import builtins
+import struct
 import sys
+import types
+from collections import deque
 from contextlib import suppress
-from types import GetSetDescriptorType, MemberDescriptorType
+from types import FunctionType, GetSetDescriptorType, MappingProxyType, MemberDescriptorType
 from typing import Any
+
+_MAY_BE_SUBCLASSED = 1 << 10
+"""``Py_TPFLAGS_BASETYPE``."""
+
+_POINTER = struct.calcsize("P")
+_LAZY_IMPORT = getattr(types, "LazyImportType", None)
+_COLLECTIONS: tuple[Any, ...] = (list, tuple, deque, set, frozenset)
+
+FROZEN_DICT: tuple[Any, ...] = tuple(filter(None, [getattr(builtins, "frozendict", None)]))
+"""That class, from Python 3.15 on."""
+
+MAPPINGS: tuple[Any, ...] = (dict, MappingProxyType, *FROZEN_DICT)
 
 
 def is_a(value: object, kinds: Any) -> bool:
@@ -42,19 +58,85 @@ def inherited(kind: type, name: str) -> Any:
 def attributes_of(value: object) -> dict[str, Any]:
     """Return what an instance holds in its slots and its ``__dict__``."""
     found = {}
-    for base in lineage_of(type(value))[:-1]:
-        for name, slot in body_of(base).items():
-            if type(slot) is MemberDescriptorType and name not in ("__dict__", "__weakref__"):
-                with suppress(AttributeError, TypeError):
-                    found[name] = slot.__get__(value)
+    for name, slot in _slots_of(type(value)):
+        with suppress(AttributeError, TypeError):
+            found[name] = slot.__get__(value)
     if is_a(holder := inherited(type(value), "__dict__"), (GetSetDescriptorType, MemberDescriptorType)):
         found.update(holder.__get__(value))
     return found
 
 
+def _slots_of(kind: type) -> list[tuple[str, MemberDescriptorType]]:
+    # Nuitka derives its functions from Python's, which allows no subclass, and gives them another layout in memory.
+    # Reading a slot of such a base would crash the process.
+    return [
+        (name, slot)
+        for base in lineage_of(kind)[:-1]
+        if base is kind or type.__getattribute__(base, "__flags__") & _MAY_BE_SUBCLASSED
+        for name, slot in type.__getattribute__(base, "__dict__").items()
+        if type(slot) is MemberDescriptorType and name not in ("__dict__", "__weakref__")
+    ]
+
+
+def has_hidden_state(kind: type) -> bool:
+    """Whether an instance is larger than its attributes, and so keeps data in C, as a `struct.Struct` does."""
+    size, *offsets = (
+        type.__getattribute__(kind, name) for name in ("__basicsize__", "__dictoffset__", "__weakrefoffset__")
+    )
+    pointers = len(_slots_of(kind)) + sum(offset > 0 for offset in offsets)
+    return bool(size > object.__basicsize__ + pointers * _POINTER)
+
+
+def items_of(value: object) -> list[object]:
+    """Return what a collection holds, without calling the methods that a subclass overrides."""
+    for base in _COLLECTIONS:
+        if is_a(value, base):
+            return list(base.__iter__(value))
+    for base in MAPPINGS:
+        if is_a(value, base):
+            return [*base.keys(value), *base.values(value)]
+    return []
+
+
+def imported(value: Any) -> Any:
+    """Return what a lazy import of Python 3.15 stands for, and any other value as it is."""
+    return value.resolve() if type(value) is _LAZY_IMPORT else value
+
+
+def is_compiled(value: object) -> bool:
+    """Whether this is a function that Nuitka or Cython has made of Python code."""
+    return (
+        type(value) is not FunctionType and type(inherited(type(value), "__code__")) is GetSetDescriptorType
+    )
+
+
+def cells_of(function: FunctionType) -> dict[str, Any]:
+    """Return the variables of a function's closure."""
+    cells = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # The variable has no value yet.
+            cells[name] = cell.cell_contents
+    # From Python 3.14 on, annotations get the raw body of their class, with its line number.
+    cells.pop("__classdict__", None)
+    if module_of_function(function) == "durable_queue.functions":
+        # The wrapper that `task` makes knows whether its function is cached, which changes no result.
+        cells.pop("cached_name", None)
+    return cells
+
+
 def module_name(name: object) -> str:
     """Return the name that a module has in every process: a spawned one has another for the main module."""
     return "" if type(name) is not str else "__main__" if name == "__mp_main__" else name
+
+
+def module_of_function(function: FunctionType) -> str:
+    """Return the module of a function. Its globals are asked, because `functools.wraps` overwrites ``__module__``."""
+    return module_name(function.__globals__.get("__name__"))
+
+
+def is_standard(module: str) -> bool:
+    """Whether this is the name of a module of the standard library."""
+    return module.partition(".")[0] in sys.stdlib_module_names
 
 
 def module_of(kind: type) -> str:

@@ -1,4 +1,8 @@
-"""Describe any value: plain data by its content, and the rest, such as a lock or a connection, by its class."""
+"""Describe any value: plain data by its content, and the rest, such as a lock or a connection, by its class.
+
+A description that changes makes every cached call run again after an upgrade. So what 0.4.0 did not see is left out
+where `Scope.as_in_0_4_0` asks for that.
+"""
 
 from __future__ import annotations
 
@@ -17,31 +21,36 @@ from types import (
     GenericAlias,
     GetSetDescriptorType,
     MappingProxyType,
+    MethodDescriptorType,
     MethodType,
     MethodWrapperType,
     ModuleType,
     NoneType,
     UnionType,
+    WrapperDescriptorType,
 )
 from typing import Any
 
 from durable_queue._caching.code_definitions import (
     Description,
-    Homes,
     describe_class,
     describe_code,
     describe_function,
     named_in,
 )
 from durable_queue._caching.code_objects import (
+    FROZEN_DICT,
     attributes_of,
+    has_hidden_state,
     inherited,
     is_a,
+    is_compiled,
     lineage_of,
     loaded,
     module_name,
     module_of,
 )
+from durable_queue._caching.scope import Scope
 from durable_queue.calls import Declaration
 
 _SCALARS = frozenset({NoneType, bool, int, float, complex, str, bytes})
@@ -79,12 +88,12 @@ class Describer:
     """Describes values one level deep.
 
     Args:
-        homes: the modules whose functions and classes are taken apart.
+        scope: says which functions and classes are taken apart.
         order: a key for the members of a set that is the same in every process.
     """
 
-    def __init__(self, homes: Homes, order: Callable[[object], bytes]) -> None:
-        self._homes = homes
+    def __init__(self, scope: Scope, order: Callable[[object], bytes]) -> None:
+        self._scope = scope
         self._order = order
         self._shown = (timedelta, *loaded(*_SHOWN.split()))
         self._reduced = (date, time, timezone, *loaded(*_REDUCED.split()))
@@ -93,8 +102,11 @@ class Describer:
         self._arrays = loaded("numpy.ndarray", "numpy.generic")
         self._dtypes = loaded("numpy.dtype")
         self._tables = loaded("pandas.DataFrame", "pandas.Series")
+        self._mappings = (OrderedDict, dict, MappingProxyType, *(() if scope.as_in_0_4_0 else FROZEN_DICT))
         self._buffers = (bytes, bytearray, memoryview, *loaded("array.array"))
         aliases = (GenericAlias, UnionType, *loaded("typing._BaseGenericAlias"))
+        # Arrays and tables are listed, so that `is_opaque` does not copy their contents.
+        self._known = (type, ModuleType, Declaration, Enum, list, *self._arrays, *self._tables)
         self.without_identity = (tuple, frozenset, bytes, complex, CodeType, *aliases)
 
     def describe(self, value: Any) -> Description:
@@ -111,23 +123,45 @@ class Describer:
         if kind is CodeType:
             return describe_code(value)
         if kind is FunctionType:
-            return describe_function(value, self._homes)
+            return describe_function(value, self._scope)
         if is_a(value, type):
-            return describe_class(value, self._homes)
+            return describe_class(value, self._scope)
         if is_a(value, ModuleType):
             return f"module {module_name(attributes_of(value).get('__name__'))}", ()
         if is_a(value, Declaration):
-            return "task", (value.options.get("version"),)
-        label, content = self._content(value)
-        return label, (kind, *content, *self._attributes(value))
+            return "task", (self._version_of(value),)
+        label, content = self.content(value)
+        return label, (kind, *content, *self.attributes(value))
 
-    def _content(self, value: Any) -> Description:
+    def is_opaque(self, value: Any) -> bool:
+        """Whether an object holds something that its description leaves out."""
+        kind = type(value)
+        if (
+            is_a(value, (*self._known, *self._records, *self._mappings))
+            or self.content(value) is not _NO_CONTENT
+        ):
+            return False
+        if is_compiled(value):
+            return module_name(value.__module__) in self._scope
+        attributes = attributes_of(value)
+        if _is_wrapper(value, attributes):
+            return False
+        return has_hidden_state(kind) or not (self._is_record(kind) or self._are_settings(attributes))
+
+    def _version_of(self, declaration: Declaration) -> object:
+        if self._scope.as_in_0_4_0:
+            return declaration.options.get("version")
+        # The version of the cached function itself is compared apart from its code.
+        is_own = any(declaration.decorated is layer for layer in self._scope.layers)
+        return None if is_own else declaration.options.get("version", 1)
+
+    def content(self, value: Any) -> Description:
         """Describe what an instance holds outside its attributes, without the methods that a subclass overrides."""
         base: Any
         for base in (list, tuple, deque):
             if is_a(value, base):
                 return "sequence", (tuple(base.__iter__(value)), value.maxlen if base is deque else None)
-        for base in (OrderedDict, dict, MappingProxyType):
+        for base in self._mappings:
             if is_a(value, base):
                 return "mapping", (tuple(base.keys(value)), tuple(base.values(value)))
         for base in (set, frozenset):
@@ -153,6 +187,8 @@ class Describer:
             return "pattern", (value.pattern, value.flags)
         if is_a(value, (BuiltinFunctionType, MethodWrapperType)):
             return value.__qualname__, (getattr(value, "__module__", None), value.__self__)
+        if is_a(value, (MethodDescriptorType, WrapperDescriptorType)) and not self._scope.as_in_0_4_0:
+            return value.__qualname__, ()
         for base in lineage_of(type(value)):
             if base in self._shown:
                 return base.__repr__(value), ()
@@ -162,13 +198,13 @@ class Describer:
             if is_a(value, kind):
                 parts = tuple(getattr(value, name, None) for name in names)
                 texts = (text for part in parts for text in (part if type(part) is tuple else (part,)))
-                return "annotation", (parts, *(named_in(text, self._homes) for text in texts))
+                return "annotation", (parts, *(named_in(text, self._scope.homes.values()) for text in texts))
         if callable(value) and type(name := inherited(type(value), "__name__")) is GetSetDescriptorType:
             # A function that is written in C, such as those of numpy.
             return "callable", (name.__get__(value),)
-        return "object", ()
+        return _NO_CONTENT
 
-    def _attributes(self, value: object) -> tuple[Any, ...]:
+    def attributes(self, value: object) -> tuple[Any, ...]:
         """Return the names and values of the attributes that count."""
         kind = type(value)
         if any(is_a(value, known) for known, _ in self._parts):
@@ -180,8 +216,10 @@ class Describer:
             names = [name for name in attributes if not name.startswith("_")]
         elif self._is_record(kind):
             names = [name for name in attributes if name not in _NO_DATA]
-        elif callable(value) or inherited(kind, "__get__") is not None:
-            # It may be what a decorator, such as `lru_cache`, has made of a function.
+        elif _is_wrapper(value, attributes) or (
+            callable(value)
+            and (self._scope.as_in_0_4_0 or has_hidden_state(kind) or not self._are_settings(attributes))
+        ):
             names = [
                 name
                 for name, held in attributes.items()
@@ -190,14 +228,18 @@ class Describer:
         elif is_a(value, dict):
             names = ["default_factory"] if "default_factory" in attributes else []
         else:
-            # An object of a library that holds nothing but settings, such as a filter of Pillow.
-            names = list(attributes) if all(map(_is_setting, attributes.values())) else []
+            names = list(attributes) if self._are_settings(attributes) else []
         return tuple((name, attributes[name]) for name in names)
+
+    def _are_settings(self, attributes: dict[str, Any]) -> bool:
+        """Whether an object of a library holds nothing but plain data, as a filter of Pillow or a linear model does."""
+        arrays = () if self._scope.as_in_0_4_0 else self._arrays
+        return all(_is_setting(value) or is_a(value, arrays) for value in attributes.values())
 
     def _is_record(self, kind: type) -> bool:
         return (
             issubclass(kind, self._records)
-            or any(module_of(base) in self._homes for base in lineage_of(kind))
+            or any(module_of(base) in self._scope for base in lineage_of(kind))
             or any(inherited(kind, mark) is not None for mark in ("__dataclass_fields__", "__attrs_attrs__"))
         )
 
@@ -207,6 +249,8 @@ class Describer:
                 return tuple(sorted(members, key=repr))
         return tuple(sorted(members, key=self._order))
 
+
+_NO_CONTENT: Description = ("object", ())
 
 _NO_DATA = {
     "__module__",
@@ -219,6 +263,11 @@ _NO_DATA = {
 
 def _are_scalars(values: tuple[object, ...]) -> bool:
     return _SCALARS.issuperset(map(type, values))
+
+
+def _is_wrapper(value: object, attributes: dict[str, Any]) -> bool:
+    """Whether this may be what a decorator, such as `lru_cache`, has made of a function."""
+    return (callable(value) and "__wrapped__" in attributes) or inherited(type(value), "__get__") is not None
 
 
 def _is_setting(value: Any) -> bool:

@@ -1,16 +1,24 @@
 """The name and the text of a `CacheEntry`.
 
 The name stands for a function and its arguments. All else that a result depends on is in the text, so that a changed
-file or changed code replaces an entry and does not add one.
+file or changed code adds no entry. The text has up to three results, the one that was used last first.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from durable_queue._caching.files import FileState
+
+MOST_RESULTS = 3
+
+MOST_CHARACTERS = 16 * 2**20
+"""How long a text with several results may be. A storage has to take this much, also after encryption (C2.13)."""
+
+_LISTS_OF_FILES = ("given_files", "returned_files", "global_files")
 
 
 def entry_name(*parts: object) -> str:
@@ -18,33 +26,90 @@ def entry_name(*parts: object) -> str:
     return blake2b(json.dumps(parts).encode(), digest_size=20).hexdigest()
 
 
-class Remembered(NamedTuple):
-    """What the text of an entry says.
+class Result(NamedTuple):
+    """One result of a call, and what it was computed from. The names of the fields are stored.
 
     Attributes:
-        code: stands for the version, the code and the globals of the function.
-        files: the states of those among the arguments and in the result.
+        digest: stands for the code, the globals, the defaults, the instance and the version.
+        inputs: digests of what decides with ``cache="arguments"``, by name. None for a result of 0.4.0.
+        code: digests of the other things that `digest` covers, by name. None if 0.4.0 has computed the result.
         result_text: see `StoredTask`.
         result_facts: see `StoredTask`.
+        given_files: the files among the arguments. A result of 0.4.0 has all its files here.
+        returned_files: the files in the result.
+        global_files: the files that the function reads from globals.
+        folder: the working directory, if one of these files has a relative path.
+        changed_paths: the paths in globals whose files have changed during the call, and so are not compared.
+        changed_texts: the strings in the code and in globals that name a file which has changed during the call.
+        has_read_metadata: whether the function has read the metadata of its task.
     """
 
-    code: str
-    files: list[FileState]
-    result_text: str | None
-    result_facts: str | None
+    digest: str
+    inputs: Mapping[str, str] | None = None
+    code: Mapping[str, str] | None = None
+    result_text: str | None = None
+    result_facts: str | None = None
+    given_files: Sequence[FileState] = ()
+    returned_files: Sequence[FileState] = ()
+    global_files: Sequence[FileState] = ()
+    folder: str | None = None
+    changed_paths: Sequence[str] = ()
+    changed_texts: Sequence[str] = ()
+    has_read_metadata: bool = False
 
-    def to_text(self) -> str:
-        """Return the text of the entry."""
-        return json.dumps(self._asdict(), separators=(",", ":"))
+    @property
+    def own_files(self) -> list[FileState]:
+        """The files among the arguments and in the result."""
+        return [*self.given_files, *self.returned_files]
 
-    @classmethod
-    def from_text(cls, text: str) -> Remembered | None:
-        """Read the text of an entry; None if it is damaged, or has the form of another release."""
-        try:
-            found = cls(**json.loads(text))
-            files = [FileState(*state) for state in found.files]
-        except (TypeError, ValueError, RecursionError):
-            return None
-        results = [one for one in (found.result_text, found.result_facts) if one is not None]
-        is_whole = all(type(one) is str for one in [*results, *(state.path for state in files)])
-        return found._replace(files=files) if is_whole else None
+    @property
+    def is_none(self) -> bool:
+        """Whether the function has returned None."""
+        return self.result_text in (None, "null")
+
+
+def text_of(newest: Result, others: Sequence[Result]) -> str:
+    """Return the text of an entry with a result, and with as many of the earlier ones as are kept."""
+    # A function that returns None is called for its effect, which a later call has probably overwritten.
+    kept = [] if newest.is_none else [one for one in others if not one.is_none]
+    texts = [_json_of(one) for one in [newest, *kept][:MOST_RESULTS]]
+    while len(texts) > 1 and sum(map(len, texts)) > MOST_CHARACTERS:
+        texts.pop()
+    return f"[{','.join(texts)}]"
+
+
+def results_in(text: str) -> list[Result]:
+    """Read the text of an entry. One that is damaged, or has the form of a later release, has no results."""
+    try:
+        found = json.loads(text)
+        return [_result_of(one) for one in found] if type(found) is list else [_result_of_0_4_0(**found)]
+    except (TypeError, ValueError, AttributeError, RecursionError):
+        return []
+
+
+def _json_of(result: Result) -> str:
+    fields = {name: value for name, value in result._asdict().items() if value}
+    return json.dumps(fields, separators=(",", ":"))
+
+
+def _result_of_0_4_0(
+    code: str, files: list[Any], result_text: str | None, result_facts: str | None
+) -> Result:
+    return _result_of(
+        {"digest": code, "given_files": files, "result_text": result_text, "result_facts": result_facts}
+    )
+
+
+def _result_of(fields: dict[str, Any]) -> Result:
+    texts = [fields.get("digest")]
+    for name in _LISTS_OF_FILES:
+        if name in fields:
+            fields[name] = [FileState(*state) for state in fields[name]]
+            texts += (text for state in fields[name] for text in (state.path, state.resolved))
+    result = Result(**fields)
+    texts += (one for one in (result.result_text, result.result_facts) if one is not None)
+    texts += [*result.changed_paths, *result.changed_texts]
+    are_names = all(one is None or type(one) is dict for one in (result.inputs, result.code))
+    if not (are_names and all(type(one) is str for one in texts)):
+        raise ValueError
+    return result

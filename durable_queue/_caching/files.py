@@ -6,6 +6,7 @@ import os
 import stat
 from collections import deque
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import date, time, timedelta
 from itertools import islice
 from pathlib import Path, PurePath
@@ -17,6 +18,7 @@ from durable_queue._util.json_text import SCALARS
 
 _WITHOUT_PATHS = (str, bytes, int, float, date, time, timedelta, PurePath, type, FunctionType, ModuleType)
 _MOST_NAMES = 100
+_EXECUTABLE = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
 
 
 class FileState(NamedTuple):
@@ -73,9 +75,24 @@ def _members_of(value: object) -> Iterable[object]:
 
 
 def possible_file_names_in(root: object) -> list[str]:
-    """Return some of the strings at any depth of a value that have a dot or a slash, as most names of files do."""
+    """Return some of the strings at any depth of a value that look like names of files."""
     texts = (one for part in parts_of(root) for one in _members_of(part) if isinstance(one, str))
-    return list(islice((text for text in texts if "." in text or "/" in text or os.sep in text), _MOST_NAMES))
+    return list(islice(filter(looks_like_file_name, texts), _MOST_NAMES))
+
+
+def looks_like_file_name(text: str) -> bool:
+    """Whether a string has a dot or a slash, as most names of files do."""
+    return "." in text or "/" in text or os.sep in text
+
+
+def data_files_among(texts: Iterable[str]) -> dict[str, FileState]:
+    """Return the states of the regular files that some strings name, except programs."""
+    found = {}
+    for text in texts:
+        with suppress(OSError, ValueError):
+            if not os.stat(text).st_mode & _EXECUTABLE:  # noqa: PTH116 - making a Path takes longer than the call
+                found[text] = _state_of(text)
+    return found
 
 
 def names_another_file(texts: Iterable[str], paths: Iterable[str]) -> bool:

@@ -1,11 +1,19 @@
-"""The files of one call: their states before and after it, and which of those an entry keeps."""
+"""The files of one call: their states before and after it, and which of those a result keeps."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import os
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from durable_queue._caching.files import FileState, NoFileError, names_another_file, states_of
+from durable_queue._caching.entries import Result
+from durable_queue._caching.files import (
+    FileState,
+    NoFileError,
+    data_files_among,
+    names_another_file,
+    states_of,
+)
 
 
 class Watch:
@@ -15,53 +23,88 @@ class Watch:
         given: the paths among the arguments.
         named: the paths that the function reads from globals.
         texts: strings among the arguments, which should not be names of files.
+        constants: strings in the code and in globals, each with whether it has named a file so far.
 
     Attributes:
         is_done: whether `look_after` has been called.
-        files: what an entry has to keep; None if no entry could tell when the result is out of date.
-        has_folder: whether the reason for that is a folder among the arguments or in the result.
+        files: a result with nothing but its files; None if no result could tell when it is out of date.
+        has_folder: whether the reason for having no `files` is a folder among the arguments or in the result.
         has_changed_file: whether the reason is an argument that has changed and was not returned.
         has_file_name: whether one of `texts` names a file that is not looked at.
     """
 
     is_done = has_folder = has_changed_file = has_file_name = False
-    files: list[FileState] | None = None
-    _before: list[FileState] | None = None
+    files: Result | None = None
+    _given_before: list[FileState] | None = None
     _named_before: Sequence[FileState] = ()
+    _constants_before: Mapping[str, FileState] = {}
 
-    def __init__(self, given: Sequence[str], named: Sequence[str], texts: Sequence[str] = ()) -> None:
-        self.texts = texts
-        self._given = given
-        self._named = named
+    def __init__(
+        self,
+        given: Sequence[str],
+        named: Collection[str],
+        texts: Sequence[str],
+        constants: Mapping[str, bool],
+    ) -> None:
+        self._given, self._named, self._texts, self._constants = given, named, texts, constants
 
     @property
-    def has_paths(self) -> bool:
+    def has_files(self) -> bool:
         """Whether `look_before` has anything to look at."""
-        return bool(self._given or self._named)
+        return bool(self._given or self._named) or any(self._constants.values())
+
+    @property
+    def may_have_files(self) -> bool:
+        """Whether `look_after` has anything to look at, apart from the result."""
+        return bool(self._given or self._named or self._texts or self._constants)
+
+    @property
+    def before(self) -> list[FileState]:
+        """The states of the given and the named files before the call."""
+        return [*(self._given_before or ()), *self._named_before]
 
     def look_before(self) -> None:
         """Take the states just before the function is called."""
-        self._before = self._states_of(self._given)
-        self._named_before = _states_of_files_among(self._named)
+        self._given_before = self._states_of(self._given)
+        self._named_before = states_of_files_among(self._named)
+        self._constants_before = data_files_among(
+            text for text, is_file in self._constants.items() if is_file
+        )
 
     def look_after(self, in_result: Sequence[str]) -> None:
         """Take the states once the function has returned, given the paths in its result; set the attributes."""
         self.is_done = True
         with suppress(OSError, ValueError):
-            self.has_file_name = names_another_file(self.texts, [*self._given, *self._named, *in_result])
-        if self._before is None:
+            self.has_file_name = names_another_file(self._texts, [*self._given, *self._named, *in_result])
+        if self._given_before is None:
             return
-        after, returned = self._states_of(self._given), self._states_of(in_result)
-        if after is None or returned is None:
+        given, returned = self._states_of(self._given), self._states_of(in_result)
+        if given is None or returned is None:
             return
         written = {state.resolved for state in returned}
-        if any(state.resolved not in written for state in set(after).difference(self._before)):
-            # Such an entry would fit again only if the call's work was undone, as by deleting the file.
+        if any(state.resolved not in written for state in set(given).difference(self._given_before)):
+            # Such a result would fit again only if the call's work was undone, as by deleting the file.
             self.has_changed_file = True
             return
-        # A global that names a file which the call has changed, such as a log, is not one of its inputs.
-        read = [state for state in _states_of_files_among(self._named) if state in self._named_before]
-        self.files = list(dict.fromkeys([*after, *returned, *read]))
+        own = {*given, *returned}
+        named = [state for state in states_of_files_among(self._named) if state not in own]
+        constants = data_files_among(self._constants)
+        self.files = Result(
+            "",
+            given_files=[state for state in given if state not in returned],
+            returned_files=returned,
+            # A global that names a file which the call has changed, such as a log, is not one of its inputs.
+            global_files=[state for state in named if state in self._named_before],
+            changed_paths=[
+                state.path
+                for state in named
+                if state not in self._named_before and state.resolved not in written
+            ],
+            changed_texts=[
+                text for text, state in constants.items() if state != self._constants_before.get(text)
+            ],
+            folder=folder_of([*own, *named]),
+        )
 
     def _states_of(self, paths: Iterable[str]) -> list[FileState] | None:
         try:
@@ -74,10 +117,17 @@ class Watch:
         return None
 
 
-def _states_of_files_among(paths: Iterable[str]) -> list[FileState]:
+def states_of_files_among(paths: Iterable[str]) -> list[FileState]:
     """Leave out folders: a global such as ``OUT = Path("out")`` must not keep a function from being cached."""
     states = []
     for path in paths:
         with suppress(OSError, ValueError):
             states += states_of([path])
     return states
+
+
+def folder_of(states: Iterable[FileState]) -> str | None:
+    """Return the working directory if one of some files has a relative path."""
+    with suppress(OSError):
+        return None if all(os.path.isabs(state.path) for state in states) else os.getcwd()  # noqa: PTH109, PTH117 - as text
+    return None

@@ -66,7 +66,7 @@ def conclude(
         )
         # A function that was asked to stop may have returned a part of its result.
         if outcome.entry is not None and not task.cancel_requested:
-            tx.entries[task.id] = outcome.entry
+            tx.entries[task.id] = [*filter(None, [outcome.folders_entry]), outcome.entry]
         return tx.finish(record, outcome.duration)
     event: type[QueueEvent] | None = TaskRetryScheduled
     duration: timedelta | None = None

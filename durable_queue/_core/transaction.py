@@ -114,7 +114,7 @@ class Transaction:
         self.journal: list[Entry] = []
         self.used_runs: list[tuple[ScheduleRule, StoredTask]] = []
         self.requests: dict[str, Request] = {}
-        self.entries: dict[str, CacheEntry] = {}
+        self.entries: dict[str, list[CacheEntry]] = {}
         self.forgotten: tuple[str, ...] = ()
         self.stopping: list[tuple[str, str]] = []
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
@@ -185,7 +185,7 @@ class Transaction:
                 part.remove(task_id)
             else:
                 part.put(task, event, duration)
-        part.entries = {id_: entry for id_, entry in self.entries.items() if id_ in part.records}
+        part.entries = {id_: saved for id_, saved in self.entries.items() if id_ in part.records}
         return part
 
     def undo(self, mark: int) -> None:
@@ -219,7 +219,8 @@ class Transaction:
                 *changes,
                 *map(Answer, self.requests.values()),
                 *map(ForgetSteps, self.forgotten),
-                *map(SaveEntry, self.entries.values()),
+                # Equal calls may both have an entry, and one write must not name an entry twice.
+                *{one.name: SaveEntry(one) for saved in self.entries.values() for one in saved}.values(),
             ]
         return changes
 

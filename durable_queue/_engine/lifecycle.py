@@ -340,6 +340,8 @@ class Lifecycle:
         stop = self._stop = _Stop()
         stop.task = asyncio.Task(self._carry_out(stop), name="durable_queue stop")
         self._move(Move.BEGIN_STOP)
+        # An attempt that waits for an equal call has not begun its work, so the stop does not wait for it.
+        self._parts.services.cache.turns.wake_all()
         return stop
 
     def _limit_grace(self, stop: _Stop, grace: timedelta) -> None:

@@ -122,6 +122,15 @@ def output_is_unused(function: str) -> Notice:
     )
 
 
+def cached_function_is_called_plainly(function: str) -> Notice:
+    """For an uncached task that calls a cached function without `bind`."""
+    return Notice(
+        f"plain call of {function}",
+        f"{{}} calls the cached function {function} plainly, and only a call that runs as a task is cached; "
+        f"write {function}.bind(...).output, and return that output or pass it to another call",
+    )
+
+
 def result_is_omitted(returns: Any) -> Notice:
     """For a hand-off or an effect marker without a result."""
     return Notice(
@@ -155,39 +164,6 @@ RESULT_IS_UNDECLARED = Notice(
     "reported result",
     "a hand-off or an effect marker of {} has a result, but the function returns None, "
     "so queue.result cannot read such a task; annotate the function with the type of that result",
-)
-
-FOLDER_IS_NOT_CACHED = Notice(
-    "folder",
-    "a call of {} is not cached, because it takes or returns the path of a folder, or of something else that is not a "
-    "file; pass the file that it reads or writes, or drop cache=True",
-)
-
-FILE_NAME_IS_NOT_WATCHED = Notice(
-    "file name",
-    "a str among the arguments of {} names a file, and the cache will not notice when that file changes; "
-    "pass it as a Path",
-)
-
-MOST_GLOBAL_PATHS = 100
-"""How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
-
-TOO_MANY_PATHS = Notice(
-    "paths",
-    "the calls of {} are not cached, because it reads globals or attributes with more than "
-    f"{MOST_GLOBAL_PATHS} paths, which each call would have to check; "
-    "pass each call its own files as arguments, or drop cache=True",
-)
-
-DEPENDENCIES_ARE_NOT_CACHED = Notice(
-    "dependencies",
-    "a call of {} is not cached, because it reads its dependencies from the context; pass their outputs as arguments",
-)
-
-CHANGED_FILE_IS_NOT_RETURNED = Notice(
-    "changed file",
-    "a call of {} is not cached, because a file among its arguments changed while it ran; if the function writes that "
-    "file, return its path",
 )
 
 MARKER_LOSES_FACTS = Notice(

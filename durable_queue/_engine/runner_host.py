@@ -68,7 +68,7 @@ class EngineHost:
 
     def close_hand_off(self, task: StoredTask) -> None:
         self._parts.limiter.close_hand_off(task)
-        self._parts.services.cache.take_for_hand_off(task.id)
+        self._parts.services.cache.end_hand_off(task.id)
         self._parts.timers.wake_to_claim_threadsafe()
 
     def has_hand_offs(self, task_type: str) -> bool:
@@ -91,9 +91,9 @@ class EngineHost:
         )
         ending = await ending_of(task, task_type, returned, self._parts.drafter)
         # There is none after a restart, and nobody knows then what the files were before the call.
-        miss = self._parts.services.cache.take_for_hand_off(task.id)
+        miss = self._parts.services.cache.miss_of_hand_off(task.id)
         if miss is not None and ending.new_tasks is None:
-            await self._parts.services.cache.remember(miss, returned, ending.outcome)
+            await self._parts.services.cache.remember(miss, returned.for_cache(), ending.outcome)
         return ending
 
     async def end_hand_off(self, task_id: str, reference: str, ending: Ending, raised_at: str | None) -> None:

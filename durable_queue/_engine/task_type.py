@@ -19,6 +19,7 @@ from durable_queue._engine.arguments import Passing, taking_arguments
 from durable_queue._engine.migration import Migrate, migrated
 from durable_queue._engine.notices import Notices
 from durable_queue._engine.reported import check_reported
+from durable_queue._register_options import FIRST_VERSION, Caching
 from durable_queue._register_options import ErrorGates as ErrorGates
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
@@ -77,6 +78,7 @@ class TaskType:
         codecs: encode results.
         all_types: the types of its queue by name, among which it finds the functions of its outputs.
         notices: logs the warnings about it.
+        has_explicit_version: whether the application has given `version`, even as 1.
         is_plain: whether the handler is a plain function, which by default runs in a thread.
         gates: the names of the gates that must be open, from `requires` and `defer_on`.
     """
@@ -98,9 +100,10 @@ class TaskType:
     limit_by: Callable[..., object] | None = None
     requires: Collection[str] = ()
     defer_on: ErrorGates = attrs.field(factory=dict)
-    version: int = 1
+    version: int = FIRST_VERSION
     migrate: Migrate | None = None
-    cache: bool = False
+    cache: Caching = False
+    has_explicit_version: bool = attrs.field(init=False)
     is_plain: bool = attrs.field(init=False)
     gates: frozenset[str] = attrs.field(init=False)
     notices: Notices = attrs.field(init=False)
@@ -151,10 +154,13 @@ class TaskType:
         self.gates = frozenset(
             check_name(name, "the name of a gate") for name in (*self.requires, *defer_on.values())
         )
+        self.has_explicit_version = self.version is not FIRST_VERSION
+        self.version = self.version if self.has_explicit_version else 1
         check_count(self.version, "version", at_least=1, at_most=MAX_VERSION)
         check_plain(self.migrate, "migrate")
-        if not isinstance(self.cache, bool):
-            raise TypeError(f"cache must be True or False, not {type(self.cache).__name__}")
+        if not (isinstance(self.cache, bool) or (isinstance(self.cache, str) and self.cache == "arguments")):
+            given = repr(self.cache) if isinstance(self.cache, str) else type(self.cache).__name__
+            raise TypeError(f'cache must be True, False or "arguments", not {given}')
         if self.cache and self.signature is None:
             raise TypeError(
                 "cache=True is for task functions; write the handler as one, with @task(cache=True)"

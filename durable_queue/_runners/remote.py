@@ -18,7 +18,7 @@ import cattrs
 
 from durable_queue._core.failures import trace_of
 from durable_queue._engine.arguments import Arguments
-from durable_queue._engine.attempts.backend import Backend, current_backend
+from durable_queue._engine.attempts.backend import Backend, HandlerReturn, current_backend
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.middleware import Middleware, call_inside
 from durable_queue._engine.attempts.places import place_of
@@ -32,7 +32,7 @@ from durable_queue._util.error_json import error_from_json, error_to_json, text_
 from durable_queue._util.fork import Process
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.placeholders import placeholders_in
-from durable_queue.calls import Call, Output, source_of
+from durable_queue.calls import Call, Output, is_declared_cached, source_of
 from durable_queue.clock import SystemQueueClock
 from durable_queue.effects import usual_converter
 from durable_queue.errors import QueueStateError
@@ -62,7 +62,12 @@ class RemoteBackend(Backend):
         dependencies: those that are stored, or the error of reading them.
         simulated_time: the time of the queue's clock, if that is a fake one.
         marker_cipher: encrypts the result of the task's marker, if the queue has keys.
+
+    Attributes:
+        code: see `HandlerReturn`.
     """
+
+    code: Mapping[str, str] | None = None
 
     def __init__(
         self,
@@ -96,6 +101,7 @@ class RemoteBackend(Backend):
     def _attempt(self, handler: Callable[..., Any], task: object, middleware: Sequence[Middleware]) -> Any:
         current_backend.set(self)
         self._function = handler if isinstance(task, Arguments) else None
+        self.is_cached = self.is_cached or is_declared_cached(handler)
         value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
         self.has_returned = True
         calls = _calls_in([value, *(spawned.task for spawned in self.spawned)])
@@ -103,9 +109,10 @@ class RemoteBackend(Backend):
             call.is_used = True
         if unused := last_unused(self.taken):
             self.warn(output_is_unused(str(unused.function)))
-        if not (calls or self.spawned or self._notices):
+        has_read_context = self.has_read_dependencies or self.has_read_metadata
+        if not (calls or self.spawned or self._notices or has_read_context or self.code):
             return value
-        return self.returned(value)._replace(calls=calls, taken=(), notices=self._notices)
+        return self.returned(value)._replace(calls=calls, taken=(), notices=self._notices, code=self.code)
 
     def _call_to_end(self, handler: Callable[..., Any], task: object) -> Any:
         value = call_handler(handler, task, self)
@@ -129,7 +136,8 @@ class RemoteBackend(Backend):
             self.warn(notice)
 
     def warn(self, notice: Notice) -> None:
-        self._notices.append(notice)
+        if notice not in self._notices:
+            self._notices.append(notice)
 
     def marker_cipher(self) -> MarkerCipher | None:
         return self._marker_cipher
@@ -224,8 +232,9 @@ def dump_result(value: object, dumps: Dumps) -> bytes:
         return dumps(value)
     with suppress(Exception):
         # Some values can be stored but not pickled, such as a defaultdict with a lambda.
-        if text := encode_result(usual_converter(), value):
-            return dumps(json_text.decode(text))
+        if text := encode_result(usual_converter(), value.value if type(value) is HandlerReturn else value):
+            plain = json_text.decode(text)
+            return dumps(value._replace(value=plain) if type(value) is HandlerReturn else plain)
     return dumps(UnpicklableResult())
 
 

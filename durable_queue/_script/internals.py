@@ -31,6 +31,10 @@ class Internals:
         self._queue, self._engine = queue, engine_of(queue.asynchronous)
         self.registry, self.clock = self._engine.registry, self._engine.clock
 
+    def lead_cache_lines_to(self, say: Callable[[str], None]) -> None:
+        """Have the cache write why calls run again with this function, instead of to the log."""
+        self._engine.services.cache.say = say
+
     def write(self, rule: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run a rule in one transaction, and return its answer."""
         return self._queue.call(self._engine.writer.change(rule))

@@ -61,7 +61,7 @@ def instance_data_of(call: Call[Any]) -> dict[str, str]:
     methods = [one.function for one in declarations_in(call) if isinstance(one, MethodDeclaration)]
     if not methods:
         return {}
-    from durable_queue._caching.code import digests_of_attributes  # noqa: PLC0415 - most scripts have no methods
+    from durable_queue._caching.earlier import digests_of_attributes  # noqa: PLC0415 - most scripts have no methods
 
     found = [digests_of_attributes(cast(MethodType, method).__self__) for method in dict.fromkeys(methods)]
     names = {digest[:6]: name for digests in found for name, digest in digests.items()}

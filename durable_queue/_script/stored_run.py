@@ -61,7 +61,7 @@ class StoredRun:
     def is_cached(self, task: StoredTask) -> bool:
         """Whether the function of a task is safe to call again."""
         found = self._registry.types.get(task.type)
-        return found is not None and found.cache
+        return found is not None and bool(found.cache)
 
     def completed_uncached(self) -> list[StoredTask]:
         """Return the tasks whose work a new beginning would repeat."""

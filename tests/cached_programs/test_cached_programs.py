@@ -2,7 +2,7 @@
 
 import pytest
 
-from durable_queue._engine.attempts import cache
+from durable_queue._caching import states
 from tests.cached_programs.stories import find_differences
 
 pytestmark = pytest.mark.slow
@@ -17,7 +17,7 @@ def test_an_edited_script_gives_what_the_plain_program_gives():
 
 
 def test_a_cache_that_ignores_files_is_found(monkeypatch):
-    monkeypatch.setattr(cache, "are_unchanged", lambda _states: True)
+    monkeypatch.setattr(states, "are_unchanged", lambda _states: True)
 
     [report], _counts = find_differences([10], share_of_processes=0)
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from types import ModuleType
 from unittest.mock import patch
 
-from durable_queue._caching.code import code_of
+from durable_queue._caching.code import Code
 
 PRELUDE = """\
 import abc, argparse, collections, configparser, contextlib, dataclasses, datetime, decimal, enum, functools
@@ -213,7 +213,7 @@ def function_of(source, *, from_bytecode=False):
 
 def digest_of(source, **options):
     with function_of(source, **options) as function:
-        return code_of(function).digest
+        return Code(function).digest
 
 
 def all_digests(*, with_libraries, **options):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue._caching.code import code_of
+from durable_queue._caching.code import Code
 from tests.caching import edits
 from tests.caching.edits import digest_of, function_of, sides
 
@@ -19,7 +19,7 @@ def each(table):
 def check_is_seen(edit):
     before, after = sides(edit)
     with function_of(before) as function:
-        first = code_of(function).digest
+        first = Code(function).digest
     assert digest_of(before) == first
     assert digest_of(after) != first
 
@@ -56,10 +56,10 @@ def test_calling_a_function_leaves_its_digest_as_it_is():
     changed = []
     for name, edit in (edits.CODE | edits.VALUES | edits.HARMLESS).items():
         with function_of(sides(edit)[0]) as function:
-            before = code_of(function).digest
+            before = Code(function).digest
             for _ in range(20):
                 function()
-            if code_of(function).digest != before:
+            if Code(function).digest != before:
                 changed.append(name)
     assert changed == []
 
@@ -87,7 +87,7 @@ def test_a_lazy_proxy_is_not_asked_for_anything():
         "X = Proxy()\ndef f(): return X, X.size"
     )
     with function_of(source) as function:
-        code_of(function)
+        Code(function)
         assert function.__globals__["asked"] == []
 
 

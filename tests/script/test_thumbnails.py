@@ -88,11 +88,11 @@ class Desk:
         for file in (self.path / "held").iterdir():
             file.unlink()
 
-    def run(self, folder="photos"):
+    def run(self, folder="photos", says=""):
         """Run the tool, check its list and each thumbnail, and return the photos that it has opened."""
         with self.started(folder) as process:
             printed, errors = process.communicate()
-        assert (process.returncode, errors) == (0, "")
+        assert (process.returncode, errors) == (0, says)
         photos = sorted((self.path / folder).glob("*.jpg"))
         assert printed.splitlines() == [str(Path(folder, "small", photo.name)) for photo in photos]
         for photo in photos:
@@ -174,4 +174,5 @@ def test_each_change_makes_only_the_thumbnails_that_it_concerns(desk):
 
     desk.tool.write_text(TOOL.read_text("utf-8").replace("(128, 128)", "(64, 64)"), "utf-8")
     desk.width = 64
-    assert desk.run() == NAMES
+    line = 'thumbnail runs again, because SIZE has changed. To keep its results, use cache="arguments".\n'
+    assert desk.run(says=line) == NAMES

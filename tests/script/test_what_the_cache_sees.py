@@ -356,14 +356,3 @@ def f(first: int, values: dict[str, float]) -> str:
 """
     assert script(source, "f.bind(1, give())") == ("éa", "called")
     assert script(source, "f.bind(1, give.bind().output)") == ("éa", "hit")
-
-
-def test_a_new_version_replaces_the_entry(script):
-    """S29.4, S29.8."""
-    source = """
-@task(cache=True, version=%d)
-def f() -> int:
-    world.enter("f")
-    return 1
-"""
-    assert [script(source % version)[1] for version in (1, 1, 2, 1)] == ["called", "hit", "called", "called"]

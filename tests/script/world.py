@@ -1,8 +1,11 @@
-"""What the functions of these tests do to the outside. It is another module, so the cache does not look at it."""
+"""What the functions of these tests do to the outside."""
+
+from tests.unseen import unseen
 
 calls = []
 broken = set()
 hooks = {}
+_orders = unseen((broken, hooks))
 
 
 def reset():
@@ -13,6 +16,7 @@ def reset():
 def enter(name):
     """Count a call, run its hook, and fail if it is broken."""
     calls.append(name)
+    broken, hooks = _orders()
     if name in hooks:
         hooks[name]()
     if name in broken:

@@ -3,7 +3,7 @@
 `Slots` makes an `Attempt` when a claim has been stored, and drops it when the outcome has been stored. In between
 the attempt runs as one asyncio task, and goes through these phases:
 
-    preparing       It reads and decodes the arguments, and asks the cache.
+    preparing       It reads and decodes the arguments, and asks the cache. It waits while an equal cached call runs.
     calling         The handler runs: as a coroutine, in a thread, or elsewhere through a runner.
     returned        It encodes the handler's value, and drafts the children that the handler has asked for.
     awaiting_steps  It has an outcome, but waits for the calls of `context.step` that the handler has left running.
@@ -60,7 +60,6 @@ from durable_queue._core.failures import no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._engine.attempts.backend import HandlerReturn, current_backend, timeout_error
-from durable_queue._engine.attempts.cache import Miss
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.errors import (
     failed_outcome,
@@ -75,6 +74,8 @@ from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
+from durable_queue._engine.caching.cache import Miss
+from durable_queue._engine.caching.calls import CachedCall
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
@@ -125,6 +126,10 @@ class Owner(Protocol):
     def interruptions(self) -> Interruptions:
         """Tells the failures that a signal may have caused from the others."""
 
+    @property
+    def may_claim(self) -> bool:
+        """Whether the queue is starting tasks."""
+
     def prepare_exit(self, attempt: Attempt, /) -> Awaitable[bool]:
         """Stop the other attempts because this one has raised SystemExit, and return whether to raise that on."""
 
@@ -167,6 +172,10 @@ class Attempt:
     _stopped_by: Stopped | None = None
     _cancellation: weakref.ref[_CancelMessage] | None = None
     _timers: tuple[TimerHandle, ...] = ()
+
+    # The cached call whose turn it has to give back, and the event that it waits on until it has that turn.
+    _cached_call: CachedCall | None = None
+    _turn_is_free: asyncio.Event | None = None
 
     # What is to be written.
     outcome: Outcome | None = None
@@ -290,7 +299,7 @@ class Attempt:
         miss = None
         if task_type.cache:
             found = await self._ask_cache(task, task_type, instance, results)
-            if isinstance(found, Completed):
+            if isinstance(found, Completed | Requeued):
                 return found
             miss = found
         if self._start is not None and self._start.is_late:
@@ -312,12 +321,35 @@ class Attempt:
 
     async def _ask_cache(
         self, task: StoredTask, task_type: TaskType, instance: object, results: Results | None
-    ) -> Completed | Miss | None:
+    ) -> Completed | Requeued | Miss | None:
         """Return the cached outcome, or the miss that the result is to fill; None if the call is not cached."""
-        found = await self._services.cache.look_up(task, task_type, instance, results)
+        cache = self._services.cache
+        if (call := cache.call_of(task, task_type, instance, results)) is None:
+            return None
+        if cache.turns.is_taken(call) and not await self._wait_for_turn(call):
+            return Requeued(has_started=False)
+        cache.turns.take(call)
+        self._cached_call = call
+        found = await cache.look_up(call, instance)
         if isinstance(found, Miss) and not self._has_own_thread(task_type):
-            await self._services.cache.look_before(found)
+            await cache.look_before(found)
         return found
+
+    async def _wait_for_turn(self, call: CachedCall) -> bool:
+        """Wait until no equal call runs; return False if the task is not to start any more."""
+        turns = self._services.cache.turns
+        while self._owner.may_claim and not self._backend.is_cancel_requested:
+            if not turns.is_taken(call):
+                self._began = self._services.clock.monotonic()
+                return True
+            self._turn_is_free = turns.when_free(call)
+            await self._turn_is_free.wait()
+        return False
+
+    def _end_turn(self) -> None:
+        if (call := self._cached_call) is not None:
+            self._cached_call = None
+            self._services.cache.finish(call)
 
     def _is_simple_result(self, value: object) -> bool:
         """Return whether a value is a scalar, and the handler has asked for nothing else, such as children."""
@@ -348,10 +380,11 @@ class Attempt:
     async def _remember(self, miss: Miss, returned: HandlerReturn, outcome: Outcome) -> None:
         cache = self._services.cache
         if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
-            cache.keep_for_hand_off(self.task.id, miss)
+            self._cached_call = None
+            cache.begin_hand_off(miss)
         # A function that was stopped may have returned a part of its result.
         elif self.new_tasks is None and not self._stop_reasons:
-            await cache.remember(miss, returned, outcome)
+            await cache.remember(miss, returned.for_cache(), outcome)
 
     async def _finish_steps(self) -> None:
         """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
@@ -406,6 +439,8 @@ class Attempt:
         finally:
             # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
             self._phase = "ended"
+            if not (isinstance(self.outcome, Completed) and self.outcome.entry):
+                self._end_turn()
             self._owner.attempt_ended(self)
 
     def _elapsed(self) -> timedelta:
@@ -512,6 +547,8 @@ class Attempt:
     def request_cancellation(self, *, force: bool = False) -> None:
         """Ask the handler to stop; with `force` also cancel its coroutine."""
         self._backend.request_cancel()
+        if self._turn_is_free is not None:
+            self._turn_is_free.set()
         if force:
             self.stop(Stopped.FORCE)
 
@@ -629,6 +666,7 @@ class Attempt:
 
     def on_written(self) -> None:
         """Do what has waited for the write of the outcome."""
+        self._end_turn()
         if self.early_report is not None:
             self.answer_early_report(written=True)
         if self._backend.steps is not None:

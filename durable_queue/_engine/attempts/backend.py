@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import cattrs
 
 from durable_queue._engine.attempts.running_step import RunningStep, running_step
-from durable_queue._engine.notices import Notice
+from durable_queue._engine.caching.cache import Ran
+from durable_queue._engine.notices import Notice, cached_function_is_called_plainly
 from durable_queue._engine.threads import Returned
 from durable_queue._util import running
 from durable_queue._util.fork import Process
@@ -51,6 +52,8 @@ class HandlerReturn(NamedTuple):
         taken: see `Backend`; none from another process, which checks them itself.
         notices: the warnings that it has earned in another process.
         has_read_dependencies: see `Backend`.
+        has_read_metadata: see `Backend`.
+        code: for a cached function in a pool process, what `Code.lasting` is there; otherwise None.
     """
 
     calls: Sequence[object]
@@ -60,6 +63,12 @@ class HandlerReturn(NamedTuple):
     taken: Sequence[Call[Any]] = ()
     notices: Sequence[Notice] = ()
     has_read_dependencies: bool = False
+    has_read_metadata: bool = False
+    code: Mapping[str, str] | None = None
+
+    def for_cache(self) -> Ran:
+        """Return what the cache has to know of it."""
+        return Ran(self.value, self.has_read_dependencies, self.has_read_metadata, self.code)
 
 
 class Backend(ABC):
@@ -76,11 +85,15 @@ class Backend(ABC):
         spawned: the tasks to store if it returns.
         taken: the calls that the handler has made, or whose outputs it has taken.
         has_read_dependencies: whether it has asked for them, so that its result depends on more than its arguments.
+        has_read_metadata: whether the handler itself has asked for that, and not its middleware.
+        is_in_middleware: whether middleware is being entered or left.
+        is_cached: whether the task's function is cached, or at least declared so.
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
     """
 
     has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
+    has_read_metadata = is_in_middleware = is_cached = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
     context: weakref.ref[Any] | None = None
@@ -144,11 +157,15 @@ class Backend(ABC):
         if not (self.has_ended or self.has_returned):
             vars(self).setdefault("taken", []).append(call)
 
+    def note_cached_call(self, function: str) -> None:
+        """Note that a cached function is being called in this attempt, as its handler or by that."""
+        if not (self.is_cached or self.has_ended):
+            self.warn(cached_function_is_called_plainly(function))
+
     def returned(self, value: object) -> HandlerReturn:
         """Return the handler's value together with what else counts now that it has returned."""
-        return HandlerReturn(
-            (), value, self.spawned, self.has_marked, self.taken, (), self.has_read_dependencies
-        )
+        reads = self.has_read_dependencies, self.has_read_metadata
+        return HandlerReturn((), value, self.spawned, self.has_marked, self.taken, (), *reads)
 
     def submit(
         self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop

@@ -84,6 +84,8 @@ class TaskContext:
     @property
     def metadata(self) -> Mapping[str, str]:
         """The metadata of the task; its children and spawned tasks get it too."""
+        if not self._backend.is_in_middleware:
+            self._backend.has_read_metadata = True
         return MappingProxyType(self._backend.task.metadata)
 
     def now(self) -> datetime:

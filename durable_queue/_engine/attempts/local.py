@@ -16,10 +16,10 @@ import cattrs
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.outputs import argument_results
 from durable_queue._engine.attempts.backend import Backend, calling_backend
-from durable_queue._engine.attempts.cache import Cache
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.attempts.references import default_reference
 from durable_queue._engine.attempts.running_step import RunningStep
+from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.faults import Faults
@@ -29,6 +29,7 @@ from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_name, is_generator_function
 from durable_queue._util.loops import is_in, running_loop
 from durable_queue._util.templates import Results
+from durable_queue.calls import is_declared_cached
 from durable_queue.clock import QueueClock, check_instant, later
 from durable_queue.errors import (
     EffectDoneError,
@@ -164,6 +165,11 @@ class LocalBackend(Backend):
     def warn(self, notice: Notice) -> None:
         if task_type := self.services.drafter.registry.types.get(self.task.type):
             task_type.notices.warn(notice)
+
+    def note_cached_call(self, function: str) -> None:
+        if task_type := self.services.drafter.registry.types.get(self.task.type):
+            self.is_cached = bool(task_type.cache) or is_declared_cached(task_type.handler)
+        super().note_cached_call(function)
 
     def stored_step(self, step: StoredStep) -> StoredStep:
         return self.services.encrypting.stored_step(step)

@@ -58,6 +58,7 @@ def call_inside(middleware: Sequence[Middleware], backend: Backend, call: Callab
     """Return what a function returns inside the middleware of an attempt; no middleware can suppress an error."""
     suppressed: Any
     try:
+        backend.is_in_middleware = bool(middleware)
         if not middleware:
             return call()
         manager = _manager_of(middleware[0], backend)
@@ -74,6 +75,7 @@ def call_inside(middleware: Sequence[Middleware], backend: Backend, call: Callab
         backend.raise_if_timed_out(error)
         raise
     finally:
+        backend.is_in_middleware = True
         # The error leads back to this frame, and the cycle would keep the payload.
         suppressed = None
 
@@ -84,6 +86,7 @@ async def await_inside(
     """Do what `call_inside` does, for a coroutine function."""
     suppressed: Any
     try:
+        backend.is_in_middleware = bool(middleware)
         if not middleware:
             return await call()
         manager = _manager_of(middleware[0], backend)
@@ -98,6 +101,7 @@ async def await_inside(
         backend.raise_if_timed_out(error)
         raise
     finally:
+        backend.is_in_middleware = True
         suppressed = None
 
 

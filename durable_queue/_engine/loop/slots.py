@@ -103,6 +103,11 @@ class Slots:
         """The attempts whose handlers have not ended."""
         return [attempt for attempt in self.attempts.values() if attempt.is_running]
 
+    @property
+    def may_claim(self) -> bool:
+        """Whether the queue is starting tasks, and so is neither paused nor stopping."""
+        return self._status.may_claim
+
     def limits(self, ending: Iterable[Attempt] = ()) -> ClaimLimits:
         """Return the limits for the claims of a transaction that also writes the outcomes of some attempts."""
         staying = set(self.attempts.values()).difference(ending)

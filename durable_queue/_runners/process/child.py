@@ -12,6 +12,7 @@ import pickle
 import signal
 import sys
 import threading
+from collections.abc import Mapping
 from contextlib import suppress
 from multiprocessing import spawn
 from typing import Any
@@ -25,6 +26,8 @@ from durable_queue._util.fork import Process
 
 CANCEL = b""
 MAIN_NAMES = ("__main__", "__mp_main__")
+
+_codes: dict[tuple[object, ...], Mapping[str, str]] = {}
 
 
 class _Backend(RemoteBackend):
@@ -102,11 +105,14 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
-    handler, task, middleware, attempt, lock_name, directory = loaded
+    handler, task, middleware, attempt, lock_name, directory, cache = loaded
     with suppress(OSError):
         # The queue's process or an earlier handler may have changed its directory.
         os.chdir(directory)
     backend, ended = _Backend(channel, *attempt), threading.Event()
+    backend.is_cached = bool(cache)
+    if cache is True:
+        backend.code = _code_before_first_call(backend.task.type, handler)
     relay = threading.Thread(target=backend.relay, args=(ended,), name="durable_queue relay", daemon=True)
     with task_lock(lock_name):
         channel.send(("started", None))
@@ -120,6 +126,17 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
         with suppress(Exception):
             stream.flush()
     channel.send_bytes(dump_result(value, lambda result: pickle.dumps(("ended", result))))
+
+
+def _code_before_first_call(task_type: str, handler: object) -> Mapping[str, str]:
+    """Return what the queue compares with its own code, since this process has imported the program anew."""
+    from durable_queue._caching.code import Code  # noqa: PLC0415 - most programs cache nothing
+
+    # A method is another object in each call, and a replaced function has the same type.
+    key = task_type, getattr(handler, "__module__", None), getattr(handler, "__qualname__", None)
+    if key not in _codes:
+        _codes[key] = Code(handler).lasting
+    return _codes[key]
 
 
 def _load(call: bytes, main_module: dict[str, Any]) -> Any:

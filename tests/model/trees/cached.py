@@ -1,17 +1,17 @@
-"""The task function of the cached calls of a program.
-
-It has a module to itself, because the cache compares the objects of a function's own module by value. The state of
-`Handlers` differs at each start of a queue, so no entry would outlast a stop or a kill.
-"""
+"""The task function of the cached calls of a program."""
 
 from typing import Any
 
 from durable_queue import task
+from tests.unseen import unseen
 
 
 def cached_function(handlers):
+    # The state of `Handlers` differs at each start of a queue, so no result would outlast a stop or a kill.
+    get_handlers = unseen(handlers)
+
     @task(cache=True)
     async def cached_work(name: str, making: str, inputs: list[Any]) -> Any:
-        return await handlers.work(name, making, inputs)
+        return await get_handlers().work(name, making, inputs)
 
     return cached_work

@@ -7,10 +7,11 @@ from pathlib import Path
 
 from durable_queue import TaskContext, task
 from durable_queue.testing import run_until_idle
+from tests.unseen import unseen
 
 
 class _Record:
-    """What the functions have done and are to do. It is an object, because a plain global is part of the comparison."""
+    """What the functions have done and are to do."""
 
     def __init__(self):
         self.calls = []
@@ -18,6 +19,7 @@ class _Record:
 
 
 record = _Record()
+get_record = unseen(record)
 
 
 @dataclass
@@ -66,7 +68,7 @@ def path_of(name: str) -> Path:
 @task(cache=True)
 async def act(label: object = None) -> object:
     record.calls.append(label)
-    value = label if record.action is None else record.action(TaskContext.current())
+    value = label if (action := get_record().action) is None else action(TaskContext.current())
     return await value if inspect.isawaitable(value) else value
 
 

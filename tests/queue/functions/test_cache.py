@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from durable_queue import RateLimit, StorageError, TaskCompleted, TaskStatus, task
-from durable_queue._engine.attempts import cache
+from durable_queue._caching import states
+from durable_queue._engine.caching import cache, folders
 from durable_queue.capabilities import SaveEntry
 from durable_queue.testing import FlakyStorage, advance, collect_events
 from tests.platforms import needs_posix
@@ -52,7 +53,8 @@ class Watched(FlakyStorage):
 
     @property
     def entries(self):
-        return [one.entry for changes in self.writes for one in changes if isinstance(one, SaveEntry)]
+        saved = [one.entry for changes in self.writes for one in changes if isinstance(one, SaveEntry)]
+        return [entry for entry in saved if entry.name != folders.ENTRY]
 
 
 def completed_by(*changes):
@@ -513,9 +515,15 @@ DAMAGES = [
     "",
     "[]",
     "{}",
-    {"files": 1},
-    {"files": [[1, 2, 3, 4]]},
-    {"files": [["\0", "", 1, 1]]},
+    "[1]",
+    '{"code": "1", "files": 1, "result_text": null, "result_facts": null}',
+    {"returned_files": 1},
+    {"returned_files": [[1, 2, 3, 4]]},
+    {"returned_files": [["\0", "", 1, 1]]},
+    {"digest": 1},
+    {"inputs": 1},
+    {"code": []},
+    {"changed_paths": 1},
     {"result_text": "{"},
     {"result_text": "[1]"},
     {"result_text": 0},
@@ -533,7 +541,7 @@ async def test_a_damaged_entry_is_a_miss_and_is_replaced(program, watched, stora
     """S29.8."""
     await program.run(path_of.bind("a"))
     [entry] = watched.entries
-    text = damage if isinstance(damage, str) else json.dumps(json.loads(entry.text) | damage)
+    text = damage if isinstance(damage, str) else json.dumps([json.loads(entry.text)[0] | damage])
     await storage.apply([SaveEntry(entry._replace(text=text))])
 
     assert [await program.answer(path_of.bind("a")) for _ in "12"] == [
@@ -578,7 +586,7 @@ async def test_a_slow_disk_holds_up_no_write_for_long(program, monkeypatch):
     await program.run(read.bind(put("a", "text")))
     is_asked, may_answer = threading.Event(), threading.Event()
     monkeypatch.setattr(cache, "SLOW_DISK", 0.01)
-    monkeypatch.setattr(cache, "are_unchanged", lambda _: is_asked.set() or may_answer.wait())
+    monkeypatch.setattr(states, "are_unchanged", lambda _: is_asked.set() or may_answer.wait())
     [task_id] = await program.enqueue(read.bind(Path("a")))
     await program.queue.resume()
     await eventually(is_asked.is_set)

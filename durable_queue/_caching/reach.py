@@ -1,4 +1,4 @@
-"""The paths that a function can read from its globals, its closure and its instance.
+"""What a function can reach from its globals, its closure and its instance: paths, functions and names.
 
 Every item of a collection counts, because the code may take any of them. An attribute counts only if the code names it.
 So a function that reads ``self.template`` does not depend on the file ``self.report``, which each run writes anew.
@@ -8,22 +8,29 @@ from __future__ import annotations
 
 import os
 import re
-import sys
-from collections import ChainMap, UserDict, UserList, defaultdict, deque
+from collections import ChainMap, UserDict, UserList, defaultdict
 from collections.abc import Iterable, Mapping
 from functools import cached_property, partial, partialmethod, singledispatchmethod
 from pathlib import Path
-from types import FunctionType, MappingProxyType, MethodType, ModuleType
-from typing import Any
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
 
-from durable_queue._caching.code_definitions import Homes, module_of_function, read_by
 from durable_queue._caching.code_instructions import joined_names_of, words_of
-from durable_queue._caching.code_objects import attributes_of, body_of, is_a, lineage_of, module_of
+from durable_queue._caching.code_objects import (
+    attributes_of,
+    body_of,
+    is_a,
+    is_standard,
+    items_of,
+    lineage_of,
+    module_of,
+    module_of_function,
+)
+from durable_queue._caching.scope import Scope
+from durable_queue._caching.variables import variables_of
 from durable_queue._methods import BoundTaskMethod, TaskMethod
 from durable_queue._util.json_text import SCALARS
 
-_COLLECTIONS: tuple[Any, ...] = (list, tuple, deque, set, frozenset)
-_MAPPINGS: tuple[Any, ...] = (dict, MappingProxyType)
 _WRAPPERS = (
     *(MethodType, staticmethod, classmethod, property, cached_property, partial, partialmethod),
     *(singledispatchmethod, TaskMethod, BoundTaskMethod, UserDict, UserList, ChainMap),
@@ -33,35 +40,53 @@ _WRAPPERS = (
 _IMPLICIT = re.compile(r"__(call|get|getattr|getitem|iter|enter|exit|fspath|wrapped)__|_value_|_member_map_")
 """The attributes that Python itself looks up when the code uses an object."""
 
-_CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
+CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 
 _REFLECTION = {"getattr", "vars", "__dict__", "asdict", "astuple", "model_dump"}
 """Code with one of these names can read an attribute without naming it."""
 
 
-def paths_read_by(root: Any, functions: Iterable[FunctionType], homes: Homes) -> list[object]:
-    """Return the paths that a function can read, or that any method of a class can read.
+class Reach(NamedTuple):
+    """What the code of a function can get at.
+
+    Attributes:
+        paths: each `Path`, with the one that a variable holds: itself, or the folder that the code joins a name to.
+        functions: those of the user that it may call.
+        words: the variables and attributes that these functions name.
+    """
+
+    paths: list[tuple[Path, Path]]
+    functions: list[FunctionType]
+    words: set[str]
+
+
+def reach_of(root: Any, functions: Iterable[FunctionType], scope: Scope) -> Reach:
+    """Return what a function can reach, or what any method of a class can reach.
 
     Args:
         root: the function or the class.
         functions: all whose code counts for the root. A library may call one that the root never names.
-        homes: their modules.
+        scope: that of the root.
     """
-    search = _Search(homes)
+    search = _Search(scope)
     if is_a(root, type):
         search.allow(name for kind in lineage_of(root) for name in body_of(kind) if not name.startswith("__"))
         search.add_members(root)
     else:
         search.add([root])
     for function in functions:
-        if module_of_function(function) in homes:
-            search.add(value for value in _values_read_by(function) if is_a(value, Path))
+        if scope.has_function(function):
+            values = [variable.value for variable in variables_of(function, scope)]
+            items = [item for value in values for item in items_of(value)]
+            search.add(value for value in [*values, *items] if is_a(value, Path))
     return search.finish()
 
 
 class _Search:
-    def __init__(self, homes: Homes) -> None:
-        self._homes = homes
+    def __init__(self, scope: Scope) -> None:
+        self._scope = scope
+        self._functions: list[FunctionType] = []
+        self._words: set[str] = set()
         self._left: list[Any] = []
         self._allowed: set[str] = set()
         self._allows_all = False
@@ -75,7 +100,7 @@ class _Search:
     def add_members(self, kind: type) -> None:
         """Add what a class and its bases define, as attributes."""
         for base in lineage_of(kind):
-            if module_of(base) in self._homes or not _is_standard(module_of(base)):
+            if module_of(base) in self._scope or not is_standard(module_of(base)):
                 self._add_attributes(body_of(base))
 
     def allow(self, names: Iterable[str]) -> None:
@@ -84,8 +109,8 @@ class _Search:
             self._allowed.add(name)
             self.add(self._set_aside.pop(name, ()))
 
-    def finish(self) -> list[object]:
-        """Look into all that was added, and return the paths."""
+    def finish(self) -> Reach:
+        """Look into all that was added, and return what was found."""
         # The values are kept, so that no later one gets the same address.
         seen: dict[int, Any] = {}
         while self._left:
@@ -96,22 +121,23 @@ class _Search:
         paths = [value for value in seen.values() if is_a(value, Path)]
         # `TEMPLATES / "page.html"` is a file too. Which folder goes with which name is not known, so all pairs count.
         folders = filter(os.path.isdir, paths) if self._joined_names else ()
-        return [*paths, *(folder / name for folder in folders for name in self._joined_names)]
+        joined = [(folder / name, folder) for folder in folders for name in self._joined_names]
+        return Reach([*zip(paths, paths, strict=True), *joined], self._functions, self._words)
 
     def _look_into(self, value: Any) -> None:
-        if is_a(value, FunctionType):
+        if type(value) is FunctionType:
             self._look_into_function(value)
         elif is_a(value, type):
             # The code may call it. The constructor of pydantic takes the defaults from the fields.
             self.add_members(value)
             for body in map(body_of, lineage_of(value)):
-                self.add(body.get(name) for name in _CONSTRUCTORS)
-                fields = _items_of(body.get("__pydantic_fields__"))
+                self.add(body.get(name) for name in CONSTRUCTORS)
+                fields = items_of(body.get("__pydantic_fields__"))
                 self.add(
                     attributes_of(one).get(name) for one in fields for name in ("default", "default_factory")
                 )
         elif not is_a(value, (Path, ModuleType)):
-            self.add(_items_of(value))
+            self.add(items_of(value))
             if is_a(value, _WRAPPERS):
                 self.add(attributes_of(value).values())
             else:
@@ -119,20 +145,23 @@ class _Search:
             self.add_members(type(value))
 
     def _look_into_function(self, function: FunctionType) -> None:
-        module, words = module_of_function(function), set(words_of(function.__code__))
+        is_own, words = self._scope.has_function(function), set(words_of(function.__code__))
         self.add([function.__defaults__, function.__kwdefaults__])
         self._add_attributes(vars(function))
-        self.add(read_by(function, with_globals=module in self._homes))
-        if module in self._homes or not _is_standard(module):
+        self.add(variable.value for variable in variables_of(function, self._scope))
+        if is_own:
+            self._functions.append(function)
+            self._words.update(words, function.__code__.co_freevars)
+        if is_own or not is_standard(module_of_function(function)):
             self.allow(words)
             self._joined_names.update(joined_names_of(function.__code__))
-        if module in self._homes and words & _REFLECTION:
+        if is_own and words & _REFLECTION:
             self._allows_all = True
             self.allow([name for name in self._set_aside if not name.startswith("__")])
 
     def _add_attributes(self, attributes: Mapping[str, object]) -> None:
         for name, value in attributes.items():
-            if name in _CONSTRUCTORS:
+            if name in CONSTRUCTORS:
                 # It names every attribute, and has run already unless the code reaches the class itself.
                 continue
             if (
@@ -143,28 +172,3 @@ class _Search:
                 self._left.append(value)
             else:
                 self._set_aside[name].append(value)
-
-
-def _values_read_by(function: FunctionType) -> list[object]:
-    """Return the values of the variables that a function reads, and the items of those that are collections."""
-    values = _items_of_all(read_by(function, with_globals=True))
-    return [*values, *_items_of_all(values)]
-
-
-def _items_of_all(values: Iterable[object]) -> list[object]:
-    return [item for value in values for item in _items_of(value)]
-
-
-def _items_of(value: object) -> list[object]:
-    """Return what a collection holds, without calling the methods that a subclass overrides."""
-    for base in _COLLECTIONS:
-        if is_a(value, base):
-            return list(base.__iter__(value))
-    for base in _MAPPINGS:
-        if is_a(value, base):
-            return [*base.keys(value), *base.values(value)]
-    return []
-
-
-def _is_standard(module: str) -> bool:
-    return module.partition(".")[0] in sys.stdlib_module_names

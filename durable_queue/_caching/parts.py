@@ -1,0 +1,181 @@
+"""Takes a function apart into named parts, and gives each part a digest of its own.
+
+A part is a function, a class, or a value that has a name, such as a global or a default. Where a part refers to a
+function or a class, only the name of that one goes into its digest. So an edit changes the digest of the edited part
+alone, and the cache can say what has changed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections import deque
+from collections.abc import Iterable
+from enum import Enum, auto
+from functools import partial
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from durable_queue._caching.code_definitions import Description, named_parts_of
+from durable_queue._caching.code_objects import attributes_of, is_a, module_of, name_of
+from durable_queue._caching.names import INSTANCE, OWN_CODE
+from durable_queue._caching.scope import Scope
+from durable_queue._caching.variables import Variable
+from durable_queue._caching.walk import Walk
+from durable_queue._util.json_text import SCALARS
+
+_WITHOUT_IDENTITY = {*SCALARS, tuple, CodeType}
+_COLLECTIONS = {list, dict, set}
+
+
+class Kind(Enum):
+    """What a part is.
+
+    Attributes:
+        DEFINITION: a function or a class.
+        VARIABLE: a value that a function reads, or the default of a parameter.
+        MEMBER: a value in the body of a class.
+        INSTANCE: the instance of the cached method, without its attributes.
+        ATTRIBUTE: an attribute of that instance.
+    """
+
+    DEFINITION = auto()
+    VARIABLE = auto()
+    MEMBER = auto()
+    INSTANCE = auto()
+    ATTRIBUTE = auto()
+
+
+class Part:
+    """One thing that a function depends on.
+
+    Attributes:
+        name: what the user calls it. Several parts may share one, as a lambda shares that of the global that holds it.
+        kind: what it is.
+        variable: its value, and how to read that again.
+        digest: covers all that it holds, except other parts.
+        objects: the objects and modules that it holds at any depth, apart from plain collections.
+    """
+
+    def __init__(self, name: str, kind: Kind, variable: Variable) -> None:
+        self.name, self.kind, self.variable = name, kind, variable
+        self.digest = ""
+        self.objects: list[Any] = []
+
+
+class Parts(Walk):
+    """The parts of one function or class.
+
+    Args:
+        root: the function with its decorators, or the class.
+        defaults: those of the function's parameters.
+
+    Attributes:
+        found: the parts, nearest first.
+        whole: the digest of them all, and of which of them share an object.
+    """
+
+    def __init__(self, root: Any, defaults: Iterable[Variable] = ()) -> None:
+        super().__init__(Scope(root))
+        self.found: list[Part] = []
+        self._waiting: deque[Part] = deque()
+        self._whole = hashlib.sha256()
+        # The values are kept, so that no later one gets the same address.
+        self._numbers: dict[int, tuple[int, object]] = {}
+        self._known: set[tuple[str, int]] = set()
+        self._is_at_start = False
+        name = name_of(root) if is_a(root, type) else OWN_CODE
+        self._part = self._add(name, Kind.VARIABLE, Variable((), root))
+        for default in defaults:
+            self._add_variable(Kind.VARIABLE, default)
+        while self._waiting:
+            self._take_apart(self._waiting.popleft())
+        self.whole = self._whole.hexdigest()
+
+    def _take_apart(self, part: Part) -> None:
+        self._part, value = part, part.variable.value
+        self._is_at_start = part.kind in (Kind.DEFINITION, Kind.INSTANCE)
+        digest = self.digest(value)
+        try:
+            if part.kind is Kind.DEFINITION:
+                for variable in named_parts_of(value, self.scope):
+                    self._add_variable(Kind.MEMBER if is_a(value, type) else Kind.VARIABLE, variable)
+            elif part.kind is Kind.INSTANCE:
+                for name, held in self.describer.attributes(value):
+                    read_again = partial(_attribute_of, value, name)
+                    self._add_variable(Kind.ATTRIBUTE, Variable(("self", name), held, None, read_again))
+        except Exception:  # noqa: BLE001 - a lazy import can raise anything
+            # What cannot be read may have changed, so no other digest is to equal this one.
+            digest = os.urandom(32)
+        part.digest = digest.hex()[:16]
+        self._whole.update(ascii(part.name).encode() + digest)
+
+    def describe(self, value: Any) -> Description:
+        kind = type(value)
+        if kind in _WITHOUT_IDENTITY:
+            return self.describer.describe(value)
+        is_start, self._is_at_start = self._is_at_start, False
+        if is_start and self._part.kind is Kind.INSTANCE:
+            label, content = self.describer.content(value)
+            return label, (kind, *content)
+        if not is_start and (name := self._name_as_part(value)) is not None:
+            self._refer_to(value)
+            return f"see {name}", ()
+        label, parts = self.describer.describe(value)
+        if not (is_start or self.is_sorting):
+            if parts and not is_a(value, self.describer.without_identity):
+                self._number(value)
+            if kind not in _COLLECTIONS and (parts or is_a(value, ModuleType)):
+                self._part.objects.append(value)
+        return label, parts
+
+    def _name_as_part(self, value: Any) -> str | None:
+        """Return the name by which other parts refer to a value; None if the value is no part by itself."""
+        if type(value) is FunctionType:
+            return str(value.__qualname__)
+        if is_a(value, type):
+            return name_of(value) if module_of(value) in self.scope else None
+        return INSTANCE if value is self.scope.instance else None
+
+    def _refer_to(self, value: Any) -> None:
+        if not self.is_sorting and self._number(value):
+            if value is self.scope.instance:
+                self._add(INSTANCE, Kind.INSTANCE, Variable((), value))
+            else:
+                self._add(self._name_for_user(value), Kind.DEFINITION, Variable((), value))
+
+    def _name_for_user(self, definition: Any) -> str:
+        if is_a(definition, type):
+            return name_of(definition).rpartition("<locals>.")[2]
+        if definition in self.scope.layers:
+            return OWN_CODE
+        if not self.scope.has_function(definition) or definition.__name__.endswith(("__", ">")):
+            # A library's wrapper, a special method or a lambda belongs to whatever holds it.
+            return self._part.name
+        return str(definition.__qualname__).rpartition("<locals>.")[2]
+
+    def _number(self, value: object) -> bool:
+        """Put into the whole digest which of the objects so far this one is; return whether it is a new one."""
+        count = len(self._numbers)
+        number, _ = self._numbers.setdefault(id(value), (count, value))
+        self._whole.update(b"%d;" % number)
+        return number == count
+
+    def _add_variable(self, kind: Kind, variable: Variable) -> None:
+        name, value = variable.name or self._part.name, variable.value
+        # Many functions may read one large table. Whether equal constants are one object differs between processes.
+        is_constant = type(value) in SCALARS or is_a(value, self.describer.without_identity)
+        if is_constant or (name, id(value)) not in self._known:
+            self._known.add((name, id(value)))
+            self._add(name, kind, variable)
+        else:
+            self._number(value)
+
+    def _add(self, name: str, kind: Kind, variable: Variable) -> Part:
+        self.found.append(part := Part(name, kind, variable))
+        self._waiting.append(part)
+        return part
+
+
+def _attribute_of(instance: object, name: str) -> object:
+    return attributes_of(instance).get(name)

@@ -1,0 +1,418 @@
+"""Looks up the calls of cached functions, and makes their entries.
+
+An attempt takes the turn of its call, and asks `Cache.look_up` before it calls its function. The answer is the outcome
+of a hit, or a `Miss`, from which `Cache.remember` makes the entry afterwards. `Cache.finish` ends the turn.
+
+A second run of a script is mostly hits, and a slot and a commit for each would take as long as the work. So the worker
+also asks `Cache.leading_hits` for the tasks that are next in turn, and completes those in one transaction. The entries
+that this reads also serve the attempts of the tasks that have missed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import takewhile
+from typing import NamedTuple, TypeVar, cast
+
+import attrs
+
+from durable_queue._caching import names
+from durable_queue._caching.entries import Result, results_in, text_of
+from durable_queue._caching.files import paths_in, possible_file_names_in
+from durable_queue._caching.states import Reason
+from durable_queue._caching.watch import Watch
+from durable_queue._engine.caching import folders, sentences
+from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
+from durable_queue._engine.caching.reports import Reports
+from durable_queue._engine.caching.turns import Turns
+from durable_queue._engine.caching.upgrading import upgraded, with_sorted_files
+from durable_queue._engine.faults import Faults
+from durable_queue._engine.notices import Notice
+from durable_queue._engine.registry import Registry
+from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.threads import HandlerThreads
+from durable_queue._util.json_text import JsonText
+from durable_queue._util.templates import Results
+from durable_queue.capabilities import CacheEntry
+from durable_queue.clock import QueueClock
+from durable_queue.outcomes import Completed, Outcome
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask
+
+T = TypeVar("T")
+
+SLOW_DISK = 1.0
+"""The seconds that a transaction waits for the states of files. After a longer wait, each attempt looks for itself."""
+
+
+@attrs.frozen(eq=False, repr=False)
+class Miss:
+    """A call that has to run, and the watch on its files."""
+
+    call: CachedCall
+    watch: Watch
+
+
+class Ran(NamedTuple):
+    """What the cache has to know about a function that has returned.
+
+    Attributes:
+        value: its return value.
+        has_read_dependencies: whether it has asked its context for them.
+        has_read_metadata: whether it has asked its context for that.
+        code: `Code.lasting` of the pool process that it ran in; None if it ran elsewhere.
+    """
+
+    value: object
+    has_read_dependencies: bool
+    has_read_metadata: bool
+    code: Mapping[str, str] | None
+
+
+class _Hit(NamedTuple):
+    """The result that a call takes, both as its entry has it and as the entry is to have it."""
+
+    stored: Result
+    result: Result
+
+
+class Cache:
+    """The cache of one worker.
+
+    Attributes:
+        is_used: whether any registered function is cached.
+        say: writes the lines about why calls run again; None for the log. It counts from the next start.
+        turns: those of the running calls.
+    """
+
+    def __init__(
+        self,
+        storage: QueueStorage,
+        registry: Registry,
+        clock: QueueClock,
+        *,
+        faults: Faults,
+        threads: HandlerThreads,
+        is_started: Callable[[], bool],
+    ) -> None:
+        self.say: Callable[[str], None] | None = None
+        self._storage, self._registry, self._clock = storage, registry, clock
+        self._faults, self._threads, self._is_started = faults, threads, is_started
+        self._checked_for_names: set[TaskType] = set()
+        self.start()
+
+    def start(self) -> None:
+        """Forget what an earlier start has found out: code and globals may have changed since."""
+        self.is_used = any(task_type.cache for task_type in list(self._registry.types.values()))
+        self.turns = Turns()
+        self._is_disk_slow = False
+        self._functions = CachedFunctions()
+        self._folders = folders.Folders()
+        self._reports = Reports(self.say)
+        self._prefetched: dict[str, CachedCall] = {}
+        self._handed_off: dict[str, Miss] = {}
+
+    def note_type(self, task_type: TaskType) -> None:
+        """Note that a type has been registered."""
+        self.is_used |= bool(task_type.cache)
+
+    # One attempt
+
+    def call_of(
+        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    ) -> CachedCall | None:
+        """Return the call of a task that is about to run; None if no call of its function can be cached."""
+        # The cluster may not have been told yet that an earlier attempt of this task is over.
+        self.end_hand_off(task.id)
+        call = self._prefetched_for(task)
+        if call is None or call.task_type is not task_type:
+            call = self._functions.call_of(task, task_type, arguments, results)
+        if (refusal := _refusal_of(call)) is None:
+            return call
+        self._prefetched.pop(task.id, None)
+        task_type.notices.warn(refusal)
+        return None
+
+    async def look_up(self, call: CachedCall, arguments: object) -> Completed | Miss | None:
+        """Return the outcome of a hit, or what `remember` needs; None for a call that cannot be remembered."""
+        if self._prefetched.pop(call.task.id, None) is not call:
+            await self._with_retries("get_entries", partial(self._read_entries, [call]))
+        self._reports.looked_up(call)
+        are_settings_kept = self._reports.check_settings(call)
+        [found] = await self._find([call])
+        if found is not None and (outcome := self._outcome_of(call, found)):
+            return outcome
+        if self._reports.wants_reason(call):
+            self._reports.missed(call, Reason([names.RETURNS]) if found else await self._reason_for(call))
+        # The steps of an earlier attempt may have read the files when those were different.
+        if not are_settings_kept or await self._has_steps(call.task):
+            return None
+        # One call of each function is enough for this warning, because the others usually look alike.
+        texts = [] if call.task_type in self._checked_for_names else possible_file_names_in(vars(arguments))
+        named = call.state.paths if len(call.state.paths) <= sentences.MOST_GLOBAL_PATHS else ()
+        return Miss(call, Watch(call.paths, named, texts, self._reports.constants_of(call)))
+
+    async def _has_steps(self, task: StoredTask) -> bool:
+        read = partial(self._storage.get_step_names, task)
+        return self._storage.has_steps and bool(await self._with_retries("get_step_names", read))
+
+    async def _reason_for(self, call: CachedCall) -> Reason | None:
+        if call.results:
+            may_look = bool(call.results[1:] or call.results[0].global_files)
+            return await self._in_thread(partial(call.state.reason_against, call.results), if_=may_look)
+        others = [] if call.folder is None else self._folders.other_than(call.folder)
+        read = partial(self._storage.get_entries, list(map(call.name_in, others)))
+        return Reason([names.FOLDER]) if others and await self._with_retries("get_entries", read) else None
+
+    async def look_before(self, miss: Miss) -> None:
+        """Look at the files of a call whose function does not get a thread of ours, in which that could be done."""
+        await self._in_thread(miss.watch.look_before, if_=miss.watch.has_files)
+
+    async def remember(self, miss: Miss, ran: Ran, outcome: Outcome) -> None:
+        """Give the outcome of a plain return its entry, unless that could lead to a stale result."""
+        call, watch, warn = miss.call, miss.watch, miss.call.task_type.notices.warn
+        if not isinstance(outcome, Completed) or not self._has_run_as_taken(call, ran):
+            return
+        if not watch.is_done:
+            paths = paths_in(ran.value)
+            await self._in_thread(partial(watch.look_after, paths), if_=watch.may_have_files or bool(paths))
+        self._checked_for_names.add(call.task_type)
+        if watch.has_file_name:
+            warn(sentences.FILE_NAME_IS_NOT_WATCHED)
+        if watch.has_folder:
+            warn(sentences.FOLDER_IS_NOT_CACHED)
+        elif watch.has_changed_file:
+            warn(sentences.CHANGED_FILE_IS_NOT_RETURNED)
+        elif watch.files is not None:
+            state = call.state
+            result = watch.files._replace(
+                digest=state.digest,
+                inputs=state.inputs,
+                code=state.code,
+                result_text=outcome.result_text,
+                result_facts=outcome.result_facts,
+                has_read_metadata=ran.has_read_metadata,
+            )
+            self._reports.used(call, result, watch.before)
+            self._attach_entry(
+                outcome, call, result, [one for one in call.results if not state.has_code_of(one)]
+            )
+
+    def _has_run_as_taken(self, call: CachedCall, ran: Ran) -> bool:
+        """Return whether the function has used only what the cache has taken of it, and warn if not."""
+        if ran.has_read_dependencies:
+            call.task_type.notices.warn(sentences.DEPENDENCIES_ARE_NOT_CACHED)
+            return False
+        if ran.code is None:
+            return self._reports.check_settings(call)
+        here = call.state.codes[0].lasting
+        if differences := [name for name, digest in ran.code.items() if here.get(name, digest) != digest]:
+            call.task_type.notices.warn(sentences.process_differs(differences))
+        return not differences
+
+    def finish(self, call: CachedCall) -> None:
+        """End the turn of a call, once the storage has all that this call will put into its entry."""
+        self.turns.give_back(call)
+        for task_id in [task_id for task_id, one in self._prefetched.items() if one.name == call.name]:
+            del self._prefetched[task_id]
+
+    # A call on a cluster
+
+    def begin_hand_off(self, miss: Miss) -> None:
+        """Keep the miss of a call that goes to a cluster. The call keeps its turn until `end_hand_off`."""
+        self._handed_off[miss.call.task.id] = miss
+
+    def miss_of_hand_off(self, task_id: str) -> Miss | None:
+        """Return what `begin_hand_off` has kept."""
+        return self._handed_off.get(task_id)
+
+    def end_hand_off(self, task_id: str) -> None:
+        """Note that a task has no call on a cluster any more."""
+        if miss := self._handed_off.pop(task_id, None):
+            self.finish(miss.call)
+
+    # Many hits at once
+
+    def may_hit(self, task: StoredTask) -> bool:
+        """Whether a ready task is worth a place in `leading_hits`: it can be judged alone, and has not missed."""
+        task_type = self._registry.types.get(task.type)
+        if task_type is None or not task_type.cache or task_type.gates or task.takes_outputs:
+            return False
+        call = self._prefetched_for(task)
+        has_missed = call is not None and (call.has_missed or self.turns.is_taken(call))
+        return not (has_missed or self._is_disk_slow) and self._registry.reason_to_park(task) is None
+
+    async def leading_hits(self, tasks: Sequence[StoredTask]) -> list[Completed]:
+        """Return the outcomes of the first tasks that are hits, given the ready tasks in order.
+
+        A hit behind any other task has to wait for its turn, because that task may write one of its files.
+        """
+        if self._prefetched_for(tasks[0]) is None:
+            await self._prefetch(tasks)
+        calls = []
+        for task in takewhile(self.may_hit, tasks):
+            if (call := self._prefetched_for(task)) is None:
+                break
+            calls.append(call)
+        for call in {call.state: call for call in calls}.values():
+            self._reports.looked_up(call)
+            self._reports.check_settings(call)
+        try:
+            # The caller is a transaction, for which all other writes wait.
+            async with asyncio.timeout(SLOW_DISK):
+                found = await self._find(calls)
+        except TimeoutError:
+            self._is_disk_slow = True
+            return []
+        hits = []
+        for call, hit in zip(calls, found, strict=False):
+            if hit is None or not (outcome := self._outcome_of(call, hit)):
+                call.has_missed = True
+                break
+            hits.append(outcome)
+            self._prefetched.pop(call.task.id, None)
+        return hits
+
+    async def _prefetch(self, tasks: Sequence[StoredTask]) -> None:
+        calls = {}
+        for task in filter(self.may_hit, tasks):
+            task_type = self._registry.types[task.type]
+            if task.type != tasks[0].type and not self._functions.has_taken(task_type):
+                # A task before it may yet set one of its globals.
+                continue
+            # The attempt of such a task fails it, with the reason.
+            with suppress(Exception):
+                calls[task.id] = self._functions.call_of(task, task_type, task_type.decode(task), None)
+        await self._read_entries(list(calls.values()))
+        self._prefetched = calls
+
+    def _prefetched_for(self, task: StoredTask) -> CachedCall | None:
+        call = self._prefetched.get(task.id)
+        if call is None or call.task_type is not self._registry.types.get(task.type):
+            return None
+        # A key gives its id to the next task that has it, whose arguments may be others.
+        is_same = _payload_of(call.task) == _payload_of(task)
+        return call if is_same and (call.folder is None or call.folder == os.getcwd()) else None  # noqa: PTH109 - as text
+
+    # A run that may go on
+
+    async def find_outdated(
+        self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]
+    ) -> list[StoredTask]:
+        """Return the completed tasks whose files or code have changed. Without an entry, that cannot be told."""
+        # Not those of this start: the tasks that run first may yet set a global.
+        functions, calls, outdated = CachedFunctions(), [], []
+        for task in tasks:
+            task_type = self._registry.types[task.type]
+            try:
+                results = await results_of(task) if task.takes_outputs else None
+                calls.append(functions.call_of(task, task_type, task_type.decode(task, results), results))
+            except Exception:  # noqa: BLE001 - the function does not take these arguments any more
+                outdated.append(task)
+        await self._read_entries(calls)
+        calls = [call for call in calls if call.results]
+        fitting = await self._threads.run(lambda: [call.state.fitting(call.results) for call in calls])
+        for call, found in zip(calls, fitting, strict=True):
+            self._reports.looked_up(call)
+            # After an edit has been undone, a result may fit that is not the one which the task has got.
+            if kept := [one for one in found if one.result_text == call.task.result_text]:
+                self._reports.used(call, kept[0])
+            else:
+                outdated.append(call.task)
+        return outdated
+
+    # Shared by all of them
+
+    async def _read_entries(self, calls: Sequence[CachedCall]) -> None:
+        """Give each call the results of its entry."""
+        wanted = {call.name for call in calls}
+        if not self._folders.is_read and any(call.folder for call in calls):
+            wanted.add(folders.ENTRY)
+        entries = await self._storage.get_entries(wanted)
+        if folders.ENTRY in wanted:
+            self._folders.read(entries.get(folders.ENTRY))
+        for call in calls:
+            results = results_in(entries[call.name].text) if call.name in entries else ()
+            call.results = [self._sort_files(call, one) if one.inputs is None else one for one in results]
+            call.has_missed = not any(map(call.state.accepts, call.results)) or _refusal_of(call) is not None
+
+    def _sort_files(self, call: CachedCall, result: Result) -> Result:
+        if result.returned_files or result.global_files or not result.given_files:
+            return result
+        with suppress(Exception):
+            return with_sorted_files(result, call, paths_in(self._value_of(call, result)))
+        return result
+
+    async def _find(self, calls: Sequence[CachedCall]) -> list[_Hit | None]:
+        """Return the result that each call takes, up to the first call that takes none."""
+
+        def look() -> list[_Hit | None]:
+            found: list[_Hit | None] = []
+            for call in calls:
+                if not (fitting := call.state.fitting(call.results)):
+                    return [*found, None]
+                best = fitting[0]
+                found.append(_Hit(best, upgraded(best, call) if best.inputs is None else best))
+            return found
+
+        return await self._in_thread(look, if_=any(map(_may_have_files, calls)))
+
+    def _outcome_of(self, call: CachedCall, hit: _Hit) -> Completed | None:
+        """Return the outcome of a hit; None if the result is damaged, or does not fit the return annotation."""
+        result, last = hit.result, call.results[0]
+        try:
+            self._value_of(call, result)
+        except Exception:  # noqa: BLE001 - damage can have any form, and the application's hooks can raise anything
+            return None
+        outcome = Completed(result_text=_text_of(result), result_facts=result.result_facts, skipped=True)
+        self._reports.used(call, result)
+        if hit.stored is not last:
+            self._reports.went_back(call, call.state.differences_of_code(last))
+        if result is not last:
+            self._attach_entry(outcome, call, result, [one for one in call.results if one is not hit.stored])
+        return outcome
+
+    def _value_of(self, call: CachedCall, result: Result) -> object:
+        return self._registry.decode_result(call.task.type, _text_of(result), result.result_facts)
+
+    def _attach_entry(
+        self, outcome: Completed, call: CachedCall, first: Result, others: list[Result]
+    ) -> None:
+        now = self._clock.now()
+        outcome.entry = CacheEntry(call.name, text_of(first, others), now)
+        outcome.folders_entry = self._folders.entry_with(call.folder, now)
+
+    async def _in_thread(self, look: Callable[[], T], *, if_: bool) -> T:
+        """Look at files in a thread if there may be any, so that a slow disk does not block the event loop."""
+        return cast(T, await self._threads.run(look)) if if_ else look()
+
+    async def _with_retries(self, operation: str, read: Callable[[], Awaitable[T]]) -> T:
+        return await self._faults.retry(operation, read, while_=self._is_started)
+
+
+def _refusal_of(call: CachedCall) -> Notice | None:
+    """Return why no call of a function can be cached, or None."""
+    if not call.state.does_code_decide:
+        return None
+    if not call.state.codes[0].scope.has_bytecode:
+        return sentences.HAS_NO_BYTECODE
+    return sentences.TOO_MANY_PATHS if len(call.state.paths) > sentences.MOST_GLOBAL_PATHS else None
+
+
+def _may_have_files(call: CachedCall) -> bool:
+    results = filter(call.state.accepts, call.results)
+    return any(
+        one.given_files or one.returned_files or one.global_files or call.state.paths for one in results
+    )
+
+
+def _text_of(result: Result) -> JsonText | None:
+    return None if result.result_text is None else JsonText(result.result_text)
+
+
+def _payload_of(task: StoredTask) -> object:
+    return task.payload_text, task.payload_facts, task.payload_version

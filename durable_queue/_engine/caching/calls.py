@@ -1,0 +1,117 @@
+"""What the cache compares of a call, apart from its files: the name of its entry, and the state of its function."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import attrs
+
+from durable_queue._caching.entries import Result, entry_name
+from durable_queue._caching.files import parts_of, paths_among
+from durable_queue._caching.states import State
+from durable_queue._engine.task_type import TaskType
+from durable_queue._util.facts import facts_text
+from durable_queue._util.templates import Results, filled
+from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._caching.code import Code
+
+
+@attrs.define(eq=False, repr=False, kw_only=True)
+class CachedCall:
+    """A task of a cached function.
+
+    Attributes:
+        identity: the function and the arguments, in their stored form.
+        folder: the working directory; None if no argument is a relative path.
+        name: that of its entry.
+        paths: those among its arguments.
+        results: those of its entry, once that has been read.
+        has_missed: whether it is known that none of them fits.
+    """
+
+    task: StoredTask
+    task_type: TaskType
+    identity: tuple[object, ...]
+    folder: str | None
+    name: str = attrs.field(init=False)
+    state: State
+    paths: Sequence[str]
+    results: Sequence[Result] = ()
+    has_missed: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        self.name = self.name_in(self.folder)
+
+    def name_in(self, folder: str | None) -> str:
+        """Return the name that its entry has in a working directory."""
+        return entry_name(*self.identity, folder)
+
+
+class CachedFunctions:
+    """Takes the code and the globals of each function once, when the turn of its first call comes.
+
+    That is after a parent has set a global for its children, and before the function can change one itself.
+    """
+
+    def __init__(self) -> None:
+        self._codes: dict[TaskType | type, Code] = {}
+        self._states: dict[tuple[object, ...], State] = {}
+
+    def has_taken(self, task_type: TaskType) -> bool:
+        """Whether the code and the globals of this function have been taken."""
+        return task_type in self._codes
+
+    def call_of(
+        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    ) -> CachedCall:
+        """Return the call of a task, given its decoded arguments and the results that are filled into those."""
+        given, function = vars(arguments), self._code_of(task_type)
+        left_out = {name: value for name, value in _defaults_of(task_type).items() if name not in given}
+        parts = parts_of([*given.values(), *left_out.values()])
+        paths = paths_among(parts)
+        # An argument may be of a subclass that the function's code never names.
+        classes = tuple(dict.fromkeys(kind for kind in map(type, parts) if kind.__module__ in function.scope))
+        key = task_type, tuple(left_out), classes
+        if key not in self._states:
+            codes = [function, *map(self._code_of, classes)]
+            self._states[key] = State(
+                codes, task_type.version, left_out, does_code_decide=task_type.cache is True
+            )
+        # Without this, each `version` would keep an entry of its own.
+        older_version = None if task.payload_version == task_type.version else task.payload_version
+        return CachedCall(
+            task=task,
+            task_type=task_type,
+            identity=(task.type, older_version, _payload_of(task, results)),
+            folder=None if all(map(os.path.isabs, paths)) else os.getcwd(),  # noqa: PTH109 - as text
+            state=self._states[key],
+            paths=paths,
+        )
+
+    def _code_of(self, source: TaskType | type) -> Code:
+        if source not in self._codes:
+            from durable_queue._caching.code import Code  # noqa: PLC0415 - most programs cache nothing
+
+            if isinstance(source, TaskType):
+                self._codes[source] = Code(source.handler, _defaults_of(source))
+            else:
+                self._codes[source] = Code(source)
+        return self._codes[source]
+
+
+def _defaults_of(task_type: TaskType) -> dict[str, object]:
+    parameters = task_type.signature.parameters.values() if task_type.signature else ()
+    return {one.name: one.default for one in parameters if one.default is not one.empty}
+
+
+def _payload_of(task: StoredTask, results: Results | None) -> tuple[str | None, str | None]:
+    """Return the stored form of the arguments, which is the same for a value and for an output that gives it."""
+    if results is None:
+        return task.payload_text, task.payload_facts
+    data, facts = filled(task.payload_text, task.payload_facts, results)
+    return json.dumps(data, separators=(",", ":"), ensure_ascii=False), facts_text(facts)

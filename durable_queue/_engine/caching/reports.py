@@ -1,0 +1,140 @@
+"""Decides when the cache says something: why a call runs again, and what it could not compare.
+
+A hit calls nothing, so a result keeps the facts that its call was warned of. Each run that takes the result repeats
+those warnings. Otherwise the one run that gives an old result would be the one that says nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+
+from durable_queue._caching.entries import Result
+from durable_queue._caching.files import FileState, data_files_among
+from durable_queue._caching.states import Reason, State
+from durable_queue._engine.caching import sentences
+from durable_queue._engine.caching.calls import CachedCall
+from durable_queue._engine.task_type import TaskType
+
+logger = logging.getLogger("durable_queue")
+
+_MOST_RETURNED_FILES = 10_000
+"""How many returned files are remembered. A queue may run for months."""
+
+
+class Reports:
+    """The lines and warnings of one start of a queue.
+
+    Args:
+        say: writes a line that is no warning; None for the log.
+    """
+
+    def __init__(self, say: Callable[[str], None] | None) -> None:
+        self._say = say
+        self._explained: set[TaskType] = set()
+        self._gone_back: set[TaskType] = set()
+        self._named_files: dict[State, dict[str, FileState]] = {}
+        self._returned: dict[str, tuple[FileState, TaskType, str]] = {}
+
+    # Lines
+
+    def wants_reason(self, call: CachedCall) -> bool:
+        """Whether anybody would read the reason for a miss, which may take a look at files."""
+        return call.task_type not in self._explained or logger.isEnabledFor(logging.DEBUG)
+
+    def missed(self, call: CachedCall, reason: Reason | None) -> None:
+        """Say why a call runs; `reason` is None if no result is stored."""
+        if reason is None:
+            why = "no result is stored for its arguments"
+        else:
+            why = sentences.have_changed(reason.names or ["a file among its arguments or in its result"])
+        extra = {"task_id": call.task.id, "task_type": call.task.type}
+        logger.debug(
+            "task %r of type %r is not in the cache: %s", call.task.id, call.task.type, why, extra=extra
+        )
+        if reason is not None and reason.names and call.task_type not in self._explained:
+            self._explained.add(call.task_type)
+            self._line(call, sentences.runs_again(call.task.type, reason))
+
+    def went_back(self, call: CachedCall, names: Sequence[str]) -> None:
+        """Say that a call takes another result than it did last."""
+        if names and call.task_type not in self._gone_back:
+            self._gone_back.add(call.task_type)
+            self._line(call, sentences.goes_back(call.task.type, names))
+
+    def _line(self, call: CachedCall, text: str) -> None:
+        if self._say is None:
+            logger.info("%s", text, extra={"task_id": None, "task_type": call.task.type})
+        else:
+            self._say(text)
+
+    # Warnings
+
+    def looked_up(self, call: CachedCall) -> None:
+        """Warn of what the code of a call shows by itself."""
+        if call.state in self._named_files:
+            return
+        self._named_files[call.state] = data_files_among(call.state.file_names)
+        if _wants_blind_spots(call):
+            spots = [code.blind_spots for code in call.state.codes]
+            if values := [name for one in spots for name in one.values]:
+                call.task_type.notices.warn(sentences.values_are_not_compared(values))
+            if modules := [name for one in spots for name in one.modules]:
+                call.task_type.notices.warn(sentences.modules_are_not_compared(modules))
+
+    def constants_of(self, call: CachedCall) -> Mapping[str, bool]:
+        """Return the strings of a call that has been looked up, as `Watch` takes them."""
+        return {text: text in self._named_files.get(call.state, ()) for text in call.state.file_names}
+
+    def check_settings(self, call: CachedCall) -> bool:
+        """Return whether the program has left the settings of a function as they were, and warn if not."""
+        codes = call.state.codes
+        all_settings = (
+            [code.settings for code in codes] if call.state.does_code_decide else [codes[0].instance_settings]
+        )
+        if names := [name for settings in all_settings for name in settings.differences()]:
+            call.task_type.notices.warn(sentences.settings_have_changed(names))
+        return not names
+
+    def used(self, call: CachedCall, result: Result, before: Sequence[FileState] | None = None) -> None:
+        """Warn of what a result does not cover.
+
+        Args:
+            call: has taken or made the result.
+            result: the result.
+            before: the states of files before the function was called; None for a hit.
+        """
+        state, warn = call.state, call.task_type.notices.warn
+        if (named := self._named_files.get(state)) and _wants_blind_spots(call):
+            compared = {one.resolved for one in [*result.own_files, *result.global_files]}
+            texts = [text for text, file in named.items() if file.resolved not in compared]
+            if names := [state.file_names[text] for text in texts if text not in result.changed_texts]:
+                warn(sentences.files_are_not_compared(names))
+        if result.changed_paths and state.does_code_decide:
+            names = [state.paths.get(path, "a global") for path in result.changed_paths]
+            warn(sentences.changed_files_are_not_compared(list(dict.fromkeys(names))))
+        if result.has_read_metadata:
+            warn(sentences.METADATA_IS_NOT_COMPARED)
+        for file in result.returned_files:
+            if file.size is None:
+                warn(sentences.RETURNED_FILE_IS_MISSING)
+            else:
+                self._note_returned(call, file, is_written=before is not None and file not in before)
+
+    def _note_returned(self, call: CachedCall, file: FileState, *, is_written: bool) -> None:
+        if earlier := self._returned.pop(file.resolved, None):
+            state, task_type, name = earlier
+            if (
+                is_written
+                and name != call.name
+                and (state.size, state.modified) != (file.size, file.modified)
+            ):
+                task_type.notices.warn(sentences.returned_file_is_changed(call.task.type))
+        self._returned[file.resolved] = file, call.task_type, call.name
+        if len(self._returned) > _MOST_RETURNED_FILES:
+            del self._returned[next(iter(self._returned))]
+
+
+def _wants_blind_spots(call: CachedCall) -> bool:
+    """With an explicit version, the user has taken over the duty to notice such changes."""
+    return call.state.does_code_decide and not call.task_type.has_explicit_version

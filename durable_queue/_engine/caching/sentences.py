@@ -1,0 +1,160 @@
+"""What the cache tells the user. The sentences have names from the user's code, and never a value."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from durable_queue._caching.states import Reason
+from durable_queue._engine.notices import Notice
+
+MOST_GLOBAL_PATHS = 100
+"""How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
+
+_MOST_NAMES = 3
+_OR_VERSION = "or write version=1 in @task and raise it after each such change"
+
+
+def _listed(names: Sequence[str]) -> str:
+    if len(names) > _MOST_NAMES + 1:
+        names = [*names[:_MOST_NAMES], f"{len(names) - _MOST_NAMES} more"]
+    *first, last = names
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def have_changed(names: Sequence[str]) -> str:
+    """Return the clause that some things have changed."""
+    return f"{_listed(names)} {'have' if names[1:] or ' or ' in names[0] else 'has'} changed"
+
+
+def runs_again(function: str, reason: Reason) -> str:
+    """Return the line before the first call that runs again for a reason that all calls of its function share."""
+    advice = ' To keep its results, use cache="arguments".' if reason.is_only_code else ""
+    return f"{function} runs again, because {have_changed(reason.names)}.{advice}"
+
+
+def goes_back(function: str, names: Sequence[str]) -> str:
+    """Return the line for a function that takes results other than those that it has used last."""
+    return f"{function} takes its results from before the change of {_listed(names)}."
+
+
+# What is not compared
+
+
+def values_are_not_compared(names: Sequence[str]) -> Notice:
+    """For variables that hold an object whose contents cannot be read."""
+    return Notice(
+        "cache: values",
+        f"the cache cannot compare the contents of {_listed(names)}, and may give old results of {{}} after a change; "
+        f"pass what the result depends on as an argument, {_OR_VERSION}",
+    )
+
+
+def modules_are_not_compared(names: Sequence[str]) -> Notice:
+    """For modules of the user's that are imported in a function, or used as values."""
+    return Notice(
+        "cache: modules",
+        f"the cache does not notice an edit of {_listed(names)}, which {{}} imports inside a function or uses as a "
+        f"value; import the module at the top of the file and name the functions that you call, {_OR_VERSION}",
+    )
+
+
+def files_are_not_compared(names: Sequence[str]) -> Notice:
+    """For strings in the code or in globals that name a file."""
+    return Notice(
+        "cache: files",
+        f"{{}} names a file with a str ({_listed(names)}), and the cache does not notice when that file changes; "
+        f"if the function reads the file, put its Path into a global or an argument, {_OR_VERSION}",
+    )
+
+
+def changed_files_are_not_compared(names: Sequence[str]) -> Notice:
+    """For paths in globals whose files have changed during a call."""
+    return Notice(
+        "cache: changed global file",
+        f"the file in {_listed(names)} changed during a call of {{}}, so the cache does not compare it for that call; "
+        "if the function writes that file, return its Path, or name a log with a str. If you have edited the file, "
+        "raise version= in @task",
+    )
+
+
+METADATA_IS_NOT_COMPARED = Notice(
+    "cache: metadata",
+    "{} reads the metadata of its task, which the cache does not compare, so a task with other metadata gets the same "
+    "result; pass the value as an argument, or read it in middleware if it is only for the log",
+)
+
+FILE_NAME_IS_NOT_WATCHED = Notice(
+    "file name",
+    "a str among the arguments of {} names a file, and the cache will not notice when that file changes; "
+    "pass it as a Path",
+)
+
+# Returned files
+
+RETURNED_FILE_IS_MISSING = Notice(
+    "cache: missing file",
+    "{} has returned the Path of a file that does not exist, and the cache keeps that result; raise an exception if "
+    "the file could not be written, or return a str if it is only a name",
+)
+
+
+def returned_file_is_changed(writer: str) -> Notice:
+    """For a file that one call has returned, and that another cached call has then changed."""
+    return Notice(
+        "cache: shared file",
+        f"a file that a call of {{}} has returned was then changed by another call of {writer!r}, so the first call "
+        "will run again; let each call write a file of its own, or return the data and write it in one uncached task",
+    )
+
+
+# What is not cached
+
+
+def settings_have_changed(names: Sequence[str]) -> Notice:
+    """For settings that the program has changed while its queue runs."""
+    return Notice(
+        "cache: settings",
+        f"{have_changed(names)} since the first call of {{}} in this queue, so the cache gives results for the earlier "
+        "value and stores no new ones; pass the value as an argument, or stop and start the queue after such a change",
+    )
+
+
+def process_differs(names: Sequence[str]) -> Notice:
+    """For a pool process whose code or globals are not those of the queue's process."""
+    return Notice(
+        "cache: process",
+        f"a process that runs {{}} differs from the main process in {_listed(names)}, so its results are not cached; "
+        "such a process imports the script anew and skips its main block. Pass settings as arguments, and restart the "
+        "program after an edit",
+    )
+
+
+HAS_NO_BYTECODE = Notice(
+    "cache: bytecode",
+    "the calls of {} are not cached, because it is compiled and the cache cannot read its code; "
+    'use cache="arguments", and raise version= in @task after each change',
+)
+
+TOO_MANY_PATHS = Notice(
+    "paths",
+    "the calls of {} are not cached, because it reads globals or attributes with more than "
+    f"{MOST_GLOBAL_PATHS} paths, which each call would have to check; "
+    "pass each call its own files as arguments, or drop cache=True",
+)
+
+FOLDER_IS_NOT_CACHED = Notice(
+    "folder",
+    "a call of {} is not cached, because it takes or returns the path of a folder, or of something else that is not a "
+    "file; pass the file that it reads or writes, or drop cache=True",
+)
+
+DEPENDENCIES_ARE_NOT_CACHED = Notice(
+    "dependencies",
+    "a call of {} is not cached, because it reads its dependencies from the context; pass their outputs as arguments",
+)
+
+CHANGED_FILE_IS_NOT_RETURNED = Notice(
+    "changed file",
+    "a call of {} is not cached, because a file among its arguments changed while it ran; if the function writes that "
+    "file, return its path",
+)

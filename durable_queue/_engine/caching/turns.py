@@ -1,0 +1,48 @@
+"""Lets equal cached calls take turns, so that only the first one runs.
+
+A call has the turn of its entry from before it reads that entry until its outcome is stored. So an equal call that has
+waited finds the result, and no two calls write the same entry at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from durable_queue._engine.caching.calls import CachedCall
+
+
+class Turns:
+    """The calls that have a turn, and the attempts that wait for one."""
+
+    def __init__(self) -> None:
+        self._holders: dict[str, CachedCall] = {}
+        self._waiting: dict[str, list[asyncio.Event]] = {}
+
+    def is_taken(self, call: CachedCall) -> bool:
+        """Whether an equal call has the turn."""
+        return call.name in self._holders
+
+    def take(self, call: CachedCall) -> None:
+        """Give a call the turn, which must be free."""
+        self._holders[call.name] = call
+
+    def when_free(self, call: CachedCall) -> asyncio.Event:
+        """Return an event that is set when the turn is given back, or when the queue begins to stop."""
+        self._waiting.setdefault(call.name, []).append(event := asyncio.Event())
+        return event
+
+    def give_back(self, call: CachedCall) -> None:
+        """End the turn of a call, if it has one."""
+        if self._holders.get(call.name) is call:
+            del self._holders[call.name]
+            self._wake([call.name])
+
+    def wake_all(self) -> None:
+        """End every wait."""
+        self._wake(list(self._waiting))
+
+    def _wake(self, names: Iterable[str]) -> None:
+        for name in names:
+            for event in self._waiting.pop(name, ()):
+                event.set()

@@ -1,0 +1,40 @@
+"""Gives a result of release 0.4.0 the form that this release stores."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from durable_queue._caching.entries import Result
+from durable_queue._caching.watch import folder_of, states_of_files_among
+from durable_queue._engine.caching.calls import CachedCall
+
+
+def with_sorted_files(result: Result, call: CachedCall, in_result: Collection[str]) -> Result:
+    """Sort the files of such a result, which 0.4.0 has kept in one list, given the paths in its value."""
+    files = result.given_files
+    own = {*in_result, *call.paths}
+    return result._replace(
+        given_files=[state for state in files if state.path in own and state.path not in in_result],
+        returned_files=[state for state in files if state.path in in_result],
+        global_files=[state for state in files if state.path not in own],
+    )
+
+
+def upgraded(result: Result, call: CachedCall) -> Result:
+    """Return such a result for a call that has taken it. It may block as long as a disk does."""
+    state = call.state
+    if not state.has_code_of(result):
+        # Only ``cache="arguments"`` takes it, and its code stays unknown.
+        return result._replace(inputs=state.inputs)
+    compared, seen = [*result.own_files, *result.global_files], state.paths_in_0_4_0()
+    others = states_of_files_among(state.paths.keys() - {one.path for one in compared})
+    added = [one for one in others if one.path not in seen]
+    return result._replace(
+        digest=state.digest,
+        inputs=state.inputs,
+        code=state.code,
+        global_files=[*result.global_files, *added],
+        # 0.4.0 has left out a file that it knew of only if the call had changed it.
+        changed_paths=[one.path for one in others if one.path in seen],
+        folder=folder_of([*compared, *added]),
+    )
