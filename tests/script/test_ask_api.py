@@ -1,0 +1,197 @@
+"""The guide's tool for a paid API, as real processes, against a server that counts the requests."""
+
+import csv
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.docs.pages import ROOT
+from tests.script.paid_api import answer_to, serving
+from tests.waiting import until
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+TOOL = ROOT / "docs" / "examples" / "ask_api.py"
+SLOTS = 4
+QUESTION = "Is this review positive or negative?"
+TEXTS = [f'{number:03}: "très bon", {{really}}\nsecond line' for number in range(200)]
+WAITS_FOR_GATE = r"ask \w{8} is ready and waits for the gate 'api' to open\.\n"
+
+
+class Desk:
+    """A working directory with a copy of the tool and a CSV file."""
+
+    def __init__(self, path, api):
+        self.path = path
+        self.api = api
+        self.key = api.key
+        self.question = QUESTION
+        self.tool = Path(shutil.copy(TOOL, path))
+        self.save(TEXTS)
+
+    def save(self, texts):
+        """Write the rows as Excel does, with a byte order mark and CRLF."""
+        self.texts = texts
+        with (self.path / "reviews.csv").open("w", encoding="utf-8-sig", newline="") as file:
+            csv.writer(file).writerows([("text", "id"), *((text, at) for at, text in enumerate(texts))])
+
+    def edit(self, old, new):
+        source = self.tool.read_text("utf-8")
+        assert source.count(old) == 1
+        self.tool.write_text(source.replace(old, new), "utf-8")
+
+    def ask_instead(self, question):
+        self.edit(self.question, question)
+        self.question = question
+
+    @contextmanager
+    def started(self, limit=None):
+        self.api.requests.clear()
+        options = [] if limit is None else ["--limit", str(limit)]
+        settings = {"API_URL": self.api.url, "API_KEY": self.key, "no_proxy": "*", "PYTHONPATH": str(ROOT)}
+        with subprocess.Popen(
+            [sys.executable, self.tool, "reviews.csv", "answers.csv", *options],
+            cwd=self.path,
+            env={**os.environ, **settings},
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        ) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    @contextmanager
+    def stuck_after(self, done):
+        """Start the tool, and wait until the answers of `done` rows are stored and the server holds every slot."""
+        self.api.hold(self.texts[done:])
+        in_flight = set(self.texts[done : done + SLOTS])
+        with self.started() as process:
+            # A slot gets its next task in the write that stores the outcome of its last one.
+            until(self.api.texts, lambda texts: in_flight <= set(texts) or process.poll() is not None)
+            assert process.poll() is None, process.communicate()
+            yield process
+
+    def finish(self, process, limit=None, errors=None):
+        """Wait for the tool, check each row that it has written, and return its stderr."""
+        texts, errors = self.texts[:limit], errors or {}
+        printed, said = process.communicate()
+        assert process.returncode == 0, said
+        assert printed == f"Wrote {len(texts)} rows to answers.csv, {len(errors)} with an error.\n"
+        with (self.path / "answers.csv").open(encoding="utf-8-sig", newline="") as file:
+            header, *rows = csv.reader(file)
+        assert header == ["text", "id", "answer", "error"]
+        for at, (text, row) in enumerate(zip(texts, rows, strict=True)):
+            answer = "" if text in errors else answer_to("small", f"{self.question} {text}")
+            assert row == [text, str(at), answer, errors.get(text, "")]
+        return said
+
+    def run(self, limit=None, errors=None, says=""):
+        """Run the tool, check its file and its stderr, and return the texts that it has sent."""
+        with self.started(limit) as process:
+            assert self.finish(process, limit, errors) == says
+        return self.api.texts()
+
+
+@pytest.fixture
+def desk(tmp_path):
+    with serving() as api:
+        yield Desk(tmp_path, api)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Ctrl+C cannot be sent to one process")
+def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
+    """S29.2, S29.5, S29.7, S29.8, S29.11, S29.12, S29.13, S29.14, S30.2, S30.4, S30.5, S30.8."""
+    # A wrong key leaves an unfinished run, and is not remembered as the answer of a row.
+    desk.key = "wrong"
+    with desk.started() as process:
+        printed, said = process.communicate()
+    assert (process.returncode, printed) == (1, "")
+    assert said == "the queue ends: a handler has raised SystemExit\nThe API has refused API_KEY.\n"
+    assert len(desk.api.requests) <= SLOTS
+
+    desk.key = desk.api.key
+    assert desk.run(limit=10) == TEXTS[:10]
+
+    with desk.stuck_after(50) as process:
+        process.send_signal(signal.SIGINT)
+        line = f"Waiting for {SLOTS} running tasks. Press Ctrl+C again to stop at once.\n"
+        assert process.stderr.readline() == line
+        desk.api.hold([])
+        assert process.wait() == -signal.SIGINT
+        assert process.stderr.read().endswith("\nKeyboardInterrupt\n")
+    assert desk.api.texts() == TEXTS[10 : 50 + SLOTS]
+
+    with desk.stuck_after(100) as process:
+        process.kill()
+        assert process.communicate() == ("", "")
+    desk.api.hold([])
+    assert desk.api.texts() == TEXTS[50 + SLOTS : 100 + SLOTS]
+
+    # The rows that were in flight at the kill are sent again.
+    # The equal rows are neighbours, so that they get their slots at the same time.
+    desk.save(["added"] * SLOTS + TEXTS + TEXTS[:3])
+    desk.key = desk.api.key = "second key"
+    assert desk.run() == [*TEXTS[100:], "added"]
+
+    desk.ask_instead("Is this review polite?")
+    line = 'ask runs again, because PROMPT has changed. To keep its results, use cache="arguments".\n'
+    assert desk.run(says=line) == [*TEXTS, "added"]
+
+    desk.ask_instead(QUESTION)
+    assert desk.run(says="ask takes its results from before the change of PROMPT.\n") == []
+
+    desk.edit("    response = client", '    print("asking", file=sys.stderr)\n    response = client')
+    desk.edit("cache=True", 'cache="arguments"')
+    desk.save([*TEXTS, "last"])
+    assert desk.run(says="asking\n") == ["last"]
+
+
+def test_retry_after_pauses_all_calls(desk):
+    """S14.5, S14.6, S30.1: the rows that the API has not throttled wait too."""
+    desk.save(TEXTS[:20])
+    desk.api.faults = {text: [(429, {"Retry-After": "1"})] for text in TEXTS[:SLOTS]}
+    with desk.stuck_after(0) as process:
+        throttled = time.monotonic()
+        desk.api.hold([])
+        said = desk.finish(process)
+
+    # A slow machine only makes the pause longer. It may then miss the moment to explain the pause.
+    assert min(request.arrived for request in desk.api.requests[SLOTS:]) >= throttled + 1
+    assert re.fullmatch(f"({WAITS_FOR_GATE})?", said)
+    assert desk.api.texts() == sorted(TEXTS[:SLOTS] + TEXTS[:20])
+
+
+def test_a_refusal_is_remembered_and_any_other_failure_is_not(desk):
+    """S29.7, S30.2, S30.6: only the temporary faults are retried within a run."""
+    refused, busy, dropped, unexpected, plain = texts = TEXTS[:5]
+    desk.save(texts)
+    desk.api.faults = {
+        refused: [(400, {})],
+        busy: [(503, {})],
+        dropped: [(None, {})],
+        unexpected: [(404, {})],
+    }
+    errors = {refused: "400 not this one"}
+
+    with desk.started() as process:
+        said = desk.finish(process, errors={**errors, unexpected: "no answer yet, run again"})
+    assert re.fullmatch(
+        r"task '\w+' of type 'ask' failed .*HTTPStatusError.*\n"
+        r"The run has gone on without 1 task:\n"
+        r"  ask\(\.\.\.\), task \w{8}: HTTPStatusError\n"
+        r"To see the arguments and the traceback.*\n",
+        said,
+    )
+    assert desk.api.texts() == [refused, busy, busy, dropped, dropped, unexpected, plain]
+
+    assert desk.run(errors=errors) == [unexpected]
