@@ -7,6 +7,7 @@ import pytest
 from contract_tests import QueueStorageContract
 from durable_queue import MemoryQueueStorage
 from tests.compat import adapters, stores
+from tests.contract.variants import without_queries
 
 pytestmark = pytest.mark.slow
 
@@ -30,16 +31,19 @@ class TestWrapperAroundSqlite(Earlier):
     max_text_bytes, max_changes = 150_000, 100  # to save time: the tests of SQLite take the full sizes
 
 
+@without_queries
 class TestSubclassOfSqlite(TestWrapperAroundSqlite):
     store = "OverridesApply-sqlite"
 
 
+@without_queries
 class TestWrapperAroundMemory(Earlier):
     """It overrides `changes_elsewhere`, though its store does not open twice."""
 
     store = "WrapperWithConsumedBy-memory"
 
 
+@without_queries
 class TestSubclassOfMemory(Earlier):
     store = "OwnProperties-memory"
 

@@ -6,6 +6,7 @@ from durable_queue import MemoryQueueStorage
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.contract import test_memory, test_sqlite
+from tests.contract.variants import without_queries
 
 
 class TestAroundMemory(test_memory.TestMemoryQueueStorage):
@@ -17,6 +18,7 @@ class TestAroundMemory(test_memory.TestMemoryQueueStorage):
 
 
 @pytest.mark.slow
+@without_queries
 class TestAroundSqlite(test_sqlite.TestSqliteQueueStorage):
     walk_examples = 2
     max_text_bytes, max_changes = 150_000, 100  # the wrapper around memory passes on the full sizes

@@ -7,6 +7,7 @@ import pytest
 
 from contract_tests import OpenStorage, QueueStorageContract, make_task
 from durable_queue import QueueStorage, StorageError
+from tests.contract.variants import without_queries
 
 pytestmark = pytest.mark.slow
 
@@ -29,6 +30,7 @@ class TestJsonFileStorage(QueueStorageContract):
         return lambda: JsonFileStorage(tmp_path / "queue.json")
 
 
+@without_queries
 class TestAtomicJsonFileStorage(QueueStorageContract):
     durable = True
     walk_examples = 2

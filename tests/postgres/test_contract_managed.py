@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from durable_queue.postgres import PostgresQueueStorage
+from tests.contract.variants import without_queries
 from tests.postgres import test_contract
 
 
@@ -13,6 +14,7 @@ class _Managed(test_contract.TestPostgresQueueStorage):
     max_text_bytes, max_changes = 2**20, 100  # and the full sizes
 
 
+@without_queries
 class TestAsLoginOfGroupRole(_Managed):
     @pytest.fixture
     def open_storage(self, group_login, schema):
@@ -25,6 +27,7 @@ def busy_pool(request, pooler):
         yield dsn
 
 
+@without_queries
 class TestBehindBusyPoolOfSessions(_Managed):
     pool = "session"
 
