@@ -14,6 +14,18 @@ from tests.support import Other, ThirteenMethodStorage, Work
 
 MakeQueue = Callable[..., DurableQueue]
 
+EMPTY_STORE = pytest.StashKey[bytes]()
+
+
+async def _write_empty_store(file, stash):
+    """Run the migrations only for the first test. A copy of their result is faster to make."""
+    if EMPTY_STORE in stash:
+        file.write_bytes(stash[EMPTY_STORE])
+    else:
+        async with SqliteQueueStorage(file):
+            pass
+        stash[EMPTY_STORE] = file.read_bytes()
+
 
 @pytest.fixture(
     params=[
@@ -27,6 +39,7 @@ async def storage(request):
     """An empty storage of each kind."""
     if request.param == "sqlite":
         file = request.getfixturevalue("tmp_path") / "queue.db"
+        await _write_empty_store(file, request.config.stash)
         # No test here cuts the power, so a commit need not wait for the disk.
         async with SqliteQueueStorage(file, synchronous="NORMAL") as opened:
             yield opened
