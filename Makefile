@@ -40,10 +40,10 @@ help: ## List the targets
 run: $(RUN_READY) ## Count the lines of Python's library: kill the program, resume it, and run it again
 	@$(BIN)/python docs/examples/kill_and_resume.py $(if $(FOLDER),"$(patsubst ~/%,$(HOME)/%,$(FOLDER))")
 
-# Some of them, with their slow ones: `make test TESTS=tests/queue`. One after the other: `make test WORKERS=0`.
+# Some of them, with their medium and slow ones: `make test TESTS=tests/queue`. One after the other: `make test WORKERS=0`.
 test: $(TEST_READY) ## Test queue, storages, contract and command; needs only Python
-	$(PYTEST) --without-integration $(or $(TESTS),-m "not slow")
-	@echo "make test-all adds the slow tests (kills, load, scale) and those with a browser, Qt, Dask and web frameworks."
+	$(PYTEST) --without-integration $(or $(TESTS),--quick)
+	@echo "make test-all adds the longer tests (processes, kills, load) and those with a browser, Qt, Dask and web frameworks."
 
 test-all: $(DEV_READY) $(if $(TESTS),,system-packages) ## Run all tests; installs or names the system packages
 	$(PYTEST) $(TESTS)

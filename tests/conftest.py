@@ -33,17 +33,70 @@ INTEGRATION_FOLDERS = {
 SLOW_FOLDERS = {Path(__file__).with_name(name) for name in ("architecture", "faults", "soak", "torture")}
 """All their tests have the marker `slow`."""
 
+MEDIUM_FILES = {
+    path
+    for pattern in (
+        # They start processes, or wait for threads and signals.
+        "blocking/test_blocking_inline.py",
+        "blocking/test_blocking_interruptions.py",
+        "blocking/test_ends_of_programs.py",
+        "command/jobs/test_output.py",
+        "command/jobs/test_process.py",
+        "command/jobs/test_refusals.py",
+        "command/jobs/test_run.py",
+        "command/test_work.py",
+        "processes/test_wake_ups.py",
+        "queue/calls/test_from_elsewhere.py",
+        "queue/runners/test_*.py",
+        "sqlite/test_sqlite_claim.py",
+        "sqlite/test_sqlite_earlier_release.py",
+        "sqlite/test_sqlite_lifecycle.py",
+        "sqlite/test_sqlite_schema.py",
+        # Each case makes and fills a database file.
+        "command/operate/test_*.py",
+        "contract/test_sqlite.py",
+        "encryption/test_other_processes.py",
+        "queue/calls/test_crossing_calls.py",
+        "queue/calls/test_requests.py",
+        "queue/loop/test_damaged_file.py",
+        "sqlite/test_sqlite_ahead.py",
+        "sqlite/test_sqlite_backup.py",
+        "sqlite/test_sqlite_edges.py",
+        "sqlite/test_sqlite_enqueuer.py",
+        "sqlite/test_sqlite_housekeeping.py",
+        "sqlite/test_sqlite_links.py",
+        # They repeat one check for many programs, arguments or faults.
+        "compat/test_earlier_adapters.py",
+        "contract/test_forwarding.py",
+        "contract/test_memory_lists.py",
+        "encryption/test_rotation.py",
+        "encryption/test_wrong_keys.py",
+        "plain_calls/test_*.py",
+        "queue/test_secrets.py",
+        "testing/test_each_crash.py",
+        "values/test_seconds.py",
+    )
+    for path in Path(__file__).parent.glob(pattern)
+}
+"""All their tests have the marker `medium`."""
+
+TWINS = {"storage": ("sqlite", "memory"), "store": ("sqlite", "memory"), "place": ("process", "thread")}
+"""For a parameter, a costly value and a cheap one. If a test has both, its costly cases have the marker `medium`."""
+
 TIMEOUT = pytest.StashKey()
 
 
 def pytest_addoption(parser):
+    parser.addoption(
+        "--quick", action="store_true", help="leave out the markers `medium`, `slow` and `integration`"
+    )
     parser.addoption(
         "--without-integration", action="store_true", help="leave out what needs more than the extra `test`"
     )
     parser.addoption(
         "--without-quick-storages",
         action="store_true",
-        help="leave memory and SQLite to `make test` where the same test also runs here on another storage",
+        help="leave memory and SQLite to another run where the same test also runs here on another storage",
     )
 
 
@@ -53,7 +106,11 @@ def pytest_asyncio_loop_factories():
 
 def pytest_ignore_collect(collection_path, config):
     # `-m` would import the modules first.
-    return (collection_path in INTEGRATION_FOLDERS and config.option.without_integration) or None
+    if collection_path in INTEGRATION_FOLDERS:
+        return config.option.quick or config.option.without_integration or None
+    if collection_path in SLOW_FOLDERS or collection_path in MEDIUM_FILES:
+        return config.option.quick or None
+    return None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -65,12 +122,17 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.integration)
         elif item.path.parent in SLOW_FOLDERS:
             item.add_marker(pytest.mark.slow)
+        elif item.path in MEDIUM_FILES:
+            item.add_marker(pytest.mark.medium)
+    _mark_costly_twins(items)
+    if config.option.quick:
+        _deselect(config, items, lambda item: not _is_light(item) or item.get_closest_marker("medium"))
     if config.option.without_integration:
         _deselect(config, items, lambda item: item.get_closest_marker("integration"))
     if config.option.without_quick_storages:
-        staying = {item.function for item in items if _has_storage(item) and not _is_quick(item)}
+        staying = {item.function for item in items if _has_storage(item) and not _is_light(item)}
         _deselect(
-            config, items, lambda item: _has_storage(item) and _is_quick(item) and item.function in staying
+            config, items, lambda item: _has_storage(item) and _is_light(item) and item.function in staying
         )
     yield
     # After `-m` has made its choice.
@@ -78,10 +140,19 @@ def pytest_collection_modifyitems(config, items):
         _put_long_files_first(items)
 
 
+def _mark_costly_twins(items):
+    for name, (costly, cheap) in TWINS.items():
+        cases = [(item, item.callspec.params[name]) for item in items if _has_parameter(item, name)]
+        with_cheap_case = {item.function for item, value in cases if value == cheap}
+        for item, value in cases:
+            if value == costly and item.function in with_cheap_case:
+                item.add_marker(pytest.mark.medium)
+
+
 def _put_long_files_first(items):
     """Order the files for parallel workers, so that none of them is left alone with a long file at the end."""
     sizes = Counter(item.path for item in items)
-    slow = {item.path for item in items if not _is_quick(item)}
+    slow = {item.path for item in items if not _is_light(item)}
     # Among the files with slow tests, the longest are those with a single search or sweep.
     items.sort(key=lambda item: (0, sizes[item.path]) if item.path in slow else (1, -sizes[item.path]))
 
@@ -92,11 +163,15 @@ def _deselect(config, items, is_left_out):
 
 
 def _has_storage(item):
-    return hasattr(item, "callspec") and "storage" in item.callspec.params
+    return _has_parameter(item, "storage")
 
 
-def _is_quick(item):
-    """Return whether `make test` runs it."""
+def _has_parameter(item, name):
+    return hasattr(item, "callspec") and name in item.callspec.params
+
+
+def _is_light(item):
+    """Return whether it is quick or medium. CI runs all such tests with the oldest versions."""
     return not (item.get_closest_marker("slow") or item.get_closest_marker("integration"))
 
 
@@ -117,8 +192,9 @@ def pytest_runtest_setup():
     note_earlier_threads()
 
 
-def pytest_collection_finish():
-    # Otherwise each full collection of garbage walks thousands of tests.
+@pytest.fixture(scope="module", autouse=True)
+def frozen_heap():
+    """Otherwise each full collection of garbage walks thousands of tests, and all that earlier modules have left."""
     gc.collect()
     gc.freeze()
 

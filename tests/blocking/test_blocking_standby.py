@@ -33,6 +33,7 @@ short_pauses = patch("durable_queue._engine.server_wait.PAUSE", 0.001)
 
 @pytest.mark.parametrize("kind", ["unreachable", "too_many_connections"])
 @short_pauses
+@pytest.mark.medium
 def test_the_start_waits_for_the_server_and_keeps_nothing_of_its_tries(make_queue, kind, caplog):
     def count_threads():
         gc.collect()

@@ -50,6 +50,7 @@ def can_be_judged(task, finished, stored):
     return False
 
 
+@pytest.mark.medium
 async def test_judgeable_is_exact():
     """C7.7, S4.9: the reference returns those whose verdict can fall, and nobody else, as records change."""
     draw = random.Random(4)
@@ -155,6 +156,7 @@ async def test_time_moves_only_what_crosses_the_line():
     assert calls() < 1_000_000
 
 
+@pytest.mark.medium
 async def test_a_task_takes_little_memory():
     """With a key, a group, a time and an expiry, a task and its places in all indexes take less than 1.5 kB."""
     count = 5_000

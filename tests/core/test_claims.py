@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 import attrs
+import pytest
 
 from durable_queue import RetryPolicy, TaskFailure, TaskStarted, TaskStatus
 from durable_queue._boundary import StorageBoundary
@@ -128,6 +129,7 @@ def test_no_slot_no_claim_and_excluded_tasks_are_passed_over():
     assert decide(world, new_transaction(), slots=2, without={"a"}) == ["b", "c"]
 
 
+@pytest.mark.medium
 def test_a_long_cascade_has_checkpoints():
     """S4.9: a cascade of thousands gives the loop a turn again and again, deep or wide."""
     wide = World(A, *(record(f"d{n}", "a") for n in range(1000)))

@@ -160,6 +160,7 @@ def check_events(tx, before, stored, ends):
 @pytest.mark.parametrize("size", [1, 2, 3])
 @pytest.mark.parametrize("alone", [True, False])
 @pytest.mark.parametrize("slices", ["whole levels", "slices of one"])
+@pytest.mark.medium
 def test_every_world_of_up_to_three_tasks_follows_the_clauses(size, alone, slices, monkeypatch):
     """S4.1-S4.8: any graph, any policies, any ends in any order, users' cancellations and double ends included."""
     if slices == "slices of one":

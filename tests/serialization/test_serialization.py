@@ -246,6 +246,7 @@ def test_a_class_may_contain_itself():
 
 
 @pytest.mark.parametrize("depth", [101, 500, 1000, 100_000, None])
+@pytest.mark.medium
 def test_a_task_nested_too_deeply_or_in_itself_is_refused(depth):
     """S2.2: at any depth the error is a PayloadError and never a RecursionError."""
     task = Node(0)
@@ -257,6 +258,7 @@ def test_a_task_nested_too_deeply_or_in_itself_is_refused(depth):
     assert "nested deeper than 100 levels" in refused(task)
 
 
+@pytest.mark.medium
 def test_a_set_is_written_in_one_order_in_every_process():
     """S1.11: the text of a set of texts does not depend on the hash seed of the process."""
     program = (
