@@ -196,8 +196,7 @@ class Declaration:
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Dask copies the functions of a script. A worker only binds, and the options may hold connections.
-        options = {name: self.options.get(name) for name in ("type", "cache")}
-        return Declaration, (self.function, self.function, options)
+        return Declaration, (self.function, self.function, {"type": self.options.get("type")})
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Call[Any]:
         if args and not kwargs and len(args) == len(self._positions):
@@ -261,9 +260,3 @@ def declaration_of(function: object) -> Declaration | None:
     """Return the declaration of a task function, also through further decorators; None for anything else."""
     bind = None if isinstance(function, type | Placeholder) else getattr(function, "bind", None)
     return bind if isinstance(bind, Declaration) else None
-
-
-def is_declared_cached(function: object) -> bool:
-    """Return whether this is a task function that has `cache` among the options of its `task`."""
-    declaration = declaration_of(function)
-    return declaration is not None and bool(declaration.options.get("cache"))

@@ -21,6 +21,8 @@ from durable_queue._caching.parts import Kind, Part, Parts
 from durable_queue._caching.reach import CONSTRUCTORS, Reach, reach_of
 from durable_queue._caching.settings import Settings
 
+PYTHON_VERSION = "{}.{}".format(*sys.version_info)
+
 
 class Code:
     """What a function depends on besides its arguments. No function of the application is called to find it.
@@ -48,9 +50,8 @@ class Code:
         given = {parameter: default_of(parameter, value) for parameter, value in (defaults or {}).items()}
         parts = Parts(root, given.values())
         found, self.scope = parts.found, parts.scope
-        python = "{}.{}".format(*sys.version_info)
-        self.digest = _digest([python, parts.whole])
-        self.parts = {names.PYTHON: python} | _by_name(found)
+        self.digest = _digest([PYTHON_VERSION, parts.whole])
+        self.parts = {names.PYTHON: PYTHON_VERSION} | _by_name(found)
         own = {part.name: part.digest for part in reversed(found)}
         self.defaults = {parameter: (one.name, own[one.name]) for parameter, one in given.items()}
         of_instance = [part for part in found if part.kind in (Kind.INSTANCE, Kind.ATTRIBUTE)]

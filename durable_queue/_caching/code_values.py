@@ -135,14 +135,14 @@ class Describer:
 
     def is_opaque(self, value: Any) -> bool:
         """Whether an object holds something that its description leaves out."""
+        if is_compiled(value):
+            return module_name(value.__module__) in self._scope
         kind = type(value)
         if (
             is_a(value, (*self._known, *self._records, *self._mappings))
             or self.content(value) is not _NO_CONTENT
         ):
             return False
-        if is_compiled(value):
-            return module_name(value.__module__) in self._scope
         attributes = attributes_of(value)
         if _is_wrapper(value, attributes):
             return False
@@ -152,7 +152,7 @@ class Describer:
         if self._scope.as_in_0_4_0:
             return declaration.options.get("version")
         # The version of the cached function itself is compared apart from its code.
-        is_own = any(declaration.decorated is layer for layer in self._scope.layers)
+        is_own = any(declaration.function is layer for layer in self._scope.layers)
         return None if is_own else declaration.options.get("version", 1)
 
     def content(self, value: Any) -> Description:

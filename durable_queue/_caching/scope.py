@@ -86,7 +86,7 @@ class Scope:
         if self.as_in_0_4_0 or package in _OUR_PACKAGES:
             return False
         # A frozen program has its libraries in the same folder as its own modules.
-        return package in self._packages or (not getattr(sys, "frozen", False) and _is_of_user(file))
+        return package in self._packages or (not getattr(sys, "frozen", False) and _is_of_user(module, file))
 
     def _unwrap(self, root: object) -> None:
         """Find the function beneath the decorators, and the instance of a method."""
@@ -124,9 +124,10 @@ class Scope:
                     self.instance = one if self.instance is None else self.instance
 
 
-def _is_of_user(file: object) -> bool:
-    """Whether a module's file is Python code outside the standard library and the installed packages."""
-    if type(file) is not str or not file.endswith((".py", ".pyc")):
+def _is_of_user(module: str, file: object) -> bool:
+    """Whether a module's file lies outside the standard library and the installed packages."""
+    # On Windows, the extension modules of the standard library have a folder of their own.
+    if type(file) is not str or (is_standard(module) and not file.endswith(".py")):
         return False
     path = PurePath(file)
     return _FOLDERS_OF_LIBRARIES.isdisjoint(path.parts) and not path.is_relative_to(_STANDARD_LIBRARY)

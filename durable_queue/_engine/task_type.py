@@ -247,6 +247,12 @@ class TaskType:
         ):
             self.notices.warn(notice)
 
+    def note_plain_call(self, function: str) -> None:
+        """Warn that its handler has called a cached function without `bind`, unless its own result is cached."""
+        # A decorator above `task` calls the task's own function in the same way.
+        if not self.cache and function != getattr(self.handler, "__name__", None):
+            self.notices.warn(notices.cached_function_is_called_plainly(function))
+
     def limit_key(self, instance: object) -> str:
         """Return the `limit_key` for what `decode` returns with the defaults; only for a type with `limit_by`."""
         assert self.limit_by is not None

@@ -32,7 +32,7 @@ from durable_queue._util.error_json import error_from_json, error_to_json, text_
 from durable_queue._util.fork import Process
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.placeholders import placeholders_in
-from durable_queue.calls import Call, Output, is_declared_cached, source_of
+from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import SystemQueueClock
 from durable_queue.effects import usual_converter
 from durable_queue.errors import QueueStateError
@@ -82,6 +82,7 @@ class RemoteBackend(Backend):
         self._dependencies = dependencies
         self._function: Callable[..., Any] | None = None
         self._notices: list[Notice] = []
+        self._plain_calls: set[str] = set()
 
     def run_handler(
         self,
@@ -101,7 +102,6 @@ class RemoteBackend(Backend):
     def _attempt(self, handler: Callable[..., Any], task: object, middleware: Sequence[Middleware]) -> Any:
         current_backend.set(self)
         self._function = handler if isinstance(task, Arguments) else None
-        self.is_cached = self.is_cached or is_declared_cached(handler)
         value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
         self.has_returned = True
         calls = _calls_in([value, *(spawned.task for spawned in self.spawned)])
@@ -109,10 +109,12 @@ class RemoteBackend(Backend):
             call.is_used = True
         if unused := last_unused(self.taken):
             self.warn(output_is_unused(str(unused.function)))
-        has_read_context = self.has_read_dependencies or self.has_read_metadata
-        if not (calls or self.spawned or self._notices or has_read_context or self.code):
+        is_for_cache = self.has_read_dependencies or self.has_read_metadata or self.code or self._plain_calls
+        if not (calls or self.spawned or self._notices or is_for_cache):
             return value
-        return self.returned(value)._replace(calls=calls, taken=(), notices=self._notices, code=self.code)
+        return self.returned(value)._replace(
+            calls=calls, taken=(), notices=self._notices, code=self.code, plain_calls=self._plain_calls
+        )
 
     def _call_to_end(self, handler: Callable[..., Any], task: object) -> Any:
         value = call_handler(handler, task, self)
@@ -136,8 +138,10 @@ class RemoteBackend(Backend):
             self.warn(notice)
 
     def warn(self, notice: Notice) -> None:
-        if notice not in self._notices:
-            self._notices.append(notice)
+        self._notices.append(notice)
+
+    def note_cached_call(self, function: str) -> None:
+        self._plain_calls.add(function)
 
     def marker_cipher(self) -> MarkerCipher | None:
         return self._marker_cipher

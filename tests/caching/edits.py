@@ -128,6 +128,8 @@ VALUES = {
         "operator.itemgetter(«1¦2»)",
         "logging.«INFO¦DEBUG»",
         "re.«I¦M»",
+        "str.«lower¦upper»",
+        "int.«__add__¦__sub__»",
     )
 }
 
@@ -152,6 +154,9 @@ GLOBALS = VALUES | {
     "own method named add": "class C:\n def add(self): return self.a\nX = C()\nX.a = «1¦2»\ndef f(): return X.add()",
 }
 
+if sys.version_info >= (3, 15):
+    GLOBALS["frozendict"] = "X = frozendict(a=«1¦2»)" + READ
+
 WITH_LIBRARIES = {
     "pydantic field": "import pydantic\nclass C(pydantic.BaseModel): a: int = pydantic.Field(3, gt=«1¦2»)"
     + MAKE,
@@ -160,6 +165,7 @@ WITH_LIBRARIES = {
     "pydantic instance": "import pydantic\nclass C(pydantic.BaseModel): a: int\nX = C(a=«1¦2»)" + READ,
     "middle of an array": "import numpy\nX = numpy.zeros(5000)\nX[2500] = «1¦2»" + READ,
     "shape of an array": "import numpy\nX = numpy.zeros(«(2, 3)¦(3, 2)»)" + READ,
+    "array in an object": "import numpy\nX = numpy.polynomial.Polynomial([«1¦2»])" + READ,
     "numpy function": "from numpy import «sin¦cos» as X" + READ,
     "cell of a table": "import pandas\nX = pandas.DataFrame({'a': ['«a¦b»']})" + READ,
     "column of a table": "import pandas\nX = pandas.DataFrame({'«a¦b»': [1]})" + READ,
@@ -184,6 +190,10 @@ HARMLESS = {
     "another option": "X = argparse.Namespace(a=1, verbose=«True¦False»)\ndef f(): return X.a",
     "another variable of the environment": "os.environ['OTHER'] = '«1¦2»'\ndef f(): return os.getenv('SIZE')",
     "retries": "@task(cache=True, retries=«1¦2»)\ndef f() -> int: return 1",
+    "version that is spelled out": "@task«¦(version=1)»\ndef g() -> int: return 1" + CALL,
+    "own version, which is compared apart": "@task(version=«1¦2»)\ndef f(n=0) -> int: return n and f(0)",
+    "option of the cache": "@task(cache=«True¦'arguments'»)\ndef f() -> int: return 1",
+    "helper that becomes cached": "@task«¦(cache=True)»\ndef g() -> int: return 1" + CALL,
     "function of another module": OTHER + "exec('def g(): return «1¦2»', vars(other))\ng = other.g" + CALL,
     "state of a lock": "X = threading.Lock()«¦; X.acquire()»" + READ,
     "logger": "X = logging.getLogger('edits'); X.setLevel(«10¦20»)\ndef f(): X.debug('a')",

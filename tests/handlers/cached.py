@@ -59,4 +59,37 @@ def read_slowly(calls: str, source: Path, go_on: str) -> str:
     return text if Path(go_on).exists() else text[:1]
 
 
-ALL = [read, shout, copy, ending_with, read_slowly]
+@task(cache=True)
+def for_tenant(calls: str) -> str:
+    _note(calls)
+    return TaskContext.current().metadata["tenant"]
+
+
+@task(cache=True)
+def count_dependencies(calls: str) -> int:
+    _note(calls)
+    context = TaskContext.current()
+    return len(context.call(context.dependencies()))
+
+
+@task
+def shout_plainly(calls: str) -> str:
+    return shout(calls, "a")
+
+
+@task(cache="arguments")
+def shout_twice(calls: str) -> str:
+    return shout(calls, "a") * 2
+
+
+ALL = [
+    read,
+    shout,
+    copy,
+    ending_with,
+    read_slowly,
+    for_tenant,
+    count_dependencies,
+    shout_plainly,
+    shout_twice,
+]

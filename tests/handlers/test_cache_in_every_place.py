@@ -2,10 +2,11 @@
 
 import os
 import subprocess
+from datetime import timedelta
 
 import pytest
 
-from durable_queue import TaskHandedOff
+from durable_queue import TaskHandedOff, TaskStatus
 from tests.handlers import cached
 from tests.handlers.conftest import LONG, only_in
 from tests.handlers.functions import as_coroutine
@@ -35,9 +36,9 @@ class Program:
     def bind(self, function, *arguments):
         return function.bind(str(self.calls), *arguments)
 
-    def run(self, function, *arguments):
+    def run(self, function, *arguments, **options):
         """Return the final record of a call."""
-        return self._place.wait(self.queue.enqueue(self.bind(function, *arguments), group="test"))
+        return self._place.wait(self.queue.enqueue(self.bind(function, *arguments), group="test", **options))
 
     def begin_reading(self):
         """Return the id of a call of `read_slowly` once it has read the source."""
@@ -104,6 +105,73 @@ def test_only_a_plain_return_is_remembered(program, ending, calls):
 
     assert results == [None if ending == "failure" else "A"] * 2
     assert program.count == calls
+
+
+def test_ordinary_code_gets_no_warning(program, caplog):
+    """S29.14, S29.15, S29.17: neither does a cached function that calls another one plainly."""
+    for function, arguments in (cached.read, [program.source]), (cached.shout_twice, []):
+        assert [program.run(function, *arguments).skipped for _ in range(2)] == [False, True]
+
+    # These tests pass the file in which they count calls as a string.
+    assert [text for text in caplog.messages if "cache" in text and "among the arguments" not in text] == []
+
+
+@plain
+def test_an_equal_call_waits_for_the_one_that_runs(place, program):
+    """S29.13."""
+    first = program.begin_reading()
+    call = program.bind(cached.read_slowly, program.source, str(program.go_on))
+    second = program.queue.enqueue(call, group="test")
+    until(lambda: program.queue.get_task(second).status is TaskStatus.RUNNING)
+
+    program.go_on.touch()
+
+    assert [(task.result, task.skipped) for task in map(place.wait, (first, second))] == [
+        ("old", False),
+        ("old", True),
+    ]
+    assert program.count == 1
+
+
+@only_in("dask")
+def test_a_stop_does_not_wait_for_the_cluster_because_of_an_equal_call(place, program):
+    """S29.13."""
+    first = program.begin_reading()
+    call = program.bind(cached.read_slowly, program.source, str(program.go_on))
+    second = program.queue.enqueue(call, group="test")
+    until(lambda: program.queue.get_task(second).status is TaskStatus.RUNNING)
+
+    program.queue.stop(grace=timedelta(hours=1))
+
+    assert_task(program.queue.get_task(second), "pending", attempts=0)
+    program.go_on.touch()
+    program.queue.start()
+    assert [task.result for task in map(place.wait, (first, second))] == ["old", "old"]
+
+
+def test_a_function_that_reads_its_metadata_is_warned_of(program, caplog):
+    """S29.15."""
+    assert program.run(cached.for_tenant, metadata={"tenant": "a"}).result == "a"
+
+    assert caplog.text.count("'for_tenant' reads the metadata of its task") == 1
+
+
+@plain
+def test_a_function_that_reads_its_dependencies_is_not_cached(program):
+    """S29.7."""
+    other = program.run(cached.shout, "a")
+
+    assert [program.run(cached.count_dependencies, depends_on=ids).result for ids in ([], [other.id])] == [
+        0,
+        1,
+    ]
+
+
+def test_a_plain_call_in_an_uncached_task_is_warned_of(program, caplog):
+    """S29.15."""
+    assert [program.run(cached.shout_plainly).result for _ in range(2)] == ["A", "A"]
+
+    assert caplog.text.count("'shout_plainly' calls the cached function shout plainly") == 1
 
 
 @plain

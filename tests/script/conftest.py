@@ -3,6 +3,7 @@ import pytest
 from durable_queue import MemoryQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.script import world
+from tests.script.edited import Edited
 
 
 @pytest.fixture(autouse=True)
@@ -19,3 +20,13 @@ def store(request, tmp_path):
     if request.param == "sqlite":
         return SqliteQueueStorage(tmp_path / "run.db", synchronous="NORMAL")
     return MemoryQueueStorage()
+
+
+@pytest.fixture
+def edited(tmp_path, monkeypatch, capsys, caplog):
+    """Runs a script as a user would who edits it between the runs."""
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("sys.dont_write_bytecode", True)
+    script = Edited(tmp_path, capsys, caplog)
+    yield script
+    script.unload()

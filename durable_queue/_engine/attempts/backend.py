@@ -15,7 +15,7 @@ import cattrs
 
 from durable_queue._engine.attempts.running_step import RunningStep, running_step
 from durable_queue._engine.caching.cache import Ran
-from durable_queue._engine.notices import Notice, cached_function_is_called_plainly
+from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
 from durable_queue._util import running
 from durable_queue._util.fork import Process
@@ -54,6 +54,7 @@ class HandlerReturn(NamedTuple):
         has_read_dependencies: see `Backend`.
         has_read_metadata: see `Backend`.
         code: for a cached function in a pool process, what `Code.lasting` is there; otherwise None.
+        plain_calls: the cached functions that it has called plainly in another process.
     """
 
     calls: Sequence[object]
@@ -65,6 +66,7 @@ class HandlerReturn(NamedTuple):
     has_read_dependencies: bool = False
     has_read_metadata: bool = False
     code: Mapping[str, str] | None = None
+    plain_calls: Collection[str] = ()
 
     def for_cache(self) -> Ran:
         """Return what the cache has to know of it."""
@@ -87,13 +89,12 @@ class Backend(ABC):
         has_read_dependencies: whether it has asked for them, so that its result depends on more than its arguments.
         has_read_metadata: whether the handler itself has asked for that, and not its middleware.
         is_in_middleware: whether middleware is being entered or left.
-        is_cached: whether the task's function is cached, or at least declared so.
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
     """
 
     has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
-    has_read_metadata = is_in_middleware = is_cached = False
+    has_read_metadata = is_in_middleware = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
     context: weakref.ref[Any] | None = None
@@ -157,11 +158,6 @@ class Backend(ABC):
         if not (self.has_ended or self.has_returned):
             vars(self).setdefault("taken", []).append(call)
 
-    def note_cached_call(self, function: str) -> None:
-        """Note that a cached function is being called in this attempt, as its handler or by that."""
-        if not (self.is_cached or self.has_ended):
-            self.warn(cached_function_is_called_plainly(function))
-
     def returned(self, value: object) -> HandlerReturn:
         """Return the handler's value together with what else counts now that it has returned."""
         reads = self.has_read_dependencies, self.has_read_metadata
@@ -201,6 +197,9 @@ class Backend(ABC):
 
     def warn(self, notice: Notice) -> None:  # noqa: B027 - a test has no queue
         """Have the queue log a warning about the task's type."""
+
+    def note_cached_call(self, function: str) -> None:  # noqa: B027 - a test has no queue
+        """Note that the cached function with this name is being called plainly in this attempt."""
 
     def stored_step(self, step: StoredStep) -> StoredStep:
         """Return a step as it is stored."""

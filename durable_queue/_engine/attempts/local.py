@@ -29,7 +29,6 @@ from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_name, is_generator_function
 from durable_queue._util.loops import is_in, running_loop
 from durable_queue._util.templates import Results
-from durable_queue.calls import is_declared_cached
 from durable_queue.clock import QueueClock, check_instant, later
 from durable_queue.errors import (
     EffectDoneError,
@@ -168,8 +167,7 @@ class LocalBackend(Backend):
 
     def note_cached_call(self, function: str) -> None:
         if task_type := self.services.drafter.registry.types.get(self.task.type):
-            self.is_cached = bool(task_type.cache) or is_declared_cached(task_type.handler)
-        super().note_cached_call(function)
+            task_type.note_plain_call(function)
 
     def stored_step(self, step: StoredStep) -> StoredStep:
         return self.services.encrypting.stored_step(step)

@@ -73,6 +73,8 @@ async def ending_of(
         )
     for notice in returned.notices:
         task_type.notices.warn(notice)
+    for function in returned.plain_calls:
+        task_type.note_plain_call(function)
     # A postponed handler comes back to its outputs.
     if returned.taken and not isinstance(outcome, Postponed) and (unused := last_unused(returned.taken)):
         task_type.notices.warn(output_is_unused(str(unused.function)))

@@ -164,9 +164,11 @@ class Cache:
         if call.results:
             may_look = bool(call.results[1:] or call.results[0].global_files)
             return await self._in_thread(partial(call.state.reason_against, call.results), if_=may_look)
-        others = [] if call.folder is None else self._folders.other_than(call.folder)
+        if call.folder is None or not (others := self._folders.other_than(call.folder)):
+            return None
         read = partial(self._storage.get_entries, list(map(call.name_in, others)))
-        return Reason([names.FOLDER]) if others and await self._with_retries("get_entries", read) else None
+        elsewhere = await self._with_retries("get_entries", read)
+        return Reason([names.FOLDER]) if elsewhere else None
 
     async def look_before(self, miss: Miss) -> None:
         """Look at the files of a call whose function does not get a thread of ours, in which that could be done."""

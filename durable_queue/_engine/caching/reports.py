@@ -122,13 +122,11 @@ class Reports:
                 self._note_returned(call, file, is_written=before is not None and file not in before)
 
     def _note_returned(self, call: CachedCall, file: FileState, *, is_written: bool) -> None:
-        if earlier := self._returned.pop(file.resolved, None):
+        if earlier := self._returned.get(file.resolved):
             state, task_type, name = earlier
-            if (
-                is_written
-                and name != call.name
-                and (state.size, state.modified) != (file.size, file.modified)
-            ):
+            if (state.size, state.modified) == (file.size, file.modified):
+                return
+            if is_written and name != call.name:
                 task_type.notices.warn(sentences.returned_file_is_changed(call.task.type))
         self._returned[file.resolved] = file, call.task_type, call.name
         if len(self._returned) > _MOST_RETURNED_FILES:

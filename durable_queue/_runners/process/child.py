@@ -105,13 +105,12 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
-    handler, task, middleware, attempt, lock_name, directory, cache = loaded
+    handler, task, middleware, attempt, lock_name, directory, does_code_decide = loaded
     with suppress(OSError):
         # The queue's process or an earlier handler may have changed its directory.
         os.chdir(directory)
     backend, ended = _Backend(channel, *attempt), threading.Event()
-    backend.is_cached = bool(cache)
-    if cache is True:
+    if does_code_decide:
         backend.code = _code_before_first_call(backend.task.type, handler)
     relay = threading.Thread(target=backend.relay, args=(ended,), name="durable_queue relay", daemon=True)
     with task_lock(lock_name):

@@ -1,0 +1,199 @@
+"""Which results the cache keeps, and which of them a call takes."""
+
+from pathlib import Path
+
+import pytest
+
+from durable_queue import MemoryQueueStorage, TaskFailedError, run, task
+from durable_queue._caching import entries
+from tests.script import world
+from tests.script.edited import ADVICE, function
+
+BY_ARGUMENTS = "cache='arguments'"
+
+
+def with_model(model, body="MODEL", **options):
+    return f"MODEL = {model!r}" + function(body, **options)
+
+
+def paid_for(edited, models):
+    """Run with each model in turn; return those for which the function was called."""
+    runs = [edited(with_model(model)) for model in models]
+    assert [one.result for one in runs] == list(models)
+    return "".join(one.result for one in runs if one.calls)
+
+
+@pytest.mark.parametrize(("models", "paid"), [("abcabc", "abc"), ("abcda", "abcda"), ("abcadab", "abcdb")])
+def test_the_three_results_that_were_used_last_are_kept(edited, models, paid):
+    """S29.8."""
+    assert paid_for(edited, models) == paid
+
+
+def test_only_the_run_that_goes_back_says_so(edited):
+    """S29.8."""
+    paid_for(edited, "ab")
+
+    lines = [edited(with_model("a")).lines for _ in range(2)]
+
+    assert lines == [["f takes its results from before the change of MODEL."], []]
+
+
+def test_an_earlier_version_has_its_results_still(edited):
+    """S29.8."""
+    runs = [edited(function("1", options=f"cache=True, version={version}")) for version in (1, 1, 2, 1)]
+
+    assert [one.calls for one in runs] == [1, 0, 1, 0]
+
+
+def test_two_instances_keep_their_results(edited):
+    """S29.8."""
+    source = """
+@dataclasses.dataclass
+class Tool:
+    model: str
+    @task(cache=True)
+    def f(self) -> str:
+        world.enter("f")
+        return self.model
+"""
+    runs = [edited(source, f"Tool({model!r}).f.bind()") for model in "abab"]
+
+    assert [one[:2] for one in runs] == [("a", 1), ("b", 1), ("a", 0), ("b", 0)]
+
+
+@pytest.mark.parametrize("results", ["None", "None if MODEL == 'a' else 1", "None if MODEL == 'b' else 1"])
+def test_a_function_that_returns_none_has_its_effect_again(edited, results):
+    """S29.8."""
+    for model in "aba":
+        edited(with_model(model, f"[Path('out').write_text(MODEL), {results}][1]"))
+
+        assert Path("out").read_text() == model
+
+
+def test_a_returned_file_is_written_again_on_the_way_back(edited):
+    """S29.3, S29.8, S29.11: the line names the cause, and not the overwritten file."""
+    for model in "a", "bb", "a":
+        source = with_model(model, "[Path('out').write_text(MODEL), Path('out')][1]")
+        last = edited(source.replace("-> object", "-> Path"))
+
+    assert last[1:] == (1, [f"f runs again, because MODEL has changed.{ADVICE}"], [])
+    assert Path("out").read_text() == "a"
+
+
+def test_older_results_make_room_for_a_large_one(edited, monkeypatch):
+    """S29.8."""
+    monkeypatch.setattr(entries, "MOST_CHARACTERS", 25_000)
+
+    runs = [edited(with_model(model, "MODEL * 10_000")) for model in "abcba"]
+
+    assert [one.calls for one in runs] == [1, 1, 1, 0, 1]
+
+
+def test_a_run_that_goes_on_notices_an_edit_that_was_undone(edited):
+    """S29.8, S30.13: the cache has a result that fits, but the stored task has another."""
+    root = """
+@task
+def mail() -> int:
+    return 0
+@task
+def last(result: object, _mail: int) -> object:
+    world.enter("last")
+    return result
+"""
+    call = "last.bind(f.bind().output, mail.bind().output)"
+    edited(with_model("a") + root, call)
+    world.broken.add("last")
+    with pytest.raises(TaskFailedError):
+        edited(with_model("b") + root, call)
+    world.broken.clear()
+
+    lines = edited(with_model("a") + root, call).lines
+
+    assert any(line.startswith("Warning: the files, code or settings of f() have changed") for line in lines)
+
+
+@pytest.mark.slow
+def test_a_hundred_edits_leave_the_file_as_large_as_five(edited):
+    """S29.8."""
+    rows = "\n@task\ndef rows() -> list[object]:\n    return [f.bind(row).output for row in range(3)]"
+    edited.storage, sizes = "run.db", []
+    for number in range(100, 200):
+        source = with_model(number, "str(MODEL) * 5000", parameters="row: int") + rows
+        assert edited(source, "rows.bind()").calls == 3
+        sizes.append(Path("run.db").stat().st_size)
+
+    assert sizes[-1] <= 1.1 * sizes[4]
+
+
+# When only the arguments decide
+
+
+def test_code_and_globals_do_not_decide(edited):
+    """S29.12: the result of ``cache=True`` is kept, and is still known to be of the earlier code."""
+    edited(with_model("a"))
+
+    assert edited(with_model("b", "[MODEL]", options=BY_ARGUMENTS)) == ("a", 0, [], [])
+    assert edited(with_model("a")) == ("a", 0, [], [])
+    assert edited(with_model("b")).result == "b"
+
+
+def test_its_results_serve_the_other_option_too(edited):
+    """S29.12."""
+    edited(with_model("a", options=BY_ARGUMENTS))
+
+    assert [edited(with_model(model))[:2] for model in "ab"] == [("a", 0), ("b", 1)]
+
+
+@pytest.mark.parametrize(("model", "result"), [("a", "a"), ("b", "b"), ("c", "b")])
+def test_it_takes_the_result_that_differs_least_and_then_the_newest(edited, model, result):
+    """S29.12."""
+    paid_for(edited, "ab")
+
+    assert edited(with_model(model, "[MODEL]", options=BY_ARGUMENTS))[:2] == (result, 0)
+
+
+def test_the_files_of_the_call_decide_and_those_in_globals_do_not(edited):
+    """S29.12."""
+    source = "PROMPT = Path('prompt')" + function(
+        "PROMPT.read_text() + row.read_text()", options=BY_ARGUMENTS, parameters="row: Path"
+    )
+    results = []
+    for texts in {"prompt": "a", "row": "1"}, {"prompt": "bb"}, {"row": "22"}:
+        for name, text in texts.items():
+            Path(name).write_text(text)
+        results.append(edited(source, "f.bind(Path('row'))").result)
+
+    assert results == ["a1", "a1", "bb22"]
+
+
+def test_a_default_that_the_call_does_not_use_does_not_decide(edited):
+    """S29.12."""
+    sources = [function("size", options=BY_ARGUMENTS, parameters=f"size: int = {size}") for size in (1, 2)]
+
+    assert [edited(source, "f.bind(5)").calls for source in sources] == [1, 0]
+
+
+def test_a_logger_that_is_added_to_the_instance_does_not_decide(edited):
+    """S29.12."""
+    source = """
+class Tool:
+    def __init__(self):
+        self.model = "a"
+        {}
+    @task(cache="arguments")
+    def f(self) -> str:
+        world.enter("f")
+        return self.model
+"""
+    runs = [edited(source.format(line), "Tool().f.bind()") for line in ("", "self.log = logging.getLogger()")]
+
+    assert [one.calls for one in runs] == [1, 0]
+
+
+@pytest.mark.parametrize(("value", "shown"), [("args", "'args'"), (1, "int")])
+def test_another_value_of_the_option_is_refused(value, shown):
+    @task(cache=value)
+    def f() -> None: ...
+
+    with pytest.raises(TypeError, match=f'cache must be True, False or "arguments", not {shown}'):
+        run(f.bind(), MemoryQueueStorage())
