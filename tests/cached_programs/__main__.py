@@ -1,28 +1,32 @@
-"""Edit and run many cached programs, and compare them with their plain calls; print the first differences."""
+"""Edit and run many cached programs, and check each run by the law of the cache; print the first differences."""
 
 import argparse
 import sys
+from collections import Counter
 
-from tests.cached_programs.stories import find_differences
+from tests.cached_programs.stories import Mix, find_differences
 
 
 def main() -> int:
     """Play a story for each seed."""
     parser = argparse.ArgumentParser(prog="python -m tests.cached_programs", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="that of the first program")
-    parser.add_argument("--programs", type=int, default=50, help="how many")
-    parser.add_argument(
-        "--processes",
-        type=float,
-        default=0.25,
-        help="the share of runs in a real process, which may be killed",
-    )
+    parser.add_argument("--programs", type=int, default=30, help="how many")
+    parser.add_argument("--runs", type=int, default=Mix().runs, help="how many of each program")
+    for name, share, meaning in [
+        ("--processes", 0.05, "runs in a real process, which may be killed"),
+        ("--pools", 0.1, 'programs with run_in="process"'),
+        ("--arguments", Mix().arguments, 'cached functions with cache="arguments"'),
+    ]:
+        parser.add_argument(name, type=float, default=share, help=f"the share of {meaning}")
     options = parser.parse_args()
     seeds = range(options.seed, options.seed + options.programs)
-    reports, counts = find_differences(seeds, share_of_processes=options.processes)
-    print(*reports[:3], sep="\n")
+    reports, counts = find_differences(seeds, Mix(*(getattr(options, name) for name in Mix._fields)))
+    for kind, count in Counter(one.kind for one in reports).most_common():
+        first = next(one for one in reports if one.kind == kind)
+        print(f"=== {count} of this kind: {kind}\n{first.text}\n")
     happened = ", ".join(f"{count} {name}" for name, count in sorted(counts.items()))
-    print(f"{len(seeds)} programs with {happened}; {len(reports)} differ from their plain calls")
+    print(f"{len(seeds)} programs with {happened}; {len(reports)} of them have gone wrong")
     return 1 if reports else 0
 
 

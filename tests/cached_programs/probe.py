@@ -1,29 +1,41 @@
 """What a generated program imports: it records the calls, and makes one of them fail or kill its process.
 
-This is another module than the program, so nothing in here counts as the code of a cached function.
+The cache takes this module for the user's code. So a program calls `probe().put` and the like, which the cache cannot
+see through. The orders for a run are in the environment, where a pool process finds them too.
 """
 
 import json
+import logging
 import os
 import sys
 import threading
 from contextlib import contextmanager
 from pathlib import Path
-from types import ModuleType
+from types import SimpleNamespace
 from unittest.mock import patch
 
-from durable_queue import TaskFailedError, run
+from tests.unseen import unseen
 
 KILLED = 9
-TRACE = Path("trace")
+ORDERS = "CACHED_PROGRAM_ORDERS"
 STORAGE = "run.db"
+TRACES = Path("traces")
+"""Has a file for each process, with the label of each call that has begun there."""
 
-_orders = {}
+LOGGED = "Logged: "
+LOGGED_OF_TASK = "Logged of one task: "
+
 _lock = threading.Lock()
 
 
 class PlannedError(Exception):
     pass
+
+
+class ToStderr(logging.Handler):
+    def emit(self, record):
+        start = LOGGED_OF_TASK if getattr(record, "task_id", None) else LOGGED
+        sys.stderr.write(f"{start}{record.getMessage().splitlines()[0]}\n")
 
 
 def inputs():
@@ -34,60 +46,51 @@ def text(path):
     return path.read_text() if path.exists() else "absent"
 
 
-def put(path, content):
+def _orders():
+    return json.loads(os.environ[ORDERS])
+
+
+def _put(path, content):
     """Write a file with the time of the run, because two runs may fall into one tick of the file system's clock."""
     path.write_text(content)
-    os.utime(path, (_orders["time"],) * 2)
+    os.utime(path, (_orders()["time"],) * 2)
     return path
 
 
 @contextmanager
-def watched(label, arguments):
-    arguments = dict(arguments)
-    _note("began", label, arguments)
+def _watched(label):
+    _note("began", label)
     yield
-    _note("ended", label, arguments)
+    _note("ended", label)
 
 
-def _note(moment, label, arguments):
-    if not _orders["is_traced"]:
+def _note(moment, label):
+    orders = _orders()
+    if orders.get("is_plain"):
         return
-    source = arguments.get("source")
-    paths = [*arguments.values(), *(source["all"] if isinstance(source, dict) else ())]
-    stats = [one.stat() if one.exists() else None for one in paths if isinstance(one, Path)]
-    files = [one and (one.st_size, one.st_mtime_ns) for one in stats]
     with _lock:
-        with TRACE.open("a") as trace:
-            print(json.dumps([moment, label, repr(sorted(arguments.items())), files]), file=trace)
-        if _orders["fault"] == ["kill", moment, label]:
+        with (TRACES / str(os.getpid())).open("a") as trace:
+            print(moment, label, file=trace)
+        if orders["fault"] == ["kill", moment, label]:
             os._exit(KILLED)
-    if _orders["fault"] == ["failure", moment, label]:
+    if orders["fault"] == ["failure", moment, label]:
         raise PlannedError
 
 
-@contextmanager
-def loaded(source, orders, *, is_traced, **names):
-    """Import a program with the settings of a run."""
-    _orders.update(orders, is_traced=is_traced)
-    module = sys.modules["program"] = ModuleType("program")
-    vars(module).update(names)
+def _main(root):
+    """Run a program; print how that has ended, and with what. The warnings of the log go to stderr."""
+    from durable_queue import TaskFailedError, run  # noqa: PLC0415 - a pool process starts faster without it
+
+    orders, logger = _orders(), logging.getLogger("durable_queue")
+    options = {"fresh": orders["fresh"], "progress": False, "max_concurrent_tasks": orders["slots"]}
     try:
-        with patch.dict(os.environ, orders["environment"]):
-            exec(compile(source, "program.py", "exec"), vars(module))
-        yield module
-    finally:
-        del sys.modules["program"]
+        with patch.multiple(logger, handlers=[ToStderr(logging.WARNING)], propagate=False):
+            answer = "returned", run(root.bind("root", orders["option"]), STORAGE, **options)
+    except TaskFailedError as error:
+        answer = "failure", str(error)
+    except Exception as error:  # noqa: BLE001 - the story says whether it was expected
+        answer = type(error).__name__, str(error)
+    print(json.dumps(answer))
 
 
-def play(orders):
-    """Run the program of the working directory; return how that has ended, and with what."""
-    with loaded(Path("program.py").read_text(), orders, is_traced=True) as program:
-        call = program.root.bind("root", orders["option"])
-        try:
-            return "returned", run(
-                call, STORAGE, fresh=orders["fresh"], progress=False, max_concurrent_tasks=orders["slots"]
-            )
-        except TaskFailedError as error:
-            return "failure", str(error)
-        except Exception as error:  # noqa: BLE001 - the story says whether it was expected
-            return type(error).__name__, str(error)
+probe = unseen(SimpleNamespace(put=_put, watched=_watched, main=_main))

@@ -1,143 +1,201 @@
 """Draw a program, and write it down either with tasks or with plain calls.
 
-A program has pieces, such as helpers, classes and settings. Each has a number that can be edited, and shows that number
-in its value, together with the values of the earlier pieces that it uses. The task functions form a pipeline for each
-input file, and one of them joins the pipelines. The first argument of each call is a label that is unique in its run.
+The task functions form a pipeline for each input file, and one of them joins the pipelines. The first argument of each
+call is a label. Only equal calls share a label. Each task has a name that is unique in its run.
 """
 
 from dataclasses import dataclass
 from random import Random
 
+from tests.cached_programs.pieces import (
+    CODE,
+    FILE_IN_GLOBAL,
+    MODULES,
+    SET_IN_MAIN_BLOCK,
+    SETTINGS,
+    UNCOMPARED,
+    Piece,
+)
+
+SCRIPT = MODULES[-1]
 PRELUDE = """\
-import argparse, dataclasses, enum, functools, os
+import argparse, dataclasses, enum, functools, hashlib, http.client, logging, os
 from pathlib import Path
-from tests.cached_programs.probe import inputs, put, text, watched
 """
 
-# The definition of a piece, and the expression that uses it. `@` is its name, `#` its number, and `$` what it uses.
-CODE = [
-    ("def @():\n    return [#, $]", "@()"),
-    ("def @(n=#):\n    return [n, $]", "@()"),
-    ("@ = {'a': lambda: [#, $]}", "@['a']()"),
-    ("def @_():\n    return [#, $]\n@ = functools.lru_cache(@_)", "@()"),
-    ("def @_(n):\n    return lambda: [n, $]\n@ = @_(#)", "@()"),
-    ("@ = functools.partial(lambda n: [n, $], #)", "@()"),
-    ("def @():\n    yield from ([n, $] for n in [#])", "list(@())"),
-    ("class @:\n    def get(self):\n        return [#, $]", "@().get()"),
-    ("class @:\n    n = #\n    get = property(lambda self: [self.n, $])", "@().get"),
-    ("class @_:\n    def get(self):\n        return [#, $]\nclass @(@_):\n    pass", "@().get()"),
-    (
-        "class @_:\n    n: int\n    def get(self):\n        return [self.n, $]\n@ = dataclasses.dataclass(@_)(#)",
-        "@.get()",
-    ),
-    ("class @(enum.Enum):\n    A = #\n    def get(self):\n        return [self.value, $]", "@.A.get()"),
-    ("@ = #", "@"),
-    ("@ = {'a': [#]}", "@['a']"),
-    ("@ = {'a', 'b', 'c#'}", "sorted(@)"),
-]
-SETTINGS = [
-    ("@ = int(os.environ['@'])", "@"),
-    ("@ = argparse.Namespace(n=os.environ['@'])", "@.n"),
-    ("class @:\n    n = os.environ['@']", "@.n"),
-]
-
-# The parameter and the result of a task function, and its body. `$` is a text of all that it depends on.
+# The parameters and the result of a task function, and its body. `$` is a text of all that it depends on.
 FUNCTIONS = {
     "read": ("source: Path", "str", "return text(source) + $"),
     "measure": ("source: Path", "str", "return str(len(text(source))) + $"),
-    "copy": ("source: Path, target: Path", "Path", "return put(target, text(source) + $)"),
+    "copy": ("source: Path, target: Path", "Path", "return probe().put(target, text(source) + $)"),
     "extend": ("source: str", "str", "return source + $"),
-    "save": ("source: str, target: Path", "Path", "return put(target, source + $)"),
+    "save": ("source: str, target: Path", "Path", "return probe().put(target, source + $)"),
     "join": ("source: list[str]", "str", "return repr(source) + $"),
     "gather": (
         "source: dict[str, list[Path]]",
         "str",
         "return repr([text(one) for one in source['all']]) + $",
     ),
+    "check": ("source: Path", "None", "assert text(source) + $"),
 }
 
+TWIN = " again"
+"""Ends the name of the second of two equal calls."""
 
-@dataclass
-class Piece:
+MOST_UNCOMPARED = 3
+"""A warning would shorten a longer list of names."""
+
+
+@dataclass(eq=False)
+class Function:
     name: str
-    kind: tuple[str, str] | str
-    """One of `CODE` or `SETTINGS`, or the key of one of `FUNCTIONS`."""
-    uses: list["Piece"]
+    kind: str
+    uses: list[Piece]
+    cache: bool | str = False
+    takes_option: bool = False
+    """Whether its calls give the parameter `option`, or leave it to the default."""
+    is_called_twice: bool = False
+    runs_in_process: bool = False
+    version: int | None = None
+    default: int = 0
     number: int = 0
     comments: int = 0
-    is_cached: bool = False
-    takes_option: bool = False
-
-    def state(self):
-        """Return all that the behaviour of the piece depends on."""
-        return self.name, self.number, [one.state() for one in self.uses]
-
-    def expression(self):
-        return self.kind[1].replace("@", self.name)
 
     def source(self, *, is_plain):
-        used = ", ".join(one.expression() for one in self.uses)
-        comments = "# A comment.\n" * self.comments
-        if self.kind not in FUNCTIONS:
-            definition = self.kind[0].replace("@", self.name).replace("#", str(self.number))
-            return comments + definition.replace("$", used)
         parameters, result, body = FUNCTIONS[self.kind]
-        body = body.replace("$", f"repr([{self.number}, option, {used}])")
+        used = ", ".join(one.expression_in(SCRIPT) for one in self.uses)
+        options = f"cache={self.cache!r}"
+        options += f", version={self.version}" if self.version else ""
+        options += ", run_in='process'" if self.runs_in_process else ""
         return (
-            f"{comments}{'@plain' if is_plain else f'@task(cache={self.is_cached})'}\n"
-            f"def {self.name}(label: str, {parameters}, option: int = 0) -> {result}:\n"
-            f"    with watched(label, locals()):\n        {body}"
+            "# A comment.\n" * self.comments
+            + ("" if is_plain else f"@task({options})\n")
+            + f"def {self.name}(label: str, {parameters}, option: int = {self.default}) -> {result}:\n"
+            + "    with probe().watched(label):\n"
+            + f"        {body.replace('$', f'repr([{self.number}, option, {used}])')}"
         )
 
-    def call(self, label, source, *, is_plain):
+    def calls(self, label, source, *, is_plain):
+        """Return the statements that put the result of a call into `value`, and that of its twin into `others`."""
         arguments = [label, f"{{'all': {source}}}" if self.kind == "gather" else source]
         if self.kind in ("copy", "save"):
             arguments.append(f"Path('out', {label})")
         if self.takes_option:
             arguments.append("option")
-        return self.name + ("({})" if is_plain else ".bind({}).output").format(", ".join(arguments))
+        form = "plain({name}, {function}, {arguments})"
+        if not is_plain:
+            form = "{function}.bind({arguments}).options(name={name}).output"
+        first, twin = (
+            form.format(name=name, function=self.name, arguments=", ".join(arguments))
+            for name in (label, f"{label} + {TWIN!r}")
+        )
+        return [f"others.append({twin})"] * self.is_called_twice + [f"value = {first}"]
 
 
 class Program:
-    def __init__(self, chance: Random):
+    """A script with its modules.
+
+    Args:
+        chance: draws it.
+        has_pool: whether some of its functions have `run_in="process"`.
+        share_of_arguments: how likely a cached function is to have `cache="arguments"`.
+    """
+
+    def __init__(self, chance: Random, *, has_pool, share_of_arguments):
+        self._chance, self._share_of_arguments = chance, share_of_arguments
         self.pieces = []
-        for number in range(chance.randint(4, 9)):
-            kind = chance.choice(SETTINGS if chance.random() < 0.25 else CODE)
-            self.pieces.append(Piece(f"PIECE_{number}", kind, self._some(chance) if "$" in kind[0] else []))
-        self.functions = []
-        share_of_cached = chance.choice([0.5, 0.8, 1])
-        has_path = True
-        for number in range(length := chance.randint(2, 4)):
-            if number == length - 1:
-                kind = "gather" if has_path else "join"
-            else:
-                kind = chance.choice(["read", "measure", "copy"] if has_path else ["extend", "save"])
+        for number, module in enumerate(sorted(chance.choices(range(len(MODULES)), k=chance.randint(4, 8)))):
+            kind = self._draw_kind()
+            uses = self._some_pieces() if "$" in kind.definition else []
+            self.pieces.append(Piece(f"PIECE_{number}", kind, MODULES[module], uses, chance.random() < 0.3))
+        self._share_of_cached = chance.choice([0.5, 0.8, 1, 1])
+        self.stages, has_path = [], True
+        for number in range(chance.randint(1, 3)):
+            kind = chance.choice(["read", "measure", "copy"] if has_path else ["extend", "save"])
             has_path = FUNCTIONS[kind][1] == "Path"
-            function = Piece(f"{kind}_{number}", kind, self._some(chance))
-            function.is_cached = chance.random() < share_of_cached
-            function.takes_option = chance.random() < 0.4
-            self.functions.append(function)
+            self.stages.append(self._draw_function(kind, number))
+        self.checks = [self._draw_function("check", 0)] if chance.random() < 0.4 else []
+        self.last = self._draw_function("gather" if has_path else "join", 0)
+        self.functions = [*self.checks, *self.stages, self.last]
+        if has_pool:
+            name = f"PIECE_{len(self.pieces)}"
+            self.pieces.append(Piece(name, SET_IN_MAIN_BLOCK, SCRIPT, number=chance.randint(0, 1)))
+            in_pool = chance.choice([one for one in self.functions if one.cache] or self.functions)
+            for function in self.functions:
+                function.runs_in_process = function is in_pool or chance.random() < 0.2
+                if chance.random() < 0.7:
+                    function.uses.append(self.pieces[-1])
 
-    def _some(self, chance):
-        return chance.sample(self.pieces, min(len(self.pieces), chance.randint(1, 2)))
+    def draw_cache(self):
+        return "arguments" if self._chance.random() < self._share_of_arguments else True
 
-    def function_of(self, label):
-        return next(one for one in self.functions if one.name == label.partition("-")[0])
+    def _draw_kind(self):
+        has_room = sum(one.kind in UNCOMPARED for one in self.pieces) < MOST_UNCOMPARED
+        groups = [CODE, SETTINGS, [FILE_IN_GLOBAL], UNCOMPARED]
+        [group] = self._chance.choices(groups, [12, 4, 1, 3 * has_room])
+        return self._chance.choice(group)
+
+    def _draw_function(self, kind, number):
+        chance = self._chance
+        function = Function(f"{kind}_{number}", kind, self._some_pieces(), takes_option=chance.random() < 0.3)
+        if chance.random() < self._share_of_cached:
+            function.cache = self.draw_cache()
+            # A twin that writes a file could do so while the next stage reads that file.
+            function.is_called_twice = FUNCTIONS[kind][1] != "Path" and chance.random() < 0.3
+        return function
+
+    def _some_pieces(self):
+        return self._chance.sample(self.pieces, min(len(self.pieces), self._chance.randint(1, 2)))
+
+    def function_of(self, name):
+        """Return the function of a label, or of the name of a task."""
+        return next(one for one in self.functions if one.name == name.removesuffix(TWIN).partition("-")[0])
+
+    def labels(self, inputs):
+        each = [f"{one.name}-{file.name}" for file in inputs for one in (*self.checks, *self.stages)]
+        return [*each, self.last.name]
 
     def environment(self):
         return {one.name: str(one.number) for one in self.pieces if one.kind in SETTINGS}
 
-    def source(self, *, is_plain=False):
-        *stages, last = self.functions
-        pipeline = "file"
-        for stage in stages:
-            pipeline = stage.call(f"'{stage.name}-' + file.name", pipeline, is_plain=is_plain)
-        joined = last.call(repr(last.name), f"[{pipeline} for file in inputs()]", is_plain=is_plain)
+    def files(self):
+        """Return the text of each module, and of each file that a piece reads, by its path."""
+        modules = {f"{module.replace('.', '/')}.py": self._module(module) for module in MODULES[:-1]}
+        read = {name: text for piece in self.pieces for name, text in piece.files().items()}
+        return {"kit/__init__.py": "", **modules, **read, f"{SCRIPT}.py": self.script(is_plain=False)}
+
+    def _module(self, module, functions=()):
+        pieces = [one for one in self.pieces if one.module == module]
+        imports = {used.import_in(module) for one in (*pieces, *functions) for used in one.uses}
+        return PRELUDE + "".join(sorted(imports)) + "".join(f"{one.source()}\n" for one in pieces)
+
+    def script(self, *, is_plain):
+        """Return the script. The plain one makes each call through a global `plain(name, function, *arguments)`."""
+
+        def calls(function, source):
+            return function.calls(f"'{function.name}-' + file.name", source, is_plain=is_plain)
+
+        for_file = [line for one in self.checks for line in (*calls(one, "file"), "others.append(value)")]
+        for_file += ["value = file", *(line for one in self.stages for line in calls(one, "value"))]
+        root = [
+            "ends, others = [], []",
+            "for file in inputs():",
+            *(f"    {line}" for line in (*for_file, "ends.append(value)")),
+            *self.last.calls(repr(self.last.name), "ends", is_plain=is_plain),
+            "return [value, *others]",
+        ]
+        main = [f"{one.name} = {one.number}" for one in self.pieces if one.kind is SET_IN_MAIN_BLOCK]
         return "\n".join(
             [
-                PRELUDE + ("" if is_plain else "from durable_queue import task"),
-                *(one.source(is_plain=is_plain) for one in (*self.pieces, *self.functions)),
-                f"{'' if is_plain else '@task'}\ndef root(label: str, option: int) -> str:",
-                f"    with watched(label, {{}}):\n        return {joined}\n",
+                "from tests.cached_programs.probe import inputs, probe, text",
+                "" if is_plain else "from durable_queue import task",
+                self._module(SCRIPT, self.functions),
+                *(one.source(is_plain=is_plain) for one in self.functions),
+                "" if is_plain else "@task",
+                "def root(label: str, option: int) -> list[str | None]:",
+                "    with probe().watched(label):",
+                *(f"        {line}" for line in root),
+                "if __name__ == '__main__':",
+                *(f"    {line}" for line in (*main, "pass" if is_plain else "probe().main(root)")),
             ]
         )

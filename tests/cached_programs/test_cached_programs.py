@@ -1,24 +1,79 @@
-"""A few stories of cached programs; ``make torture ONLY=cache`` plays many more."""
+"""A few stories of cached programs; ``make torture ONLY=cache`` plays many more.
+
+The seeds are chosen for what happens in their stories. Each test checks that this still happens, so a change of the
+generator may call for other seeds.
+"""
 
 import pytest
 
-from durable_queue._caching import states
-from tests.cached_programs.stories import find_differences
-
-pytestmark = pytest.mark.slow
+from tests.cached_programs.stories import Mix, find_differences
 
 
-def test_an_edited_script_gives_what_the_plain_program_gives():
-    """S29.1, S29.2, S29.3, S29.4, S29.5, S29.7, S30.2, S30.3, S30.4, S30.5: also after a kill or a failure."""
-    reports, counts = find_differences([10, 14, 30], share_of_processes=0.1)
+def play(seed, mix):
+    """Return the names of what has happened in a story, which must not go wrong."""
+    reports, counts = find_differences([seed], mix)
+    assert not reports, reports[0].text
+    return set(+counts)
 
-    assert not reports, reports[0]
-    assert set(+counts) >= {"runs", "calls", "hits", "kills", "failures", "continued", "refusals"}
+
+def test_an_undone_edit_costs_nothing_and_each_repeated_call_has_its_reason():
+    """S29.3, S29.4, S29.5, S29.8, S29.11: three results are kept, and each line names what has really changed."""
+    assert play(20, Mix(runs=6)) >= {
+        "hits on a third result",
+        "lines that a function runs again",
+        "lines that a function goes back",
+    }
 
 
-def test_a_cache_that_ignores_files_is_found(monkeypatch):
-    monkeypatch.setattr(states, "are_unchanged", lambda _states: True)
+def test_equal_calls_run_once_and_arguments_keep_old_results():
+    """S29.1, S29.12, S29.13: with ``cache="arguments"``, a call takes the result that differs in the fewest names."""
+    assert play(36, Mix(runs=5)) >= {"equal calls that ran once", "old results for arguments", "silent runs"}
 
-    [report], _counts = find_differences([10], share_of_processes=0)
 
-    assert report.startswith(("seed 10: the result", "seed 10: the file"))
+def test_a_run_with_an_old_result_names_what_it_could_not_compare():
+    """S29.7, S29.14: the warning names the cause, and comes in the very run that takes the old result."""
+    assert play(22, Mix(runs=3)) >= {"named causes of wrong results"}
+
+
+@pytest.mark.slow
+def test_the_law_holds_after_a_kill():
+    """S29.7, S30.2, S30.3, S30.4, S30.13: a real process is killed, and later runs go on with its plan."""
+    assert play(536, Mix(runs=7, processes=0.05)) >= {"kills", "failures", "continued runs", "hits"}
+
+
+@pytest.mark.slow
+def test_a_run_of_another_call_is_refused():
+    """S30.5: the unfinished run has a completed uncached task."""
+    assert "refusals" in play(47, Mix(runs=7))
+
+
+@pytest.mark.slow
+def test_the_law_holds_in_a_pool():
+    """S29.13, S29.17: a pool process lacks a global that the main block has set, and the log names that global."""
+    assert play(2045, Mix(runs=3, pools=1)) >= {"calls in a pool", "named causes of wrong results", "hits"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "replacement", "seed", "kind"),
+    [
+        ("_caching.states.are_unchanged", lambda _states: True, 0, "a result that is out of date is taken"),
+        ("_caching.entries.MOST_RESULTS", 2, 20, "a call is repeated although its result is kept"),
+        ("_caching.states._different", lambda now, _then: list(now)[1:], 20, "a line with a wrong reason"),
+        (
+            "_engine.caching.reports.Reports.missed",
+            lambda *_: None,
+            20,
+            "no line says that a function runs again",
+        ),
+        ("_engine.caching.reports._wants_blind_spots", lambda _call: False, 0, "a warning is missing"),
+        ("_engine.caching.turns.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
+    ],
+    ids=["files", "two results", "wrong names", "no reason", "no warning", "no turns"],
+)
+def test_a_sabotaged_cache_is_found(monkeypatch, name, replacement, seed, kind):
+    monkeypatch.setattr(f"durable_queue.{name}", replacement)
+
+    reports, _counts = find_differences([seed], Mix(runs=7))
+
+    assert [one.kind for one in reports] == [kind]

@@ -139,7 +139,7 @@ def plain_calls(stage: Stage) -> bool:
 
 
 def cached_programs(stage: Stage) -> bool:
-    """Edit, run and kill generated scripts with cached functions, and compare them with their plain calls."""
+    """Edit, run and kill generated scripts with cached functions, and check each run by the law of the cache."""
     return stage.command(sys.executable, "-m", "tests.cached_programs", "--seed", str(stage.seed))
 
 
