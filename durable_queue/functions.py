@@ -138,7 +138,8 @@ def _wrapped(function: Callable[..., Any], cached_name: str | None) -> Callable[
 
     Args:
         function: the user's.
-        cached_name: its name if it is cached, otherwise None.
+        cached_name: its name if it is cached, otherwise None. The cache knows this variable by its name, and leaves it
+            out of digests.
     """
 
     async def awaiting(*args: Any, **kwargs: Any) -> Any:

@@ -302,7 +302,7 @@ class DurableQueue:
                 A call is then skipped if it has returned before, and none of these has changed. The files are each
                 `Path` among the arguments and in the result, so return each file that the function writes. The code
                 includes the functions, classes and plain globals that it uses from your own modules. With
-                ``"arguments"``, code and globals do not count: raise `version` when the results are out of date.
+                ``"arguments"``, code and globals do not count: increase `version` when the results are out of date.
 
         Raises:
             DuplicateTaskTypeError: the type name is registered already and `replace` is false, or the class is

@@ -33,6 +33,13 @@ INTEGRATION_FOLDERS = {
 SLOW_FOLDERS = {Path(__file__).with_name(name) for name in ("architecture", "faults", "soak", "torture")}
 """All their tests have the marker `slow`."""
 
+
+def _files_matching(pattern):
+    files = list(Path(__file__).parent.glob(pattern))
+    assert files, f"no test file matches {pattern}"
+    return files
+
+
 MEDIUM_FILES = {
     path
     for pattern in (
@@ -76,7 +83,7 @@ MEDIUM_FILES = {
         "testing/test_each_crash.py",
         "values/test_seconds.py",
     )
-    for path in Path(__file__).parent.glob(pattern)
+    for path in _files_matching(pattern)
 }
 """All their tests have the marker `medium`."""
 

@@ -44,7 +44,7 @@ def is_temporary(error: BaseException) -> bool:
 )
 def ask(text: str) -> dict[str, str]:
     """Return the new cells of one row."""
-    global paused_until  # noqa: PLW0603
+    global paused_until
     response = client.post("/answers", json={"model": MODEL, "prompt": PROMPT.format(text=text)})
     if response.status_code == 401:
         sys.exit("The API has refused API_KEY.")

@@ -72,10 +72,10 @@ def _has_opaque_data(part: Part, parts: Parts) -> bool:
     is_descriptor = part.kind is Kind.MEMBER and inherited(type(value), "__get__") is not None
     if is_descriptor or _can_be_closed(value):
         return False
-    return any(parts.describer.is_opaque(one) and not _is_no_data(one) for one in part.objects)
+    return any(parts.describer.is_opaque(one) and not _is_client_or_logger(one) for one in part.objects)
 
 
-def _is_no_data(value: object) -> bool:
+def _is_client_or_logger(value: object) -> bool:
     """Whether an object is a logger, a client or the like, on whose contents no result should depend."""
     if is_a(value, (logging.Logger, logging.LoggerAdapter)) or _is_state_of_standard_library(value):
         return True

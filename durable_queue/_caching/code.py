@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from pathlib import Path
-from types import FunctionType
 
 from durable_queue._caching import names
 from durable_queue._caching.blind_spots import BlindSpots, blind_spots_of, is_read
 from durable_queue._caching.code_definitions import default_of
-from durable_queue._caching.code_instructions import changed_names_of
-from durable_queue._caching.code_objects import attributes_of, is_a
+from durable_queue._caching.code_objects import is_a
 from durable_queue._caching.earlier import EarlierCode
 from durable_queue._caching.files import paths_among
 from durable_queue._caching.parts import Kind, Part, Parts
-from durable_queue._caching.reach import CONSTRUCTORS, Reach, reach_of
+from durable_queue._caching.reach import Reach, reach_of
 from durable_queue._caching.settings import Settings
+
+logger = logging.getLogger("durable_queue")
 
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 
@@ -38,47 +39,54 @@ class Code:
         parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
         defaults: by parameter, the name and the digest of its default.
         instance: those of `parts` that are the class and the plain data of a method's instance.
-        lasting: those of `parts` that are the same in each process that has imported the same program.
+        earlier: the same code as 0.4.0 saw it. It is taken at once, because a call may change a global.
         paths: each `Path` that the code can read, with the name of the variable that has it.
         blind_spots: what is not compared.
-        settings: the plain variables that must keep their values for `digest` to stay true.
-        instance_settings: those of them that are attributes of the instance.
-        earlier: the same code as 0.4.0 saw it. It is taken at once, because a call may change a global.
+        settings: the variables that must keep their values for `digest` to stay true.
     """
 
     def __init__(self, root: object, defaults: Mapping[str, object] | None = None) -> None:
         given = {parameter: default_of(parameter, value) for parameter, value in (defaults or {}).items()}
         parts = Parts(root, given.values())
-        found, self.scope = parts.found, parts.scope
+        self.scope = parts.scope
         self.digest = _digest([PYTHON_VERSION, parts.whole])
-        self.parts = {names.PYTHON: PYTHON_VERSION} | _by_name(found)
-        own = {part.name: part.digest for part in reversed(found)}
-        self.defaults = {parameter: (one.name, own[one.name]) for parameter, one in given.items()}
-        of_instance = [part for part in found if part.kind in (Kind.INSTANCE, Kind.ATTRIBUTE)]
-        self.instance = _by_name(part for part in of_instance if _is_plain(part, parts))
+        self.parts = {names.PYTHON: PYTHON_VERSION} | _by_name(parts.found)
+        first_digests = {part.name: part.digest for part in reversed(parts.found)}
+        self.defaults = {parameter: (one.name, first_digests[one.name]) for parameter, one in given.items()}
+        self.instance = _by_name(part for part in parts.found if _is_data_of_instance(part, parts))
         self.earlier = EarlierCode(root)
-
-        functions = [part.variable.value for part in found if _is_function(part)]
-        changed = {
-            name
-            for function in functions
-            if self.scope.has_function(function) and function.__name__ not in CONSTRUCTORS
-            for name in changed_names_of(function.__code__)
-        }
+        self.paths: dict[str, str] = {}
         try:
-            reach = reach_of(root, functions, self.scope)
-            self.blind_spots = blind_spots_of(parts, reach)
-            self.paths = _paths_with_names(reach, found)
-            read = [part for part in found if is_read(part, reach)]
-            self.settings = Settings((part.variable for part in read), changed)
-            self.instance_settings = Settings((one.variable for one in read if one in of_instance), changed)
-        except Exception:  # noqa: BLE001 - a global can be anything
+            self._follow_reach(root, parts)
+        except Exception:  # a global can be anything
+            logger.debug("the cache cannot search the globals of a function", exc_info=True)
             # Its files may have changed, so no other digest is to equal this one.
-            self.digest, self.paths = os.urandom(16).hex(), {}
-            self.blind_spots = BlindSpots([], [], {})
-            self.settings = self.instance_settings = Settings((), ())
-        passing = {part.name for part in found if part in of_instance or _is_changed(part, changed)}
-        self.lasting = {name: digest for name, digest in self.parts.items() if name not in passing}
+            self.digest = os.urandom(16).hex()
+            self.blind_spots, self.settings = BlindSpots([], [], {}), Settings((), parts)
+
+    def _follow_reach(self, root: object, parts: Parts) -> None:
+        """Set the attributes that count only what the code can reach, and not every attribute of its objects."""
+        reach, changed = reach_of(root, parts.functions, parts.scope), parts.changed_names()
+        self.paths = _paths_with_names(reach, parts.found)
+        self.blind_spots = blind_spots_of(parts, reach)
+        read = (part for part in parts.found if is_read(part, reach))
+        self.settings = Settings((part for part in read if not part.is_changed_by(changed)), parts)
+
+
+def same_in_each_process(function: object) -> dict[str, str]:
+    """Return those of `Code.parts` that must be equal in all processes which have imported the same program.
+
+    The instance of a method is left out because it travels with each call, and so is whatever calls change.
+    """
+    parts = Parts(function)
+    changed = parts.changed_names()
+    varying = {part.name for part in parts.found if part.is_of_instance or part.is_changed_by(changed)}
+    return _by_name(part for part in parts.found if part.name not in varying)
+
+
+def names_changed_by(functions: Iterable[object]) -> set[str]:
+    """Return the variables and attributes that some functions or their helpers assign to, or change in place."""
+    return {name for function in functions for name in Parts(function).changed_names()}
 
 
 def _digest(texts: Iterable[str]) -> str:
@@ -92,22 +100,12 @@ def _by_name(parts: Iterable[Part]) -> dict[str, str]:
     return {name: _digest(sorted(found))[:16] for name, found in digests.items()}
 
 
-def _is_function(part: Part) -> bool:
-    return part.kind is Kind.DEFINITION and type(part.variable.value) is FunctionType
-
-
-def _is_plain(part: Part, parts: Parts) -> bool:
-    """Whether a part of the instance is data, and not a client, a logger or the like."""
-    value = part.variable.value
-    return part.kind is Kind.INSTANCE or not (
-        any(one is value for one in part.objects[:1]) and parts.describer.is_opaque(value)
-    )
-
-
-def _is_changed(part: Part, changed: set[str]) -> bool:
-    """Whether calls change a part, so that it depends on what the process has run so far."""
-    attributes = (name for one in part.objects for name in attributes_of(one))
-    return part.kind is not Kind.DEFINITION and not changed.isdisjoint([*part.variable.words, *attributes])
+def _is_data_of_instance(part: Part, parts: Parts) -> bool:
+    """Whether a part is the instance, or one of its attributes that is no client, logger or the like."""
+    if part.kind is not Kind.ATTRIBUTE:
+        return part.kind is Kind.INSTANCE
+    is_object = bool(part.objects) and part.objects[0] is part.variable.value
+    return not (is_object and parts.describer.is_opaque(part.variable.value))
 
 
 def _paths_with_names(reach: Reach, parts: list[Part]) -> dict[str, str]:

@@ -6,7 +6,7 @@ import dis
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from types import CodeType
 from typing import NamedTuple
 
@@ -15,7 +15,7 @@ _JUMPS = {*dis.hasjrel, *dis.hasjabs}
 _LOADS_GLOBAL = {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
 _LOADS_CELL = {"LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"}
 _LOADS_ATTRIBUTE = {"LOAD_ATTR", "LOAD_METHOD"}
-_LOADS_BY_NAME = _LOADS_GLOBAL | _LOADS_CELL | _LOADS_ATTRIBUTE
+_LOADS_INSTANCE = [("LOAD_FAST", "self"), ("LOAD_FAST", "cls")]
 _ASSIGNS_VARIABLE = {"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_DEREF"}
 _LONGEST_TARGET = 50
 """How many instructions the target of an assignment may have, as in ``counts[key(row)] += 1``."""
@@ -141,39 +141,40 @@ def imports_of(code: CodeType) -> Iterator[str]:
 
 
 def changed_names_of(code: CodeType) -> Iterator[str]:
-    """Yield the outer variables and the attributes that this code assigns to, or changes in place.
+    """Yield the outer variables that this code assigns to or changes, and the attributes of those and of ``self``.
 
     A change through another name, such as a parameter, is not found.
     """
     for inner in _nested(code):
         instructions = _instructions(inner)
         for index, one in enumerate(instructions):
-            if one.opname in _ASSIGNS_VARIABLE:
-                if one.argval not in inner.co_cellvars:
-                    yield one.argval
-            elif one.opname in ("STORE_ATTR", "DELETE_ATTR") or (
-                one.opname in _LOADS_BY_NAME
-                and _is_changed(instructions[index + 1 : index + _LONGEST_TARGET])
-            ):
+            if one.opname in _ASSIGNS_VARIABLE and one.argval not in inner.co_cellvars:
                 yield one.argval
+            elif one.opname in _LOADS_GLOBAL | _LOADS_CELL or _unfused(one)[-1] in _LOADS_INSTANCE:
+                yield from _changed_name(str(one.argval), instructions[index + 1 : index + _LONGEST_TARGET])
 
 
-def _is_changed(following: Sequence[dis.Instruction]) -> bool:
-    """Whether these instructions change the items of the collection that has just been loaded, at any depth."""
+def _changed_name(name: str, following: Sequence[dis.Instruction]) -> list[str]:
+    """Return the variable that has just been loaded, or one of its attributes, if these instructions change that."""
+    # How many values lie on the stack above the loaded one. `COPY` begins an augmented assignment.
     above = 0
-    for one in following:
-        if one.opname in ("STORE_SUBSCR", "DELETE_SUBSCR", "COPY") and above == 1:
-            # `COPY` keeps the collection and the key for an augmented assignment.
-            return True
-        if one.opname == "STORE_SLICE" and above == 2:
-            return True
-        if one.opname in _LOADS_ATTRIBUTE and above == 0:
-            return one.argval in _CHANGING_METHODS
-        is_lookup = above == 1 and _operator_of(one) == "[]"
-        above += dis.stack_effect(one.opcode, one.arg)
-        if (above <= 0 and not is_lookup) or one.opcode in _JUMPS:
-            break
-    return False
+    for one, after in pairwise(following):
+        if above == 0 and one.opname in ("STORE_ATTR", "DELETE_ATTR"):
+            return [one.argval]
+        if above == 0 and one.opname == "COPY" and after.opname in _LOADS_ATTRIBUTE:
+            return [after.argval]
+        if above == 0 and one.opname in _LOADS_ATTRIBUTE:
+            if one.argval in _CHANGING_METHODS:
+                return [name]
+            name = one.argval
+        elif above == 1 and one.opname in ("STORE_SUBSCR", "DELETE_SUBSCR", "COPY"):
+            return [name]
+        else:
+            is_lookup = above == 1 and _operator_of(one) == "[]"
+            above += dis.stack_effect(one.opcode, one.arg)
+            if (above <= 0 and not is_lookup) or one.opcode in _JUMPS:
+                break
+    return []
 
 
 def _nested(code: CodeType) -> Iterator[CodeType]:

@@ -1,6 +1,7 @@
 """The digests that release 0.4.0 has stored: one for a whole function, and one for each attribute of an instance.
 
-They must stay the same, byte for byte, or an upgrade would repeat cached calls.
+They must stay the same, byte for byte. Otherwise an upgrade would repeat cached calls, and `run` would take the
+instance of an unfinished run for a changed one.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ class Result(NamedTuple):
     Attributes:
         digest: stands for the code, the globals, the defaults, the instance and the version.
         inputs: digests of what decides with ``cache="arguments"``, by name. None for a result of 0.4.0.
-        code: digests of the other things that `digest` covers, by name. None if 0.4.0 has computed the result.
+        code: digests of the other things that `digest` covers, by name. None if they are not known.
         result_text: see `StoredTask`.
         result_facts: see `StoredTask`.
         given_files: the files among the arguments. A result of 0.4.0 has all its files here.
@@ -61,6 +61,11 @@ class Result(NamedTuple):
     def own_files(self) -> list[FileState]:
         """The files among the arguments and in the result."""
         return [*self.given_files, *self.returned_files]
+
+    @property
+    def has_form_of_0_4_0(self) -> bool:
+        """Whether that release has stored it, and no call has taken it since."""
+        return self.inputs is None
 
     @property
     def is_none(self) -> bool:

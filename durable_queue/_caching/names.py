@@ -15,3 +15,5 @@ UNKNOWN_CODE = "its code or globals"
 
 MORE_CODE = "other code or globals"
 """Stands for the parts of a large program beyond those whose names are stored."""
+
+PLURALS = (UNKNOWN_CODE, MORE_CODE)

@@ -10,22 +10,27 @@ from __future__ import annotations
 import hashlib
 import os
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
 from functools import partial
+from itertools import chain
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from durable_queue._caching.code_definitions import Description, named_parts_of
+from durable_queue._caching.code_instructions import changed_names_of
 from durable_queue._caching.code_objects import attributes_of, is_a, module_of, name_of
 from durable_queue._caching.names import INSTANCE, OWN_CODE
+from durable_queue._caching.reach import CONSTRUCTORS
 from durable_queue._caching.scope import Scope
-from durable_queue._caching.variables import Variable
+from durable_queue._caching.variables import Variable, environment_passed_on
 from durable_queue._caching.walk import Walk
 from durable_queue._util.json_text import SCALARS
 
 _WITHOUT_IDENTITY = {*SCALARS, tuple, CodeType}
 _COLLECTIONS = {list, dict, set}
+_DIGITS = 16
+_SIZE_OF_NODE = 20
 
 
 class Kind(Enum):
@@ -54,13 +59,27 @@ class Part:
         kind: what it is.
         variable: its value, and how to read that again.
         digest: covers all that it holds, except other parts.
+        size: roughly the bytes that have gone into that digest.
         objects: the objects and modules that it holds at any depth, apart from plain collections.
     """
 
     def __init__(self, name: str, kind: Kind, variable: Variable) -> None:
         self.name, self.kind, self.variable = name, kind, variable
         self.digest = ""
+        self.size = 0
         self.objects: list[Any] = []
+
+    @property
+    def is_of_instance(self) -> bool:
+        """Whether it is the instance of the cached method, or one of its attributes."""
+        return self.kind in (Kind.INSTANCE, Kind.ATTRIBUTE)
+
+    def is_changed_by(self, changed: Collection[str]) -> bool:
+        """Whether code that changes the variables and attributes with these names would change this part."""
+        attributes = (
+            name for one in self.objects if not is_a(one, ModuleType) for name in attributes_of(one)
+        )
+        return any(name in changed for name in chain(self.variable.words, attributes))
 
 
 class Parts(Walk):
@@ -83,14 +102,41 @@ class Parts(Walk):
         # The values are kept, so that no later one gets the same address.
         self._numbers: dict[int, tuple[int, object]] = {}
         self._known: set[tuple[str, int]] = set()
-        self._is_at_start = False
+        self._definitions: set[int] = set()
+        self._is_at_start = self._is_done = False
         name = name_of(root) if is_a(root, type) else OWN_CODE
         self._part = self._add(name, Kind.VARIABLE, Variable((), root))
         for default in defaults:
             self._add_variable(Kind.VARIABLE, default)
         while self._waiting:
             self._take_apart(self._waiting.popleft())
+        for variable in environment_passed_on(list(filter(self.scope.has_function, self.functions))):
+            self._add_variable(Kind.VARIABLE, variable)
+            self._take_apart(self._waiting.popleft())
         self.whole = self._whole.hexdigest()
+        self._is_done = True
+        self._numbers.clear()
+
+    @property
+    def functions(self) -> list[FunctionType]:
+        """The functions among the parts, also those of libraries."""
+        values = (part.variable.value for part in self.found if part.kind is Kind.DEFINITION)
+        return [value for value in values if type(value) is FunctionType]
+
+    def changed_names(self) -> set[str]:
+        """Return the variables and attributes that the user's functions among the parts assign to or change."""
+        own = [
+            one for one in self.functions if self.scope.has_function(one) and one.__name__ not in CONSTRUCTORS
+        ]
+        return {name for function in own for name in changed_names_of(function.__code__)}
+
+    def digest_again(self, value: object) -> str:
+        """Return the digest that a variable with this value would have now."""
+        return self.digest(value).hex()[:_DIGITS]
+
+    @property
+    def _is_collecting(self) -> bool:
+        return not (self._is_done or self.is_sorting)
 
     def _take_apart(self, part: Part) -> None:
         self._part, value = part, part.variable.value
@@ -107,10 +153,16 @@ class Parts(Walk):
         except Exception:  # noqa: BLE001 - a lazy import can raise anything
             # What cannot be read may have changed, so no other digest is to equal this one.
             digest = os.urandom(32)
-        part.digest = digest.hex()[:16]
+        part.digest = digest.hex()[:_DIGITS]
         self._whole.update(ascii(part.name).encode() + digest)
 
     def describe(self, value: Any) -> Description:
+        label, parts = self._describe(value)
+        if not self._is_done:
+            self._part.size += _SIZE_OF_NODE + len(label)
+        return label, parts
+
+    def _describe(self, value: Any) -> Description:
         kind = type(value)
         if kind in _WITHOUT_IDENTITY:
             return self.describer.describe(value)
@@ -122,7 +174,7 @@ class Parts(Walk):
             self._refer_to(value)
             return f"see {name}", ()
         label, parts = self.describer.describe(value)
-        if not (is_start or self.is_sorting):
+        if self._is_collecting and not is_start:
             if parts and not is_a(value, self.describer.without_identity):
                 self._number(value)
             if kind not in _COLLECTIONS and (parts or is_a(value, ModuleType)):
@@ -138,7 +190,11 @@ class Parts(Walk):
         return INSTANCE if value is self.scope.instance else None
 
     def _refer_to(self, value: Any) -> None:
-        if not self.is_sorting and self._number(value):
+        if not self._is_collecting:
+            return
+        self._number(value)
+        if id(value) not in self._definitions:
+            self._definitions.add(id(value))
             if value is self.scope.instance:
                 self._add(INSTANCE, Kind.INSTANCE, Variable((), value))
             else:
@@ -154,12 +210,10 @@ class Parts(Walk):
             return self._part.name
         return str(definition.__qualname__).rpartition("<locals>.")[2]
 
-    def _number(self, value: object) -> bool:
-        """Put into the whole digest which of the objects so far this one is; return whether it is a new one."""
-        count = len(self._numbers)
-        number, _ = self._numbers.setdefault(id(value), (count, value))
+    def _number(self, value: object) -> None:
+        """Put into the whole digest which of the objects so far this one is."""
+        number, _ = self._numbers.setdefault(id(value), (len(self._numbers), value))
         self._whole.update(b"%d;" % number)
-        return number == count
 
     def _add_variable(self, kind: Kind, variable: Variable) -> None:
         name, value = variable.name or self._part.name, variable.value

@@ -1,76 +1,90 @@
 """Notices that the program has changed a setting after the cache took its digest.
 
-A setting is a variable with plain data that the function and its helpers only read. Settings are compared for every
-call, so only the first items of a large one count.
+A setting is a variable that a cached function reads, and that no task changes. Settings are compared for every call,
+so a large one is only checked for being the same object.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from contextlib import suppress
-from datetime import date, time, timedelta
-from enum import Enum
-from itertools import islice
-from pathlib import PurePath
-from typing import Any
+from collections.abc import Callable, Collection, Iterable
 
-from durable_queue._caching.code_objects import attributes_of, inherited, is_a, loaded
-from durable_queue._caching.variables import Variable
+from durable_queue._caching.parts import Part, Parts
 from durable_queue._util.json_text import SCALARS
 
-_MOST_VALUES = 200
-_MARKS_OF_RECORDS = ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__")
+_LARGE = 4000
+"""The `Part.size` above which the contents of a setting are not compared again."""
+
+
+class _Setting:
+    """A part with the object that was last found in its variable.
+
+    Attributes:
+        differs: whether that object had another digest than the part.
+    """
+
+    def __init__(self, part: Part) -> None:
+        self.part = part
+        self.value = part.variable.value
+        self.differs = False
 
 
 class Settings:
-    """The settings of one function, as they are when this is made.
+    """The settings of one function.
+
+    Bytecode does not show a change through another name, as when a helper gets a dict of counters as its argument. So a
+    value is no setting either if its contents change during the first call of the function.
 
     Args:
-        variables: those that the function reads.
-        changed: the variables and attributes that the function or a helper changes, and that are therefore no settings.
+        candidates: the variables that the function reads, except those that its code is seen to change.
+        parts: takes their digests again.
     """
 
-    def __init__(self, variables: Iterable[Variable], changed: Collection[str]) -> None:
-        self._changed = changed
-        self._immutable = (bytes, PurePath, Enum, date, time, timedelta, *loaded("decimal.Decimal"))
-        self._namespaces = loaded("types.SimpleNamespace", "argparse.Namespace")
-        candidates = (one for one in variables if not any(word in changed for word in one.words))
-        by_value = {(one.name, id(one.value)): one for one in candidates}
-        contents = ((one, self._contents(one.value)) for one in by_value.values())
-        self._watched = [(variable, found) for variable, found in contents if found != [None]]
+    def __init__(self, candidates: Iterable[Part], parts: Parts) -> None:
+        self._parts = parts
+        self._watched = list(
+            {(one.name, id(one.variable.value)): _Setting(one) for one in candidates}.values()
+        )
+        self._has_been_called = self._is_in_first_call = False
 
-    def differences(self) -> list[str]:
-        """Return the names of the settings that have another value now."""
-        names = []
-        for variable, contents in self._watched:
-            # Another thread may be changing the value, which the next call then notices.
-            with suppress(Exception):
-                if variable.read_again and self._contents(variable.read_again()) != contents:
-                    names.append(variable.name)
-        return names
+    def begin_call(self) -> None:
+        """Note that the function is about to be called."""
+        self._is_in_first_call = not self._has_been_called
 
-    def _contents(self, root: object) -> list[object]:
-        """Return the plain data in a value as a flat list, with None for each object of another kind."""
-        values: list[Any] = [root]
-        found: list[object] = []
-        for value in islice(values, _MOST_VALUES):
-            kind = type(value)
-            if kind in SCALARS or is_a(value, self._immutable):
-                found.append((kind, value))
-            elif kind in (list, tuple, dict):
-                found.append((kind, len(value)))
-                values += islice(value, _MOST_VALUES)
-                values += islice(value.values() if kind is dict else (), _MOST_VALUES)
-            elif kind in (set, frozenset):
-                found.append(frozenset(value) if len(value) <= _MOST_VALUES else len(value))
-            elif is_a(value, self._namespaces) or any(inherited(kind, one) for one in _MARKS_OF_RECORDS):
-                found.append(kind)
-                values += (held for name, held in attributes_of(value).items() if self._is_field(kind, name))
-            else:
-                found.append(None)
-        return found
+    def end_call(self) -> None:
+        """Note that the function has returned."""
+        if self._is_in_first_call:
+            self._compare()
+        self._has_been_called, self._is_in_first_call = True, False
 
-    def _is_field(self, kind: type, name: str) -> bool:
-        # A `cached_property` adds its value to the attributes on first use, and attrs does so with a hash.
-        is_derived = name.startswith("_") or hasattr(type(inherited(kind, name)), "__set_name__")
-        return not (is_derived or name in self._changed)
+    def differences(self, changed_by_tasks: Callable[[], Collection[str]]) -> list[Part]:
+        """Return the settings that have another value now.
+
+        Args:
+            changed_by_tasks: returns the names that the code of any task changes. It is asked only after a difference.
+        """
+        if not self._compare():
+            return []
+        changed = changed_by_tasks()
+        self._watched = [one for one in self._watched if not one.part.is_changed_by(changed)]
+        return [one.part for one in self._watched if one.differs]
+
+    def _compare(self) -> bool:
+        """Look at each setting, and return whether any differs."""
+        for setting in list(self._watched):
+            part = setting.part
+            try:
+                value = part.variable.read_again() if part.variable.read_again else setting.value
+            except Exception:  # noqa: BLE001, S112 - another thread is changing it, which the next call then notices
+                continue
+            is_same_object = value is setting.value
+            if is_same_object and (type(value) in SCALARS or part.size > _LARGE):
+                continue
+            differs = self._parts.digest_again(value) != part.digest
+            if differs and is_same_object and self._is_in_first_call and not setting.differs:
+                self._forget(part.variable.words)
+            setting.value, setting.differs = value, differs
+        return any(setting.differs for setting in self._watched)
+
+    def _forget(self, words: tuple[str, ...]) -> None:
+        """Stop watching a variable, and the keys and attributes that the code reads from it."""
+        self._watched = [one for one in self._watched if one.part.variable.words[: len(words)] != words]

@@ -27,7 +27,7 @@ class Reason(NamedTuple):
 
     Attributes:
         names: what has changed for all calls of the function; empty if only the call's own files have changed.
-        is_only_code: whether ``cache="arguments"`` would ignore all of that.
+        is_only_code: whether ``cache="arguments"`` would ignore all of these.
     """
 
     names: Sequence[str] = ()

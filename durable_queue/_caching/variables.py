@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
-from durable_queue._caching.code_instructions import Use, uses_of, words_of
+from durable_queue._caching.code_instructions import Use, texts_of, uses_of, words_of
 from durable_queue._caching.code_objects import (
     FROZEN_DICT,
     attributes_of,
@@ -24,6 +24,7 @@ from durable_queue._caching.code_objects import (
 from durable_queue._caching.scope import Scope
 
 _COLLECTIONS = (list, set, dict, deque, Counter, defaultdict, OrderedDict)
+_USE_ENVIRONMENT = {"environ", "getenv"}
 _ONLY_ADD = {"append", "appendleft", "extend", "add", "update"}
 
 
@@ -61,7 +62,24 @@ def variables_of(function: FunctionType, scope: Scope) -> Iterator[Variable]:
             # What a decorator calls the function in its closure says nothing to the user.
             yield variable if use.is_global or not callable(variable.value) else Variable((), variable.value)
     for name in _names_in_environment(function, scope, values) or ():
-        yield Variable((name,), os.environ[name], read_again=partial(os.environ.get, name))
+        yield _of_environment(name)
+
+
+def environment_passed_on(functions: Sequence[FunctionType]) -> list[Variable]:
+    """Return the variables of the environment that one function may name for another, as in ``setting("MODEL")``."""
+    if not any(_USE_ENVIRONMENT.intersection(words_of(function.__code__)) for function in functions):
+        return []
+    texts = {text for function in functions for text in texts_of(function.__code__)}
+    # Windows finds a variable in any case, and "path" or "temp" is a common word.
+    return [
+        _of_environment(text)
+        for text in sorted(texts)
+        if text.isupper() and text.isidentifier() and text in os.environ
+    ]
+
+
+def _of_environment(name: str) -> Variable:
+    return Variable((name,), os.environ[name], read_again=partial(os.environ.get, name))
 
 
 def variables_as_in_0_4_0(function: FunctionType, scope: Scope) -> Iterator[object]:
@@ -108,7 +126,7 @@ def _all_globals_of(function: FunctionType, scope: Scope) -> tuple[tuple[str, ob
 def _names_in_environment(function: FunctionType, scope: Scope, values: list[object]) -> list[str] | None:
     """Return the variables of the environment that a function may mean; None if it does not use the environment."""
     words = set(words_of(function.__code__)) if scope.has_function(function) else set()
-    if not words & {"environ", "getenv"}:
+    if not words & _USE_ENVIRONMENT:
         return None
     words.update(value for value in values if type(value) is str)
     return [word for word in sorted(words) if word.isidentifier() and word in os.environ]

@@ -42,6 +42,7 @@ from durable_queue._util.facts import (
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.signatures import VAR_KEYWORD
 from durable_queue._util.templates import Results, filled
+from durable_queue.calls import declaration_of
 from durable_queue.clock import Duration, as_timedelta
 from durable_queue.errors import (
     PayloadError,
@@ -162,9 +163,8 @@ class TaskType:
             given = repr(self.cache) if isinstance(self.cache, str) else type(self.cache).__name__
             raise TypeError(f'cache must be True, False or "arguments", not {given}')
         if self.cache and self.signature is None:
-            raise TypeError(
-                "cache=True is for task functions; write the handler as one, with @task(cache=True)"
-            )
+            option = f"cache={self.cache!r}"
+            raise TypeError(f"{option} is for task functions; write the handler as one, with @task({option})")
         if self.migrate is not None and not _takes_two_arguments(self.migrate):
             raise TypeError("migrate must take two arguments: migrate(payload, version)")
 
@@ -250,7 +250,10 @@ class TaskType:
     def note_plain_call(self, function: str) -> None:
         """Warn that its handler has called a cached function without `bind`, unless its own result is cached."""
         # A decorator above `task` calls the task's own function in the same way.
-        if not self.cache and function != getattr(self.handler, "__name__", None):
+        is_own = declaration_of(self.handler) is not None and function == getattr(
+            self.handler, "__name__", None
+        )
+        if not (self.cache or is_own):
             self.notices.warn(notices.cached_function_is_called_plainly(function))
 
     def limit_key(self, instance: object) -> str:

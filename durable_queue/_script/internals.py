@@ -31,7 +31,7 @@ class Internals:
         self._queue, self._engine = queue, engine_of(queue.asynchronous)
         self.registry, self.clock = self._engine.registry, self._engine.clock
 
-    def lead_cache_lines_to(self, say: Callable[[str], None]) -> None:
+    def write_cache_lines_with(self, say: Callable[[str], None]) -> None:
         """Have the cache write why calls run again with this function, instead of to the log."""
         self._engine.services.cache.say = say
 

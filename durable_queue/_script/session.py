@@ -103,7 +103,7 @@ class Session:
         self._internals = Internals(queue)
         self._registry, self._clock = self._internals.registry, self._internals.clock
         self._registry.leave_to_others(marks.why_foreign)
-        self._internals.lead_cache_lines_to(lambda line: say(visible(line)))
+        self._internals.write_cache_lines_with(lambda line: say(visible(line)))
         self._queue = queue
         self._stop_grace = options.get("stop_grace")
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)

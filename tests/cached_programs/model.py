@@ -10,6 +10,7 @@ from tests.cached_programs.programs import Function
 
 KEPT = 3
 OWN_CODE, DEFAULT, VERSION = "its code", "the default of option", "version="
+UNKNOWN_CODE = "its code or globals"
 
 
 class Value(NamedTuple):
@@ -27,7 +28,7 @@ class Reason(NamedTuple):
 class Result:
     value: Value
     state: dict[str, int]
-    """The numbers that the cache compares, by name."""
+    """The numbers that the cache compares, by name. If a pool process has differed, only the inputs are known."""
     numbers: dict[str, int]
     """The numbers of all pieces as the function has really seen them."""
     own_files: dict[Path, object]
@@ -76,7 +77,9 @@ class Call:
         """Store a result, given the numbers that the function has seen and the files after the call."""
         own_files = {path: files.get(path) for path in self._own_files}
         others = [] if value.returned is None else [one for one in self.results if one.state != self._state]
-        self.results[:] = [Result(value, self._state, numbers, own_files, self._global_files), *others][:KEPT]
+        known = self._state if numbers == self.numbers else self._inputs
+        state = {name: self._state[name] for name in known}
+        self.results[:] = [Result(value, state, numbers, own_files, self._global_files), *others][:KEPT]
 
     # Telling
 
@@ -91,15 +94,17 @@ class Call:
         return {Reason(names, not names & self._inputs) for names in map(self._obstacles, nearest) if names}
 
     def changes_since_last_use(self):
-        return frozenset(
-            name for name, number in self._state.items() if self.results[0].state[name] != number
-        )
+        return self._differences_of_code(self.results[0])
 
     # Comparing
 
     def _differences(self, result):
-        now, then = self._state | self._global_files, result.state | result.global_files
-        return frozenset(name for name in now if now[name] != then[name])
+        files = (name for name, now in self._global_files.items() if result.global_files[name] != now)
+        return self._differences_of_code(result).union(files)
+
+    def _differences_of_code(self, result):
+        found = frozenset(name for name, then in result.state.items() if self._state[name] != then)
+        return found if found or OWN_CODE in result.state else frozenset({UNKNOWN_CODE})
 
     def _obstacles(self, result):
         """Return the differences that keep the call from taking a result."""

@@ -46,6 +46,9 @@ CODE = {
     "inner function": "def f(): return (lambda: «1¦2»)()",
     "object of a library with only settings": "X = textwrap.TextWrapper(width=«1¦2»)" + READ,
     "helper": "def g(): return «1¦2»" + CALL,
+    "helper of two helpers": "def h(): return «1¦2»\ndef a(): return h()\ndef b(): return h()\n"
+    "def f(): return a() + b()",
+    "class of two helpers": "class C: n = «1¦2»\ndef a(): return C.n\ndef b(): return C.n\ndef f(): return a() + b()",
     "helper of a helper": "def h(): return «1¦2»\ndef g(): return h()" + CALL,
     "helper in a comprehension": "def g(): return «1¦2»\ndef f(): return list(g() for _ in 'a')",
     "helper in an inner class": "def g(): return «1¦2»\ndef f():\n class C: a = g()\n return C.a",
@@ -144,6 +147,8 @@ GLOBALS = VALUES | {
     "closure": "def make(a): return lambda: a\nf = make(«1¦2»)",
     "setting of another module": OTHER + "other.A = «1¦2»\ndef f(): return other.A",
     "environment": "os.environ['SIZE'] = '«1¦2»'\ndef f(): return os.getenv('SIZE')",
+    "environment through a helper": "os.environ['SIZE'] = '«1¦2»'\ndef g(name): return os.getenv(name)\n"
+    "def f(): return g('SIZE')",
     "tally that is read": "X = [«1¦2»]\ndef f():\n X.append(0)\n return X[0]",
     "tally that a helper reads": "X = «1¦2»\ndef g(): return X\ndef f():\n global X\n X += 1\n return g()",
     "amount of an update": "X = «1¦2»\ndef f():\n a = [0]\n a[0] += X\n return a",

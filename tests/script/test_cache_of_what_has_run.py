@@ -37,6 +37,17 @@ CHANGES = {
         + function("amount * rate(C)", **RATE),
         "C.rate = 2",
     ),
+    "N": (
+        "import collections\nN = collections.namedtuple('N', 'rate')(1)"
+        + function("amount * max(N)", **RATE),
+        "N = N._replace(rate=2)",
+    ),
+    "P": (
+        "class Plain: pass\nP = Plain()\nP.rate = 1\ndef rate(p):\n other = Plain()\n other.rate = p.rate\n"
+        " return other.rate" + function("amount * rate(P)", **RATE),
+        "P.rate = 2",
+    ),
+    "LARGE": ("LARGE = [1] * 9999" + function("amount * max(LARGE)", **RATE), "LARGE = [2] * 9999"),
     "self.rate": (METHOD.format(True), "shop.rate = 2"),
 }
 
@@ -108,6 +119,11 @@ OWN_STATE = {
         "@dataclasses.dataclass\nclass C:\n @functools.cached_property\n def one(self): return 1\nc = C()\n"
         "def g(n): return n * c.one"
     ),
+    "counter as an argument": "USE = {'n': 0}\ndef add(use): use['n'] += 1\n"
+    "def g(n):\n add(USE)\n return n if USE['n'] else 0",
+    "later change": "LAST = [0]\ndef g(n):\n if n == 2: LAST[0] = n\n return n + 0 * LAST[0]",
+    "later attribute": "class C:\n n = 0\n def add(self, n):\n  if n == 2: self.n += 1\n  return n\nc = C()\nc.n = 0\n"
+    "def g(n): return c.add(n)",
     "not a number": "NAN = float('nan')\ndef g(n): return n if NAN else 0",
 }
 
@@ -120,6 +136,32 @@ def test_what_the_function_or_a_helper_changes_is_no_setting(edited, caplog, cas
         assert results(queue, f, 1, 2, 1, 2) == [1, 2, 1, 2]
 
     assert (len(world.taken()), caplog.text) == (2, "")
+
+
+def test_what_another_task_changes_is_no_setting(edited, caplog):
+    """S29.18."""
+    source = "DONE = {}\n@task\ndef note(n: int) -> None: DONE[n] = True" + function(
+        "amount + 0 * len(DONE)", **RATE
+    )
+    script = edited.load(source)
+    with BlockingQueue(edited.storage, tasks=script) as queue:
+        for function_, amount in (script.f, 1), (script.note, 1), (script.f, 2), (script.f, 2):
+            results(queue, function_, amount)
+
+    assert (len(world.taken()), caplog.text) == (2, "")
+
+
+def test_by_arguments_a_result_of_a_changed_setting_is_kept_from_the_other_option(edited, caplog):
+    """S29.18."""
+    source = CHANGES["RATE"][0]
+    script = edited.load(source.replace("cache=True", "cache='arguments'"))
+    with BlockingQueue(edited.storage, tasks=[script.f]) as queue:
+        results(queue, script.f, 10)
+        script.RATE = 2
+        assert results(queue, script.f, 30, 30) == [60, 60]
+
+    assert (len(world.taken()), caplog.text) == (2, "")
+    assert after_restart(edited, source, 30) == 30
 
 
 # Other processes
@@ -179,6 +221,16 @@ def test_a_pool_process_that_differs_stores_nothing(main, name, right):
 
     assert f"a process that runs 'scaled' differs from the main process in {name}," in said
     assert start(source.replace(', run_in="process"', "")) == (["called", right], "")
+
+
+@pytest.mark.slow
+def test_by_arguments_the_result_of_such_a_process_is_kept_from_the_other_option():
+    """S29.17."""
+    source = POOL.format(main="SCALE = 10")
+    by_arguments = source.replace("cache=True", "cache='arguments'")
+
+    assert [start(by_arguments) for _ in range(2)] == [(["called", "1"], ""), (["1"], "")]
+    assert start(source.replace(', run_in="process"', ""))[0] == ["called", "10"]
 
 
 @pytest.mark.slow

@@ -47,8 +47,8 @@ BLIND_SPOTS = {
     ),
     "module as a value": ("import helpers", "getattr(helpers, 'build')()", "an edit of helpers"),
     "module in a list": ("import helpers\nSTEPS = [helpers]", "STEPS[0].build()", "an edit of helpers"),
-    "constant": ("", "Path('prompt.txt').read_text()", "a str ('prompt.txt')"),
-    "str global": ("PROMPT = 'prompt.txt'", "Path(PROMPT).read_text()", "a str (PROMPT)"),
+    "constant": ("", "Path('prompt.txt').read_text()", "a string ('prompt.txt')"),
+    "str global": ("PROMPT = 'prompt.txt'", "Path(PROMPT).read_text()", "a string (PROMPT)"),
 }
 
 
@@ -138,7 +138,9 @@ def test_a_program_that_is_named_gets_no_warning(edited):
 )
 def test_the_objects_of_real_libraries(edited, definitions, warnings):
     """S29.14."""
-    assert len(edited(definitions + function("X is None")).warnings) == warnings
+    logged = edited(definitions + function("X is None")).warnings
+
+    assert ["the contents of X" in text for text in logged] == [True] * warnings
 
 
 def test_a_global_file_that_changes_during_the_call_is_named_also_at_a_hit(edited):

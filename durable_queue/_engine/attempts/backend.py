@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import cattrs
 
 from durable_queue._engine.attempts.running_step import RunningStep, running_step
-from durable_queue._engine.caching.cache import Ran
+from durable_queue._engine.caching.drift import Ran
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
 from durable_queue._util import running
@@ -53,7 +53,7 @@ class HandlerReturn(NamedTuple):
         notices: the warnings that it has earned in another process.
         has_read_dependencies: see `Backend`.
         has_read_metadata: see `Backend`.
-        code: for a cached function in a pool process, what `Code.lasting` is there; otherwise None.
+        code: for a cached function in a pool process, what `same_in_each_process` gives there; otherwise None.
         plain_calls: the cached functions that it has called plainly in another process.
     """
 
@@ -88,7 +88,7 @@ class Backend(ABC):
         taken: the calls that the handler has made, or whose outputs it has taken.
         has_read_dependencies: whether it has asked for them, so that its result depends on more than its arguments.
         has_read_metadata: whether the handler itself has asked for that, and not its middleware.
-        is_in_middleware: whether middleware is being entered or left.
+        is_in_middleware: whether `call_inside` or `await_inside` is outside the handler, as middleware is.
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
     """
@@ -160,8 +160,15 @@ class Backend(ABC):
 
     def returned(self, value: object) -> HandlerReturn:
         """Return the handler's value together with what else counts now that it has returned."""
-        reads = self.has_read_dependencies, self.has_read_metadata
-        return HandlerReturn((), value, self.spawned, self.has_marked, self.taken, (), *reads)
+        return HandlerReturn(
+            calls=(),
+            value=value,
+            spawned=self.spawned,
+            has_marked=self.has_marked,
+            taken=self.taken,
+            has_read_dependencies=self.has_read_dependencies,
+            has_read_metadata=self.has_read_metadata,
+        )
 
     def submit(
         self, coroutine: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -27,9 +27,10 @@ from durable_queue._caching.states import Reason
 from durable_queue._caching.watch import Watch
 from durable_queue._engine.caching import folders, sentences
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
+from durable_queue._engine.caching.drift import Degree, Drift, Ran
 from durable_queue._engine.caching.reports import Reports
 from durable_queue._engine.caching.turns import Turns
-from durable_queue._engine.caching.upgrading import upgraded, with_sorted_files
+from durable_queue._engine.caching.upgrading import upgraded, with_files_by_role
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry import Registry
@@ -51,30 +52,15 @@ SLOW_DISK = 1.0
 
 @attrs.frozen(eq=False, repr=False)
 class Miss:
-    """A call that has to run, and the watch on its files."""
+    """A call that has to run, the watch on its files, and whether a setting differed before the call."""
 
     call: CachedCall
     watch: Watch
-
-
-class Ran(NamedTuple):
-    """What the cache has to know about a function that has returned.
-
-    Attributes:
-        value: its return value.
-        has_read_dependencies: whether it has asked its context for them.
-        has_read_metadata: whether it has asked its context for that.
-        code: `Code.lasting` of the pool process that it ran in; None if it ran elsewhere.
-    """
-
-    value: object
-    has_read_dependencies: bool
-    has_read_metadata: bool
-    code: Mapping[str, str] | None
+    drift: Degree
 
 
 class _Hit(NamedTuple):
-    """The result that a call takes, both as its entry has it and as the entry is to have it."""
+    """A result as it was read, and as it will be stored."""
 
     stored: Result
     result: Result
@@ -86,7 +72,7 @@ class Cache:
     Attributes:
         is_used: whether any registered function is cached.
         say: writes the lines about why calls run again; None for the log. It counts from the next start.
-        turns: those of the running calls.
+        turns: which calls run now, and which equal calls wait.
     """
 
     def __init__(
@@ -113,6 +99,7 @@ class Cache:
         self._functions = CachedFunctions()
         self._folders = folders.Folders()
         self._reports = Reports(self.say)
+        self._drift = Drift(self._registry)
         self._prefetched: dict[str, CachedCall] = {}
         self._handed_off: dict[str, Miss] = {}
 
@@ -142,19 +129,20 @@ class Cache:
         if self._prefetched.pop(call.task.id, None) is not call:
             await self._with_retries("get_entries", partial(self._read_entries, [call]))
         self._reports.looked_up(call)
-        are_settings_kept = self._reports.check_settings(call)
+        drift = self._drift.of_settings(call)
         [found] = await self._find([call])
         if found is not None and (outcome := self._outcome_of(call, found)):
             return outcome
         if self._reports.wants_reason(call):
             self._reports.missed(call, Reason([names.RETURNS]) if found else await self._reason_for(call))
         # The steps of an earlier attempt may have read the files when those were different.
-        if not are_settings_kept or await self._has_steps(call.task):
+        if await self._has_steps(call.task):
             return None
+        self._drift.begin_call(call)
         # One call of each function is enough for this warning, because the others usually look alike.
         texts = [] if call.task_type in self._checked_for_names else possible_file_names_in(vars(arguments))
         named = call.state.paths if len(call.state.paths) <= sentences.MOST_GLOBAL_PATHS else ()
-        return Miss(call, Watch(call.paths, named, texts, self._reports.constants_of(call)))
+        return Miss(call, Watch(call.paths, named, texts, self._reports.constants_of(call)), drift)
 
     async def _has_steps(self, task: StoredTask) -> bool:
         read = partial(self._storage.get_step_names, task)
@@ -177,7 +165,12 @@ class Cache:
     async def remember(self, miss: Miss, ran: Ran, outcome: Outcome) -> None:
         """Give the outcome of a plain return its entry, unless that could lead to a stale result."""
         call, watch, warn = miss.call, miss.watch, miss.call.task_type.notices.warn
-        if not isinstance(outcome, Completed) or not self._has_run_as_taken(call, ran):
+        if not isinstance(outcome, Completed):
+            return
+        if ran.has_read_dependencies:
+            warn(sentences.DEPENDENCIES_ARE_NOT_CACHED)
+            return
+        if (drift := max(miss.drift, self._drift.after_call(call, ran))) is Degree.DECISIVE:
             return
         if not watch.is_done:
             paths = paths_in(ran.value)
@@ -192,9 +185,9 @@ class Cache:
         elif watch.files is not None:
             state = call.state
             result = watch.files._replace(
-                digest=state.digest,
+                digest=state.digest if drift is Degree.NONE else names.UNKNOWN_CODE,
                 inputs=state.inputs,
-                code=state.code,
+                code=state.code if drift is Degree.NONE else None,
                 result_text=outcome.result_text,
                 result_facts=outcome.result_facts,
                 has_read_metadata=ran.has_read_metadata,
@@ -203,18 +196,6 @@ class Cache:
             self._attach_entry(
                 outcome, call, result, [one for one in call.results if not state.has_code_of(one)]
             )
-
-    def _has_run_as_taken(self, call: CachedCall, ran: Ran) -> bool:
-        """Return whether the function has used only what the cache has taken of it, and warn if not."""
-        if ran.has_read_dependencies:
-            call.task_type.notices.warn(sentences.DEPENDENCIES_ARE_NOT_CACHED)
-            return False
-        if ran.code is None:
-            return self._reports.check_settings(call)
-        here = call.state.codes[0].lasting
-        if differences := [name for name, digest in ran.code.items() if here.get(name, digest) != digest]:
-            call.task_type.notices.warn(sentences.process_differs(differences))
-        return not differences
 
     def finish(self, call: CachedCall) -> None:
         """End the turn of a call, once the storage has all that this call will put into its entry."""
@@ -262,7 +243,7 @@ class Cache:
             calls.append(call)
         for call in {call.state: call for call in calls}.values():
             self._reports.looked_up(call)
-            self._reports.check_settings(call)
+            self._drift.of_settings(call)
         try:
             # The caller is a transaction, for which all other writes wait.
             async with asyncio.timeout(SLOW_DISK):
@@ -339,14 +320,14 @@ class Cache:
             self._folders.read(entries.get(folders.ENTRY))
         for call in calls:
             results = results_in(entries[call.name].text) if call.name in entries else ()
-            call.results = [self._sort_files(call, one) if one.inputs is None else one for one in results]
+            call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
             call.has_missed = not any(map(call.state.accepts, call.results)) or _refusal_of(call) is not None
 
-    def _sort_files(self, call: CachedCall, result: Result) -> Result:
+    def _split_files(self, call: CachedCall, result: Result) -> Result:
         if result.returned_files or result.global_files or not result.given_files:
             return result
         with suppress(Exception):
-            return with_sorted_files(result, call, paths_in(self._value_of(call, result)))
+            return with_files_by_role(result, call, paths_in(self._value_of(call, result)))
         return result
 
     async def _find(self, calls: Sequence[CachedCall]) -> list[_Hit | None]:
@@ -358,7 +339,7 @@ class Cache:
                 if not (fitting := call.state.fitting(call.results)):
                     return [*found, None]
                 best = fitting[0]
-                found.append(_Hit(best, upgraded(best, call) if best.inputs is None else best))
+                found.append(_Hit(best, upgraded(best, call) if best.has_form_of_0_4_0 else best))
             return found
 
         return await self._in_thread(look, if_=any(map(_may_have_files, calls)))

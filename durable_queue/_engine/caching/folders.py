@@ -16,11 +16,11 @@ from durable_queue.capabilities import CacheEntry
 
 ENTRY = entry_name("working directories")
 
-_MOST = 3
+_MOST = 4
 
 
 class Folders:
-    """That list, for one start of a queue.
+    """The working directories that were used last, as one start of a queue knows them.
 
     Attributes:
         is_read: whether `read` has been called.
@@ -46,5 +46,5 @@ class Folders:
         """Return the entry to store with a result from a directory; None if this start has stored it already."""
         if folder is None or folder == self._stored:
             return None
-        self._stored, self._last = folder, [folder, *self.other_than(folder)][: _MOST + 1]
+        self._stored, self._last = folder, [folder, *self.other_than(folder)][:_MOST]
         return CacheEntry(ENTRY, json.dumps(self._last), now)

@@ -86,16 +86,6 @@ class Reports:
         """Return the strings of a call that has been looked up, as `Watch` takes them."""
         return {text: text in self._named_files.get(call.state, ()) for text in call.state.file_names}
 
-    def check_settings(self, call: CachedCall) -> bool:
-        """Return whether the program has left the settings of a function as they were, and warn if not."""
-        codes = call.state.codes
-        all_settings = (
-            [code.settings for code in codes] if call.state.does_code_decide else [codes[0].instance_settings]
-        )
-        if names := [name for settings in all_settings for name in settings.differences()]:
-            call.task_type.notices.warn(sentences.settings_have_changed(names))
-        return not names
-
     def used(self, call: CachedCall, result: Result, before: Sequence[FileState] | None = None) -> None:
         """Warn of what a result does not cover.
 
@@ -134,5 +124,5 @@ class Reports:
 
 
 def _wants_blind_spots(call: CachedCall) -> bool:
-    """With an explicit version, the user has taken over the duty to notice such changes."""
+    """Whether to warn of what the code shows to be not compared. An explicit version turns that off."""
     return call.state.does_code_decide and not call.task_type.has_explicit_version

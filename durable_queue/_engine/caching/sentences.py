@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from durable_queue._caching.names import PLURALS
 from durable_queue._caching.states import Reason
 from durable_queue._engine.notices import Notice
 
@@ -11,7 +12,10 @@ MOST_GLOBAL_PATHS = 100
 """How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
 
 _MOST_NAMES = 3
-_OR_VERSION = "or write version=1 in @task and raise it after each such change"
+_OR_VERSION = (
+    "or track such changes yourself with version= in @task. version=1 keeps the results so far, and each higher "
+    "number runs the calls again"
+)
 
 
 def _listed(names: Sequence[str]) -> str:
@@ -23,7 +27,7 @@ def _listed(names: Sequence[str]) -> str:
 
 def have_changed(names: Sequence[str]) -> str:
     """Return the clause that some things have changed."""
-    return f"{_listed(names)} {'have' if names[1:] or ' or ' in names[0] else 'has'} changed"
+    return f"{_listed(names)} {'have' if names[1:] or names[0] in PLURALS else 'has'} changed"
 
 
 def runs_again(function: str, reason: Reason) -> str:
@@ -62,8 +66,8 @@ def files_are_not_compared(names: Sequence[str]) -> Notice:
     """For strings in the code or in globals that name a file."""
     return Notice(
         "cache: files",
-        f"{{}} names a file with a str ({_listed(names)}), and the cache does not notice when that file changes; "
-        f"if the function reads the file, put its Path into a global or an argument, {_OR_VERSION}",
+        f"{{}} has the name of a file in a string ({_listed(names)}), and the cache does not notice when that file "
+        f"changes; if the function reads the file, put its Path into a global or an argument, {_OR_VERSION}",
     )
 
 
@@ -72,8 +76,8 @@ def changed_files_are_not_compared(names: Sequence[str]) -> Notice:
     return Notice(
         "cache: changed global file",
         f"the file in {_listed(names)} changed during a call of {{}}, so the cache does not compare it for that call; "
-        "if the function writes that file, return its Path, or name a log with a str. If you have edited the file, "
-        "raise version= in @task",
+        "if the function writes that file, return its Path. If it is a log, keep its name in a str. If you have "
+        "edited the file, increase version= in @task, which is 1 by default",
     )
 
 
@@ -132,7 +136,7 @@ def process_differs(names: Sequence[str]) -> Notice:
 HAS_NO_BYTECODE = Notice(
     "cache: bytecode",
     "the calls of {} are not cached, because it is compiled and the cache cannot read its code; "
-    'use cache="arguments", and raise version= in @task after each change',
+    'use cache="arguments", and increase version= in @task after each change',
 )
 
 TOO_MANY_PATHS = Notice(

@@ -1,7 +1,8 @@
 """Lets equal cached calls take turns, so that only the first one runs.
 
 A call has the turn of its entry from before it reads that entry until its outcome is stored. So an equal call that has
-waited finds the result, and no two calls write the same entry at once.
+waited finds the result, and no result is lost because two calls write one entry. The hits that the worker completes
+in bulk take no turn, but they leave out a call whose turn is taken.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ from durable_queue._caching.watch import folder_of, states_of_files_among
 from durable_queue._engine.caching.calls import CachedCall
 
 
-def with_sorted_files(result: Result, call: CachedCall, in_result: Collection[str]) -> Result:
-    """Sort the files of such a result, which 0.4.0 has kept in one list, given the paths in its value."""
+def with_files_by_role(result: Result, call: CachedCall, in_result: Collection[str]) -> Result:
+    """Split the one list of files that a result of 0.4.0 has, given the paths in its value."""
     files = result.given_files
     own = {*in_result, *call.paths}
     return result._replace(
@@ -21,7 +21,7 @@ def with_sorted_files(result: Result, call: CachedCall, in_result: Collection[st
 
 
 def upgraded(result: Result, call: CachedCall) -> Result:
-    """Return such a result for a call that has taken it. It may block as long as a disk does."""
+    """Return a result of 0.4.0 as it is stored once a call has taken it. It may block as long as a disk does."""
     state = call.state
     if not state.has_code_of(result):
         # Only ``cache="arguments"`` takes it, and its code stays unknown.

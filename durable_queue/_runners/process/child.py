@@ -105,12 +105,12 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
-    handler, task, middleware, attempt, lock_name, directory, does_code_decide = loaded
+    handler, task, middleware, attempt, lock_name, directory, is_cached = loaded
     with suppress(OSError):
         # The queue's process or an earlier handler may have changed its directory.
         os.chdir(directory)
     backend, ended = _Backend(channel, *attempt), threading.Event()
-    if does_code_decide:
+    if is_cached:
         backend.code = _code_before_first_call(backend.task.type, handler)
     relay = threading.Thread(target=backend.relay, args=(ended,), name="durable_queue relay", daemon=True)
     with task_lock(lock_name):
@@ -129,12 +129,12 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
 
 def _code_before_first_call(task_type: str, handler: object) -> Mapping[str, str]:
     """Return what the queue compares with its own code, since this process has imported the program anew."""
-    from durable_queue._caching.code import Code  # noqa: PLC0415 - most programs cache nothing
+    from durable_queue._caching.code import same_in_each_process  # noqa: PLC0415 - most programs cache nothing
 
     # A method is another object in each call, and a replaced function has the same type.
     key = task_type, getattr(handler, "__module__", None), getattr(handler, "__qualname__", None)
     if key not in _codes:
-        _codes[key] = Code(handler).lasting
+        _codes[key] = same_in_each_process(handler)
     return _codes[key]
 
 

@@ -137,7 +137,7 @@ class ProcessRunner(Runner):
             (record, dependencies, simulated_time, backend.marker_cipher()),
             lock_name,
             _current_directory(),
-            task_type.cache is True,
+            bool(task_type.cache),
         )
         try:
             value = await self._call(message, backend, on_start)

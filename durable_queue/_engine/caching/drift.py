@@ -1,0 +1,85 @@
+"""Notices that a call has run with other code or settings than those whose digest its result would be stored under."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import IntEnum
+from functools import cached_property
+from typing import NamedTuple
+
+from durable_queue._engine.caching import sentences
+from durable_queue._engine.caching.calls import CachedCall
+from durable_queue._engine.registry import Registry
+
+
+class Ran(NamedTuple):
+    """What the cache has to know about a function that has returned.
+
+    Attributes:
+        value: its return value.
+        has_read_dependencies: whether it has called `TaskContext.dependencies`.
+        has_read_metadata: whether it has read `TaskContext.metadata`.
+        code: what `same_in_each_process` gives in its pool process; None if it ran elsewhere.
+    """
+
+    value: object
+    has_read_dependencies: bool
+    has_read_metadata: bool
+    code: Mapping[str, str] | None
+
+
+class Degree(IntEnum):
+    """How much a difference matters.
+
+    Attributes:
+        NONE: there is none.
+        IGNORED: ``cache="arguments"`` ignores it. The result is stored as one of unknown code.
+        DECISIVE: the result is not stored, and the log says so.
+    """
+
+    NONE = 0
+    IGNORED = 1
+    DECISIVE = 2
+
+
+class Drift:
+    """Looks for such differences during one start of a queue."""
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+
+    def of_settings(self, call: CachedCall) -> Degree:
+        """Compare the settings of a call's function with those that the cache has taken."""
+        state = call.state
+        changed = [
+            part for code in state.codes for part in code.settings.differences(lambda: self._changed_by_tasks)
+        ]
+        if decisive := [part.name for part in changed if state.does_code_decide or part.name in state.inputs]:
+            call.task_type.notices.warn(sentences.settings_have_changed(list(dict.fromkeys(decisive))))
+            return Degree.DECISIVE
+        return Degree.IGNORED if changed else Degree.NONE
+
+    def begin_call(self, call: CachedCall) -> None:
+        """Note that the function of a call is about to be called."""
+        for code in call.state.codes:
+            code.settings.begin_call()
+
+    def after_call(self, call: CachedCall, ran: Ran) -> Degree:
+        """Compare what the function has used, in this process or in another, with what the cache has taken."""
+        for code in call.state.codes:
+            code.settings.end_call()
+        if ran.code is None:
+            return self.of_settings(call)
+        here = call.state.codes[0].parts
+        if not (names := [name for name, digest in ran.code.items() if here.get(name, digest) != digest]):
+            return Degree.NONE
+        if not call.state.does_code_decide:
+            return Degree.IGNORED
+        call.task_type.notices.warn(sentences.process_differs(names))
+        return Degree.DECISIVE
+
+    @cached_property
+    def _changed_by_tasks(self) -> set[str]:
+        from durable_queue._caching.code import names_changed_by  # noqa: PLC0415 - most programs cache nothing
+
+        return names_changed_by(one.handler for one in list(self._registry.types.values()) if one.handler)
