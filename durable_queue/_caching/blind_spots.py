@@ -39,11 +39,13 @@ class BlindSpots(NamedTuple):
 
     Attributes:
         values: the names of the variables that hold an object whose contents cannot be read.
+        attributes: those of them that are attributes of a method's instance.
         modules: the user's modules that it imports in a function, or uses as values.
         file_names: the strings in its code and its variables that may name a file, each with what to call it.
     """
 
     values: list[str]
+    attributes: list[str]
     modules: list[str]
     file_names: dict[str, str]
 
@@ -51,13 +53,14 @@ class BlindSpots(NamedTuple):
 def blind_spots_of(parts: Parts, reach: Reach) -> BlindSpots:
     """Return what is not compared of a function, given its parts and what its code can reach."""
     scope = parts.scope
-    read = [part for part in parts.found if is_read(part, reach)]
-    values = [part.name for part in read if _has_opaque_data(part, parts)]
+    read = [part for part in [*parts.found, *parts.unset] if is_read(part, reach)]
+    opaque = {part.name: part for part in read if _has_opaque_data(part, parts)}
+    attributes = [name for name, part in opaque.items() if part.is_of_instance]
     held = (attributes_of(one) for part in read for one in part.objects if is_a(one, ModuleType))
     modules = [module_name(names.get("__name__")) for names in held if scope.has_globals(names)]
     imported = (name for function in reach.functions for name in imports_of(function.__code__))
     modules += [name for name in imported if name.startswith(".") or scope.would_import(name)]
-    return BlindSpots(list(dict.fromkeys(values)), sorted(set(modules)), _file_names(read, reach))
+    return BlindSpots(list(opaque), attributes, sorted(set(modules)), _file_names(read, reach))
 
 
 def is_read(part: Part, reach: Reach) -> bool:

@@ -16,13 +16,16 @@ from durable_queue._caching.code_definitions import default_of
 from durable_queue._caching.code_objects import is_a
 from durable_queue._caching.earlier import EarlierCode
 from durable_queue._caching.files import paths_among
-from durable_queue._caching.parts import Kind, Part, Parts
+from durable_queue._caching.parts import Kind, Part, Parts, parts_of_function
 from durable_queue._caching.reach import Reach, reach_of
 from durable_queue._caching.settings import Settings
 
 logger = logging.getLogger("durable_queue")
 
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)
+
+_LARGE = 20_000
+"""The `Part.size` from which one more digest takes a noticeable time."""
 
 
 class Code:
@@ -39,7 +42,6 @@ class Code:
         parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
         defaults: by parameter, the name and the digest of its default.
         instance: those of `parts` that are the class and the plain data of a method's instance.
-        earlier: the same code as 0.4.0 saw it. It is taken at once, because a call may change a global.
         paths: each `Path` that the code can read, with the name of the variable that has it.
         blind_spots: what is not compared.
         settings: the variables that must keep their values for `digest` to stay true.
@@ -47,14 +49,16 @@ class Code:
 
     def __init__(self, root: object, defaults: Mapping[str, object] | None = None) -> None:
         given = {parameter: default_of(parameter, value) for parameter, value in (defaults or {}).items()}
-        parts = Parts(root, given.values())
+        parts = parts_of_function(root, given.values())
         self.scope = parts.scope
         self.digest = _digest([PYTHON_VERSION, parts.whole])
         self.parts = {names.PYTHON: PYTHON_VERSION} | _by_name(parts.found)
         first_digests = {part.name: part.digest for part in reversed(parts.found)}
         self.defaults = {parameter: (one.name, first_digests[one.name]) for parameter, one in given.items()}
         self.instance = _by_name(part for part in parts.found if _is_data_of_instance(part, parts))
-        self.earlier = EarlierCode(root)
+        self._root = root
+        # A call may change a global, so this is taken now unless it would be slow.
+        self._earlier = EarlierCode(root) if sum(part.size for part in parts.found) < _LARGE else None
         self.paths: dict[str, str] = {}
         try:
             self._follow_reach(root, parts)
@@ -62,7 +66,13 @@ class Code:
             logger.debug("the cache cannot search the globals of a function", exc_info=True)
             # Its files may have changed, so no other digest is to equal this one.
             self.digest = os.urandom(16).hex()
-            self.blind_spots, self.settings = BlindSpots([], [], {}), Settings((), parts)
+            self.blind_spots, self.settings = BlindSpots([], [], [], {}), Settings((), parts)
+
+    @property
+    def earlier(self) -> EarlierCode:
+        """The same code as 0.4.0 saw it."""
+        self._earlier = self._earlier or EarlierCode(self._root)
+        return self._earlier
 
     def _follow_reach(self, root: object, parts: Parts) -> None:
         """Set the attributes that count only what the code can reach, and not every attribute of its objects."""
@@ -78,7 +88,7 @@ def same_in_each_process(function: object) -> dict[str, str]:
 
     The instance of a method is left out because it travels with each call, and so is whatever calls change.
     """
-    parts = Parts(function)
+    parts = parts_of_function(function)
     changed = parts.changed_names()
     varying = {part.name for part in parts.found if part.is_of_instance or part.is_changed_by(changed)}
     return _by_name(part for part in parts.found if part.name not in varying)
@@ -102,10 +112,7 @@ def _by_name(parts: Iterable[Part]) -> dict[str, str]:
 
 def _is_data_of_instance(part: Part, parts: Parts) -> bool:
     """Whether a part is the instance, or one of its attributes that is no client, logger or the like."""
-    if part.kind is not Kind.ATTRIBUTE:
-        return part.kind is Kind.INSTANCE
-    is_object = bool(part.objects) and part.objects[0] is part.variable.value
-    return not (is_object and parts.describer.is_opaque(part.variable.value))
+    return part.kind is Kind.INSTANCE or (part.kind is Kind.ATTRIBUTE and not parts.is_opaque(part))
 
 
 def _paths_with_names(reach: Reach, parts: list[Part]) -> dict[str, str]:

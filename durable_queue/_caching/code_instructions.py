@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dis
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache
 from itertools import pairwise, takewhile
 from types import CodeType
@@ -15,7 +15,7 @@ _JUMPS = {*dis.hasjrel, *dis.hasjabs}
 _LOADS_GLOBAL = {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
 _LOADS_CELL = {"LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"}
 _LOADS_ATTRIBUTE = {"LOAD_ATTR", "LOAD_METHOD"}
-_LOADS_INSTANCE = [("LOAD_FAST", "self"), ("LOAD_FAST", "cls")]
+_INSTANCE = ("self", "cls")
 _ASSIGNS_VARIABLE = {"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_DEREF"}
 _LONGEST_TARGET = 50
 """How many instructions the target of an assignment may have, as in ``counts[key(row)] += 1``."""
@@ -143,24 +143,52 @@ def imports_of(code: CodeType) -> Iterator[str]:
 def changed_names_of(code: CodeType) -> Iterator[str]:
     """Yield the outer variables that this code assigns to or changes, and the attributes of those and of ``self``.
 
-    A change through another name, such as a parameter, is not found.
+    A change by a function that gets the value as an argument is not found; see `changes_parameter`.
     """
     for inner in _nested(code):
-        instructions = _instructions(inner)
-        for index, one in enumerate(instructions):
+        changed_locals = _changed_locals(inner)
+        for one, following in _with_following(inner):
             if one.opname in _ASSIGNS_VARIABLE and one.argval not in inner.co_cellvars:
                 yield one.argval
-            elif one.opname in _LOADS_GLOBAL | _LOADS_CELL or _unfused(one)[-1] in _LOADS_INSTANCE:
-                yield from _changed_name(str(one.argval), instructions[index + 1 : index + _LONGEST_TARGET])
+            elif one.opname in _LOADS_GLOBAL | _LOADS_CELL or _local_of(one) in _INSTANCE:
+                yield from _changed_name(str(one.argval), following, changed_locals)
 
 
-def _changed_name(name: str, following: Sequence[dis.Instruction]) -> list[str]:
+def changes_parameter(code: CodeType) -> bool:
+    """Whether this code changes the contents of one of its arguments, other than ``self``."""
+    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    return not _changed_locals(code).difference(_INSTANCE).isdisjoint(parameters)
+
+
+def _changed_locals(code: CodeType) -> set[str]:
+    loads = ((_local_of(one), following) for one, following in _with_following(code))
+    return {name for name, following in loads if name and _changed_name(name, following, ())}
+
+
+def _with_following(code: CodeType) -> Iterator[tuple[dis.Instruction, Sequence[dis.Instruction]]]:
+    instructions = _instructions(code)
+    return (
+        (one, instructions[index + 1 : index + _LONGEST_TARGET]) for index, one in enumerate(instructions)
+    )
+
+
+def _local_of(one: dis.Instruction) -> str | None:
+    """Return the local variable that an instruction leaves on top of the stack, or None."""
+    operation, name = _unfused(one)[-1]
+    return str(name) if operation.startswith("LOAD_FAST") else None
+
+
+def _changed_name(
+    name: str, following: Sequence[dis.Instruction], changed_locals: Collection[str]
+) -> list[str]:
     """Return the variable that has just been loaded, or one of its attributes, if these instructions change that."""
     # How many values lie on the stack above the loaded one. `COPY` begins an augmented assignment.
     above = 0
     for one, after in pairwise(following):
         if above == 0 and one.opname in ("STORE_ATTR", "DELETE_ATTR"):
             return [one.argval]
+        if above == 0 and one.opname.startswith("STORE_FAST"):
+            return [name] if _unfused(one)[0][1] in changed_locals else []
         if above == 0 and one.opname == "COPY" and after.opname in _LOADS_ATTRIBUTE:
             return [after.argval]
         if above == 0 and one.opname in _LOADS_ATTRIBUTE:

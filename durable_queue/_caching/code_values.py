@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, time, timedelta, timezone
 from enum import Enum
-from functools import partial
+from functools import cached_property, partial
 from pathlib import PurePath
 from types import (
     BuiltinFunctionType,
@@ -215,7 +215,7 @@ class Describer:
         elif is_a(value, PurePath):
             names = [name for name in attributes if not name.startswith("_")]
         elif self._is_record(kind):
-            names = [name for name in attributes if name not in _NO_DATA]
+            names = [name for name in attributes if name not in _NO_DATA and not self._is_derived(kind, name)]
         elif _is_wrapper(value, attributes) or (
             callable(value)
             and (self._scope.as_in_0_4_0 or has_hidden_state(kind) or not self._are_settings(attributes))
@@ -230,6 +230,10 @@ class Describer:
         else:
             names = list(attributes) if self._are_settings(attributes) else []
         return tuple((name, attributes[name]) for name in names)
+
+    def _is_derived(self, kind: type, name: str) -> bool:
+        """Whether an attribute is that of a `cached_property`, which is there only after its first use."""
+        return not self._scope.as_in_0_4_0 and is_a(inherited(kind, name), cached_property)
 
     def _are_settings(self, attributes: dict[str, Any]) -> bool:
         """Whether an object of a library holds nothing but plain data, as a filter of Pillow or a linear model does."""

@@ -18,6 +18,7 @@ MOST_RESULTS = 3
 MOST_CHARACTERS = 16 * 2**20
 """How long a text with several results may be. A storage has to take this much, also after encryption (C2.13)."""
 
+_encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _LISTS_OF_FILES = ("given_files", "returned_files", "global_files")
 
 
@@ -76,7 +77,9 @@ class Result(NamedTuple):
 def text_of(newest: Result, others: Sequence[Result]) -> str:
     """Return the text of an entry with a result, and with as many of the earlier ones as are kept."""
     # A function that returns None is called for its effect, which a later call has probably overwritten.
-    kept = [] if newest.is_none else [one for one in others if not one.is_none]
+    if not others or newest.is_none:
+        return f"[{_json_of(newest)}]"
+    kept = [one for one in others if not one.is_none]
     texts = [_json_of(one) for one in [newest, *kept][:MOST_RESULTS]]
     while len(texts) > 1 and sum(map(len, texts)) > MOST_CHARACTERS:
         texts.pop()
@@ -93,8 +96,7 @@ def results_in(text: str) -> list[Result]:
 
 
 def _json_of(result: Result) -> str:
-    fields = {name: value for name, value in result._asdict().items() if value}
-    return json.dumps(fields, separators=(",", ":"))
+    return _encode({name: value for name, value in zip(result._fields, result, strict=True) if value})
 
 
 def _result_of_0_4_0(

@@ -18,7 +18,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from durable_queue._caching.code_definitions import Description, named_parts_of
-from durable_queue._caching.code_instructions import changed_names_of
+from durable_queue._caching.code_instructions import changed_names_of, changes_parameter
 from durable_queue._caching.code_objects import attributes_of, is_a, module_of, name_of
 from durable_queue._caching.names import INSTANCE, OWN_CODE
 from durable_queue._caching.reach import CONSTRUCTORS
@@ -30,7 +30,8 @@ from durable_queue._util.json_text import SCALARS
 _WITHOUT_IDENTITY = {*SCALARS, tuple, CodeType}
 _COLLECTIONS = {list, dict, set}
 _DIGITS = 16
-_SIZE_OF_NODE = 20
+_BYTES_PER_NODE = 200
+"""How much text takes about as long to digest as one more object does."""
 
 
 class Kind(Enum):
@@ -59,7 +60,7 @@ class Part:
         kind: what it is.
         variable: its value, and how to read that again.
         digest: covers all that it holds, except other parts.
-        size: roughly the bytes that have gone into that digest.
+        size: roughly how many objects have gone into that digest.
         objects: the objects and modules that it holds at any depth, apart from plain collections.
     """
 
@@ -88,15 +89,18 @@ class Parts(Walk):
     Args:
         root: the function with its decorators, or the class.
         defaults: those of the function's parameters.
+        unset: variables that are to count as None.
 
     Attributes:
         found: the parts, nearest first.
+        unset: as given.
         whole: the digest of them all, and of which of them share an object.
     """
 
-    def __init__(self, root: Any, defaults: Iterable[Variable] = ()) -> None:
+    def __init__(self, root: Any, defaults: Iterable[Variable] = (), unset: Collection[Part] = ()) -> None:
         super().__init__(Scope(root))
         self.found: list[Part] = []
+        self.unset = unset
         self._waiting: deque[Part] = deque()
         self._whole = hashlib.sha256()
         # The values are kept, so that no later one gets the same address.
@@ -125,10 +129,21 @@ class Parts(Walk):
 
     def changed_names(self) -> set[str]:
         """Return the variables and attributes that the user's functions among the parts assign to or change."""
-        own = [
-            one for one in self.functions if self.scope.has_function(one) and one.__name__ not in CONSTRUCTORS
-        ]
-        return {name for function in own for name in changed_names_of(function.__code__)}
+        return {name for code in self._own_code() for name in changed_names_of(code)}
+
+    def changes_parameters(self) -> bool:
+        """Return whether one of these functions changes the contents of an argument."""
+        return any(map(changes_parameter, self._own_code()))
+
+    def _own_code(self) -> list[CodeType]:
+        """Leave out constructors, which change only the object that they make."""
+        own = filter(self.scope.has_function, self.functions)
+        return [function.__code__ for function in own if function.__name__ not in CONSTRUCTORS]
+
+    def is_opaque(self, part: Part) -> bool:
+        """Whether the value of a part is itself an object whose contents cannot be read."""
+        is_object = bool(part.objects) and part.objects[0] is part.variable.value
+        return is_object and self.describer.is_opaque(part.variable.value)
 
     def digest_again(self, value: object) -> str:
         """Return the digest that a variable with this value would have now."""
@@ -159,7 +174,7 @@ class Parts(Walk):
     def describe(self, value: Any) -> Description:
         label, parts = self._describe(value)
         if not self._is_done:
-            self._part.size += _SIZE_OF_NODE + len(label)
+            self._part.size += 1 + len(label) // _BYTES_PER_NODE
         return label, parts
 
     def _describe(self, value: Any) -> Description:
@@ -216,6 +231,8 @@ class Parts(Walk):
         self._whole.update(b"%d;" % number)
 
     def _add_variable(self, kind: Kind, variable: Variable) -> None:
+        if any(variable.name == part.name for part in self.unset):
+            variable = variable._replace(value=None)
         name, value = variable.name or self._part.name, variable.value
         # Many functions may read one large table. Whether equal constants are one object differs between processes.
         is_constant = type(value) in SCALARS or is_a(value, self.describer.without_identity)
@@ -229,6 +246,18 @@ class Parts(Walk):
         self.found.append(part := Part(name, kind, variable))
         self._waiting.append(part)
         return part
+
+
+def parts_of_function(root: object, defaults: Collection[Variable] = ()) -> Parts:
+    """Return the parts of a function or a class, in which an object that the code makes on first use counts as None.
+
+    Whether such a client or model is there yet depends on which calls have run, and so differs from run to run.
+    """
+    parts = Parts(root, defaults)
+    changed = parts.changed_names()
+    assigned = (part for part in parts.found if not changed.isdisjoint(part.variable.words[-1:]))
+    unset = list(filter(parts.is_opaque, assigned))
+    return Parts(root, defaults, unset) if unset else parts
 
 
 def _attribute_of(instance: object, name: str) -> object:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable
 from durable_queue._caching.parts import Part, Parts
 from durable_queue._util.json_text import SCALARS
 
-_LARGE = 4000
+_LARGE = 300
 """The `Part.size` above which the contents of a setting are not compared again."""
 
 
@@ -31,8 +31,8 @@ class _Setting:
 class Settings:
     """The settings of one function.
 
-    Bytecode does not show a change through another name, as when a helper gets a dict of counters as its argument. So a
-    value is no setting either if its contents change during the first call of the function.
+    Bytecode does not show every change, for example one by a library. So a value is no setting either if its contents
+    change during the first call of the function. If a helper changes its arguments, that holds for every call.
 
     Args:
         candidates: the variables that the function reads, except those that its code is seen to change.
@@ -44,17 +44,22 @@ class Settings:
         self._watched = list(
             {(one.name, id(one.variable.value)): _Setting(one) for one in candidates}.values()
         )
-        self._has_been_called = self._is_in_first_call = False
+        self._may_calls_change = True
+        self._may_later_calls_change = bool(self._watched) and parts.changes_parameters()
+        self._running: set[object] = set()
 
-    def begin_call(self) -> None:
+    def begin_call(self, call: object) -> None:
         """Note that the function is about to be called."""
-        self._is_in_first_call = not self._has_been_called
+        if self._watched and self._may_calls_change:
+            self._running.add(call)
 
-    def end_call(self) -> None:
-        """Note that the function has returned."""
-        if self._is_in_first_call:
+    def end_call(self, call: object, *, has_returned: bool) -> None:
+        """Note that a call is over; nothing happens if it has not begun."""
+        if call in self._running:
             self._compare()
-        self._has_been_called, self._is_in_first_call = True, False
+            self._running.remove(call)
+            if has_returned and not self._may_later_calls_change:
+                self._may_calls_change = False
 
     def differences(self, changed_by_tasks: Callable[[], Collection[str]]) -> list[Part]:
         """Return the settings that have another value now.
@@ -62,7 +67,7 @@ class Settings:
         Args:
             changed_by_tasks: returns the names that the code of any task changes. It is asked only after a difference.
         """
-        if not self._compare():
+        if not (self._watched and self._compare()):
             return []
         changed = changed_by_tasks()
         self._watched = [one for one in self._watched if not one.part.is_changed_by(changed)]
@@ -80,7 +85,7 @@ class Settings:
             if is_same_object and (type(value) in SCALARS or part.size > _LARGE):
                 continue
             differs = self._parts.digest_again(value) != part.digest
-            if differs and is_same_object and self._is_in_first_call and not setting.differs:
+            if differs and is_same_object and self._running and not setting.differs:
                 self._forget(part.variable.words)
             setting.value, setting.differs = value, differs
         return any(setting.differs for setting in self._watched)

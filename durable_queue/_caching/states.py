@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from hashlib import blake2b
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
@@ -17,6 +18,7 @@ from durable_queue._caching.files import are_unchanged
 
 if TYPE_CHECKING:
     from durable_queue._caching.code import Code
+    from durable_queue._caching.earlier import EarlierCode
 
 _MOST_NAMES = 100
 """How many names a result stores. Each call of the function has a copy."""
@@ -65,9 +67,19 @@ class State:
         self.digest = _digest([str(version), function.digest, *sorted(code.digest for code in classes)])
         self.paths = {path: name for code in codes for path, name in code.paths.items()}
         self.file_names = {text: name for code in codes for text, name in code.blind_spots.file_names.items()}
-        seen = [function, *(one for one in classes if one.scope.homes.keys() & function.scope.homes.keys())]
-        self._earlier = [code.earlier for code in seen]
-        self._digest_in_0_4_0 = " ".join([str(version), *sorted(one.whole for one in self._earlier)])
+
+    @cached_property
+    def _earlier(self) -> list[EarlierCode]:
+        """Release 0.4.0 has compared the class of an argument only if that was in the function's module."""
+        homes = self.codes[0].scope.homes.keys()
+        return [
+            self.codes[0].earlier,
+            *(one.earlier for one in self.codes[1:] if one.scope.homes.keys() & homes),
+        ]
+
+    @cached_property
+    def _digest_in_0_4_0(self) -> str:
+        return " ".join([self.inputs[names.VERSION], *sorted(one.whole for one in self._earlier)])
 
     def paths_in_0_4_0(self) -> set[str]:
         """Return those of `paths` that release 0.4.0 has seen too."""
@@ -75,7 +87,7 @@ class State:
 
     def has_code_of(self, result: Result) -> bool:
         """Whether a result was computed in this very state."""
-        return result.digest in (self.digest, self._digest_in_0_4_0)
+        return result.digest == (self._digest_in_0_4_0 if result.code is None else self.digest)
 
     def accepts(self, result: Result) -> bool:
         """Whether a call may take a result whose files are unchanged; no file is looked at."""

@@ -66,20 +66,19 @@ def variables_of(function: FunctionType, scope: Scope) -> Iterator[Variable]:
 
 
 def environment_passed_on(functions: Sequence[FunctionType]) -> list[Variable]:
-    """Return the variables of the environment that one function may name for another, as in ``setting("MODEL")``."""
+    """Return the variables of the environment that one function may name for another, as in ``setting("MODEL")``.
+
+    One that is not set has the value None, so that it is noticed if the program sets it later.
+    """
     if not any(_USE_ENVIRONMENT.intersection(words_of(function.__code__)) for function in functions):
         return []
     texts = {text for function in functions for text in texts_of(function.__code__)}
     # Windows finds a variable in any case, and "path" or "temp" is a common word.
-    return [
-        _of_environment(text)
-        for text in sorted(texts)
-        if text.isupper() and text.isidentifier() and text in os.environ
-    ]
+    return [_of_environment(text) for text in sorted(texts) if text.isupper() and text.isidentifier()]
 
 
 def _of_environment(name: str) -> Variable:
-    return Variable((name,), os.environ[name], read_again=partial(os.environ.get, name))
+    return Variable((name,), os.environ.get(name), read_again=partial(os.environ.get, name))
 
 
 def variables_as_in_0_4_0(function: FunctionType, scope: Scope) -> Iterator[object]:

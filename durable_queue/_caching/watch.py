@@ -66,44 +66,49 @@ class Watch:
     def look_before(self) -> None:
         """Take the states just before the function is called."""
         self._given_before = self._states_of(self._given)
-        self._named_before = states_of_files_among(self._named)
-        self._constants_before = data_files_among(
-            text for text, is_file in self._constants.items() if is_file
-        )
+        if self._named:
+            self._named_before = states_of_files_among(self._named)
+        if self._constants:
+            self._constants_before = data_files_among(
+                text for text, is_file in self._constants.items() if is_file
+            )
 
     def look_after(self, in_result: Sequence[str]) -> None:
         """Take the states once the function has returned, given the paths in its result; set the attributes."""
         self.is_done = True
-        with suppress(OSError, ValueError):
-            self.has_file_name = names_another_file(self._texts, [*self._given, *self._named, *in_result])
+        if self._texts:
+            with suppress(OSError, ValueError):
+                self.has_file_name = names_another_file(self._texts, [*self._given, *self._named, *in_result])
         if self._given_before is None:
             return
         given, returned = self._states_of(self._given), self._states_of(in_result)
         if given is None or returned is None:
             return
         written = {state.resolved for state in returned}
-        if any(state.resolved not in written for state in set(given).difference(self._given_before)):
+        if given != self._given_before and any(
+            state.resolved not in written for state in set(given).difference(self._given_before)
+        ):
             # Such a result would fit again only if the call's work was undone, as by deleting the file.
             self.has_changed_file = True
             return
-        own = {*given, *returned}
-        named = [state for state in states_of_files_among(self._named) if state not in own]
-        constants = data_files_among(self._constants)
+        only_given = [state for state in given if state not in returned] if returned else given
         self.files = Result(
-            "",
-            given_files=[state for state in given if state not in returned],
-            returned_files=returned,
-            # A global that names a file which the call has changed, such as a log, is not one of its inputs.
-            global_files=[state for state in named if state in self._named_before],
-            changed_paths=[
-                state.path
-                for state in named
-                if state not in self._named_before and state.resolved not in written
-            ],
-            changed_texts=[
-                text for text, state in constants.items() if state != self._constants_before.get(text)
-            ],
-            folder=folder_of([*own, *named]),
+            "", given_files=only_given, returned_files=returned, folder=folder_of(given + returned)
+        )
+        if self._named or self._constants:
+            self.files = self._with_files_of_code(self.files, written)
+
+    def _with_files_of_code(self, files: Result, written: Collection[str]) -> Result:
+        own = set(files.own_files)
+        named = [state for state in states_of_files_among(self._named) if state not in own]
+        # A global that names a file which the call has changed, such as a log, is not one of its inputs.
+        changed = [state for state in named if state not in self._named_before]
+        constants = data_files_among(self._constants).items()
+        return files._replace(
+            global_files=[state for state in named if state not in changed],
+            changed_paths=[state.path for state in changed if state.resolved not in written],
+            changed_texts=[text for text, state in constants if state != self._constants_before.get(text)],
+            folder=files.folder or folder_of(named),
         )
 
     def _states_of(self, paths: Iterable[str]) -> list[FileState] | None:

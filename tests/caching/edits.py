@@ -149,6 +149,8 @@ GLOBALS = VALUES | {
     "environment": "os.environ['SIZE'] = '«1¦2»'\ndef f(): return os.getenv('SIZE')",
     "environment through a helper": "os.environ['SIZE'] = '«1¦2»'\ndef g(name): return os.getenv(name)\n"
     "def f(): return g('SIZE')",
+    "client that the program sets": "X = «None¦threading.Lock()»" + READ,
+    "setting that the code may assign": "X = «None¦1»\ndef f():\n global X\n X = X or 2\n return X",
     "tally that is read": "X = [«1¦2»]\ndef f():\n X.append(0)\n return X[0]",
     "tally that a helper reads": "X = «1¦2»\ndef g(): return X\ndef f():\n global X\n X += 1\n return g()",
     "amount of an update": "X = «1¦2»\ndef f():\n a = [0]\n a[0] += X\n return a",
@@ -202,6 +204,10 @@ HARMLESS = {
     "function of another module": OTHER + "exec('def g(): return «1¦2»', vars(other))\ng = other.g" + CALL,
     "state of a lock": "X = threading.Lock()«¦; X.acquire()»" + READ,
     "logger": "X = logging.getLogger('edits'); X.setLevel(«10¦20»)\ndef f(): X.debug('a')",
+    "client that is made on first use": "X = «None¦threading.Lock()»\ndef g():\n global X\n X = X or threading.Lock()\n"
+    "def f(): return g(), X",
+    "cached_property that has been used": "class C:\n a = functools.cached_property(lambda _: 1)\nX = C()«¦; X.a»"
+    + READ,
     "list of calls": "X = [«¦1»]\ndef f(): X.append(1)",
     "number of calls": "X = «0¦1»\ndef f():\n global X\n X += 1",
     "counter of calls": "X = collections.Counter(«¦'a'»)\ndef f(): X['a'] += 1",

@@ -35,7 +35,7 @@ def upgrade(release, tmp_path, monkeypatch):
     Path("prompt").write_text("a")
     Path("source").write_text("text")
 
-    def fill(*arguments):
+    def fill(*arguments, edits=()):
         def start(*edits, library=THIS_RELEASE):
             source = SOURCE
             for old, new in edits:
@@ -48,7 +48,7 @@ def upgrade(release, tmp_path, monkeypatch):
             assert done.returncode == 0, done.stderr
             return done.stdout.strip(), done.stderr.splitlines()
 
-        assert start(library=release) == (f"ask ask copy times {RESULT}", [])
+        assert start(*edits, library=release) == (f"ask ask copy times {RESULT}", [])
         return start
 
     return fill
@@ -64,6 +64,14 @@ def test_its_entries_give_hits_and_then_have_names(upgrade, new_store, keys):
     Path("cached_helpers.py").write_text("def shout(text): return text")
     line = f"ask runs again, because shout has changed.{ADVICE}"
     assert start() == ("ask ask -> small a 0 small a 1 6", [line])
+
+
+def test_a_function_with_a_large_global_takes_its_entry(upgrade):
+    """S29.19: its earlier digest is taken only once such an entry is met."""
+    large = 'MODEL = "small"', 'MODEL = "small"\nLARGE = [[number] for number in range(10_000)]'
+    edits = [large, ("{prefix}", "{prefix * len(LARGE)}")]
+
+    assert upgrade("tool.db", edits=edits)(*edits) == (RESULT, [])
 
 
 def test_an_edit_before_the_first_hit_has_no_name_and_can_be_undone(upgrade):

@@ -47,7 +47,11 @@ CHANGES = {
         " return other.rate" + function("amount * rate(P)", **RATE),
         "P.rate = 2",
     ),
-    "LARGE": ("LARGE = [1] * 9999" + function("amount * max(LARGE)", **RATE), "LARGE = [2] * 9999"),
+    "BODY": (
+        "BODY = {'rate': 1, 'prompt': 'a' * 20_000}" + function("amount * dict(**BODY)['rate']", **RATE),
+        "BODY['rate'] = 2",
+    ),
+    "LARGE": ("LARGE = [1] * 99_999" + function("amount * max(LARGE)", **RATE), "LARGE = [2] * 99_999"),
     "self.rate": (METHOD.format(True), "shop.rate = 2"),
 }
 
@@ -79,6 +83,18 @@ def test_a_setting_that_changes_is_named_and_poisons_no_entry(edited, caplog, na
     assert after_restart(edited, source, 30) == 30
 
 
+def test_a_variable_of_the_environment_that_is_set_later_is_named(edited, caplog, monkeypatch):
+    """S29.18."""
+    monkeypatch.delenv("RATE", raising=False)
+    f = edited.load(function("amount * int(os.getenv('RATE', 1))", **RATE)).f
+    with BlockingQueue(edited.storage, tasks=[f]) as queue:
+        results(queue, f, 10)
+        monkeypatch.setenv("RATE", "2")
+        results(queue, f, 30)
+
+    assert "RATE has changed" in caplog.text
+
+
 def test_a_hit_for_an_earlier_setting_is_named(edited, caplog):
     """S29.18."""
     script = edited.load(CHANGES["RATE"][0])
@@ -90,12 +106,14 @@ def test_a_hit_for_an_earlier_setting_is_named(edited, caplog):
     assert "RATE has changed" in caplog.text
 
 
-def test_a_setting_that_changes_during_a_call_poisons_no_entry(edited):
+@pytest.mark.parametrize("name", ["RATE", "BODY"])
+def test_a_setting_that_changes_during_a_call_poisons_no_entry(edited, name):
     """S29.18."""
-    source = CHANGES["RATE"][0]
+    source, change = CHANGES[name]
     script = edited.load(source)
-    world.hooks["f"] = lambda: setattr(script, "RATE", 2)
     with BlockingQueue(edited.storage, tasks=[script.f]) as queue:
+        results(queue, script.f, 1)
+        world.hooks["f"] = lambda: exec(change, vars(script))
         assert results(queue, script.f, 10) == [20]
     world.hooks.clear()
 
@@ -124,6 +142,10 @@ OWN_STATE = {
     "later change": "LAST = [0]\ndef g(n):\n if n == 2: LAST[0] = n\n return n + 0 * LAST[0]",
     "later attribute": "class C:\n n = 0\n def add(self, n):\n  if n == 2: self.n += 1\n  return n\nc = C()\nc.n = 0\n"
     "def g(n): return c.add(n)",
+    "later change of an argument": "USE = {'n': 0}\ndef add(use): use['n'] += 1\n"
+    "def g(n):\n if n == 2: add(USE)\n return n",
+    "later change of an alias": "USE = {'n': 0}\ndef g(n):\n use = USE\n if n == 2: use['n'] += 1\n return n",
+    "change by a library": "import heapq\nHEAP = []\ndef g(n): return heapq.heappush(HEAP, n) or n",
     "not a number": "NAN = float('nan')\ndef g(n): return n if NAN else 0",
 }
 
@@ -186,7 +208,7 @@ def first() -> int:
 @task(cache=True, run_in="process")
 def scaled(number: int) -> int:
     print("called")
-    log.debug("called")
+    log.debug("called in %s", __file__)
     return number * SCALE * model()[0]
 
 if __name__ == "__main__":
@@ -197,7 +219,7 @@ if __name__ == "__main__":
 
 def start(source):
     Path("tool.py").write_text(source)
-    done = subprocess.run([sys.executable, "tool.py"], capture_output=True, text=True, check=True)
+    done = subprocess.run([sys.executable, "./tool.py"], capture_output=True, text=True, check=True)
     return done.stdout.split(), done.stderr
 
 

@@ -28,6 +28,11 @@ BLIND_SPOTS = {
         "draw('a')",
         "the contents of draw",
     ),
+    "model that a method has loaded": (
+        "class C:\n def load(self):\n  global H\n  H = struct.Struct('<H')\nC().load()",
+        "bool(C and H)",
+        "the contents of H",
+    ),
     "model in a class": ("class C: H = struct.Struct('<H')", "C.H.size", "the contents of C.H"),
     "model with a path": (LIBRARY + "M = of_library(a={1: Path()})", "bool(M)", "the contents of M"),
     "lock at the fourth level": (
@@ -68,6 +73,22 @@ def test_a_blind_spot_is_named_in_every_run_until_the_user_takes_over(edited, ca
         [],
         [],
     ]
+
+
+def test_by_arguments_an_attribute_that_cannot_be_compared_is_still_named(edited):
+    """S29.14: two instances would otherwise share their results in silence."""
+    source = """
+class Tool:
+    def __init__(self):
+        self.header, self.lock = struct.Struct("<H"), threading.Lock()
+    @task(cache="arguments")
+    def f(self) -> int:
+        with self.lock:
+            return len(self.header.pack(1))
+"""
+    [warning] = edited(source, "Tool().f.bind()").warnings
+
+    assert "the contents of self.header," in warning
 
 
 ORDINARY = {

@@ -200,6 +200,7 @@ class Cache:
     def finish(self, call: CachedCall) -> None:
         """End the turn of a call, once the storage has all that this call will put into its entry."""
         self.turns.give_back(call)
+        self._drift.end_call(call, has_returned=False)
         for task_id in [task_id for task_id, one in self._prefetched.items() if one.name == call.name]:
             del self._prefetched[task_id]
 

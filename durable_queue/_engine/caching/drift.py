@@ -62,12 +62,16 @@ class Drift:
     def begin_call(self, call: CachedCall) -> None:
         """Note that the function of a call is about to be called."""
         for code in call.state.codes:
-            code.settings.begin_call()
+            code.settings.begin_call(call)
+
+    def end_call(self, call: CachedCall, *, has_returned: bool) -> None:
+        """Note that the function of a call is not running, or not any more."""
+        for code in call.state.codes:
+            code.settings.end_call(call, has_returned=has_returned)
 
     def after_call(self, call: CachedCall, ran: Ran) -> Degree:
         """Compare what the function has used, in this process or in another, with what the cache has taken."""
-        for code in call.state.codes:
-            code.settings.end_call()
+        self.end_call(call, has_returned=True)
         if ran.code is None:
             return self.of_settings(call)
         here = call.state.codes[0].parts

@@ -71,16 +71,18 @@ class Reports:
     # Warnings
 
     def looked_up(self, call: CachedCall) -> None:
-        """Warn of what the code of a call shows by itself."""
+        """Warn of what the code of a call shows by itself. With an explicit version, the user tracks those changes."""
         if call.state in self._named_files:
             return
         self._named_files[call.state] = data_files_among(call.state.file_names)
-        if _wants_blind_spots(call):
-            spots = [code.blind_spots for code in call.state.codes]
-            if values := [name for one in spots for name in one.values]:
-                call.task_type.notices.warn(sentences.values_are_not_compared(values))
-            if modules := [name for one in spots for name in one.modules]:
-                call.task_type.notices.warn(sentences.modules_are_not_compared(modules))
+        if call.task_type.has_explicit_version:
+            return
+        spots, warn = [code.blind_spots for code in call.state.codes], call.task_type.notices.warn
+        with_code = call.state.does_code_decide
+        if values := [name for one in spots for name in (one.values if with_code else one.attributes)]:
+            warn(sentences.values_are_not_compared(values))
+        if with_code and (modules := [name for one in spots for name in one.modules]):
+            warn(sentences.modules_are_not_compared(modules))
 
     def constants_of(self, call: CachedCall) -> Mapping[str, bool]:
         """Return the strings of a call that has been looked up, as `Watch` takes them."""
@@ -95,7 +97,11 @@ class Reports:
             before: the states of files before the function was called; None for a hit.
         """
         state, warn = call.state, call.task_type.notices.warn
-        if (named := self._named_files.get(state)) and _wants_blind_spots(call):
+        if (
+            (named := self._named_files.get(state))
+            and state.does_code_decide
+            and not call.task_type.has_explicit_version
+        ):
             compared = {one.resolved for one in [*result.own_files, *result.global_files]}
             texts = [text for text, file in named.items() if file.resolved not in compared]
             if names := [state.file_names[text] for text in texts if text not in result.changed_texts]:
@@ -121,8 +127,3 @@ class Reports:
         self._returned[file.resolved] = file, call.task_type, call.name
         if len(self._returned) > _MOST_RETURNED_FILES:
             del self._returned[next(iter(self._returned))]
-
-
-def _wants_blind_spots(call: CachedCall) -> bool:
-    """Whether to warn of what the code shows to be not compared. An explicit version turns that off."""
-    return call.state.does_code_decide and not call.task_type.has_explicit_version

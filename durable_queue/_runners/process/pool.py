@@ -410,8 +410,9 @@ def _describe_main(known_as: str) -> dict[str, str]:
     main = sys.modules.get(known_as)
     if name := getattr(getattr(main, "__spec__", None), "name", None):
         return {} if name.rpartition(".")[2] == "__main__" else {"init_main_from_name": name}
-    path = Path(getattr(main, "__file__", None) or "")
-    return {"init_main_from_path": str(path.absolute())} if path.is_file() else {}
+    file = getattr(main, "__file__", None) or ""
+    # Not through `Path`, which would drop a "./". The script may make a global of its `__file__`.
+    return {"init_main_from_path": os.path.join(_current_directory(), file)} if Path(file).is_file() else {}  # noqa: PTH118
 
 
 def _describe_exit(status: int) -> str:
