@@ -82,12 +82,42 @@ MEDIUM_FILES = {
         "queue/test_secrets.py",
         "testing/test_each_crash.py",
         "values/test_seconds.py",
+        # Each case builds a queue with many functions, or works through many tasks.
+        "contract/test_limits.py",
+        "core/test_operations.py",
+        "encryption/test_cache_entries.py",
+        "encryption/test_stored_texts.py",
+        "handlers/test_cache_in_every_place.py",
+        "handlers/test_functions_in_every_place.py",
+        "queue/calls/test_health.py",
+        "queue/functions/test_cancelling_trees.py",
+        "queue/functions/test_holding_trees.py",
+        "queue/functions/test_keys_of_trees.py",
+        "queue/functions/test_large_results.py",
+        "queue/functions/test_spawn.py",
+        "queue/lifecycle/test_closed_storage.py",
+        "queue/lifecycle/test_standby.py",
+        "queue/loop/test_read_ahead_dependents.py",
+        "queue/loop/test_unreadable.py",
+        "script/test_cache_of_what_has_run.py",
+        "script/test_cache_results.py",
+        "script/test_cache_warnings.py",
+        "script/test_run_again.py",
+        "script/test_what_the_cache_sees.py",
+        "sqlite/test_sqlite_hostile_texts.py",
+        "sqlite/test_sqlite_open.py",
+        "sqlite/test_sqlite_shared.py",
     )
     for path in _files_matching(pattern)
 }
 """All their tests have the marker `medium`."""
 
-TWINS = {"storage": ("sqlite", "memory"), "store": ("sqlite", "memory"), "place": ("process", "thread")}
+TWINS = {
+    "storage": ("sqlite", "memory"),
+    "store": ("sqlite", "memory"),
+    "place": ("process", "thread"),
+    "program": ("in the attempt", "in bulk"),
+}
 """For a parameter, a costly value and a cheap one. If a test has both, its costly cases have the marker `medium`."""
 
 TIMEOUT = pytest.StashKey()

@@ -42,6 +42,7 @@ def test_a_future_ends_when_it_is_cancelled_or_the_queue_is_closed():
         queue.begin(endless())
 
 
+@pytest.mark.medium
 def test_a_standby_steers_and_then_takes_over(tmp_path):
     """S19.1, S19.3: in a database that is shared with an application."""
     first, second = (

@@ -51,6 +51,7 @@ def test_layout_and_what_is_not_read_leave_the_digest_as_it_is(edit):
     assert digest_of(before) == digest_of(after)
 
 
+@pytest.mark.medium
 def test_calling_a_function_leaves_its_digest_as_it_is():
     """S29.4: Python specializes the code that it runs, and libraries fill their caches."""
     changed = []

@@ -132,6 +132,7 @@ async def test_a_wide_parent_is_not_read_whole(monkeypatch):
     assert sum(reads) < 200
 
 
+@pytest.mark.medium
 def test_the_advice_in_a_deep_recursion_is_bounded(monkeypatch):
     """S15.11: the highest parent within reach stands for the root."""
     reads = note_reads(monkeypatch)

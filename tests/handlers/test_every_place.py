@@ -108,6 +108,7 @@ def test_the_log_finds_the_handler_behind_the_error_of_its_decorator(place, capl
     assert f"caused at {cases.__file__}:{cases.parse.__code__.co_firstlineno + 1}" in caplog.text
 
 
+@pytest.mark.medium
 @elsewhere
 def test_a_retry_if_that_misses_an_attribute_is_logged(place, caplog):
     place.register(retry_if=lambda error: not error.lock.locked(), retry_policy=tries(2))

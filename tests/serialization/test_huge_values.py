@@ -68,6 +68,7 @@ HUGE = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", ["payload", "instance as result", "result"])
 @pytest.mark.parametrize("name", HUGE)
 @small_limit

@@ -121,6 +121,7 @@ def test_a_value_that_grows_without_end_is_refused_soon(monkeypatch):
         json_text.encode(value)
 
 
+@pytest.mark.medium
 def test_the_size_limit_counts_bytes():
     """S2.2: a payload of exactly 16 MiB is accepted, one byte more is refused and the size is told."""
     limit = 16 * 1024 * 1024

@@ -32,6 +32,7 @@ NAMES = (
 )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", NAMES, ids=ascii)
 @pytest.mark.parametrize("kind", [str, Path])
 async def test_each_name_is_exactly_that_file(tmp_path, name, kind):
@@ -144,6 +145,7 @@ async def test_a_file_that_is_named_like_a_uri_keeps_its_tasks(tmp_path, monkeyp
         assert await storage.get("a") == task("a")
 
 
+@pytest.mark.medium
 @needs_modes
 def test_a_new_file_is_for_its_owner_only(tmp_path):
     """S1.1: payloads may be confidential, so neither the file nor SQLite's own files can be read by others."""

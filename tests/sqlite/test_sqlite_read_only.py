@@ -14,6 +14,7 @@ def contents(path):
     return {file.name: file.read_bytes() for file in path.parent.iterdir() if not file.name.endswith("-shm")}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["own", "shared", "older", "killed", "no permission"])
 async def test_reading_changes_nothing(path, tmp_path_factory, monkeypatch, kind):
     """S19.11: nor does a backup, or a write that is refused."""

@@ -43,6 +43,7 @@ FULL = full_task(
 )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", [field.name for field in attrs.fields(StoredTask)])
 async def test_every_field_comes_back(path, name):
     """S1.2: each field survives on its own, by save and by update, and goes back to its default."""
@@ -144,6 +145,7 @@ def corrupt(path, task_id, column, value):
         execute(path, f"UPDATE tasks SET {column} = {parameter} WHERE id = ?", value, task_id)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("column", "value", "field"), MALFORMED)
 async def test_a_malformed_row_is_named_and_passed_over(storage, path, column, value, field):
     """S7.3: get raises and names the field; queries leave the record out and remember it once."""

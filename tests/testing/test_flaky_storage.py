@@ -39,6 +39,7 @@ def test_every_method_of_a_storage_is_known():
     } == WRITES
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("operation", sorted(OPERATIONS))
 async def test_every_method_is_passed_on_once_and_counted(operation):
     """S10.1: each method goes to the method of the same name, as it was called, and only there."""

@@ -178,6 +178,7 @@ async def test_a_crash_leaves_what_ran_to_the_next_queue(storage, inner, clock):
     assert failed.last_failure.error_type == "TaskInterruptedError"
 
 
+@pytest.mark.medium
 def test_the_tools_need_no_test_framework():
     """S12.3: the tools and everything they load work where neither pytest nor hypothesis is installed."""
     program = (

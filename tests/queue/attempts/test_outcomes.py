@@ -87,6 +87,7 @@ def _raise(error):
     raise error
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("throw", "error_type"),
     [

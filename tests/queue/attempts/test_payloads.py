@@ -181,6 +181,7 @@ async def test_a_payload_just_within_the_limit_and_one_byte_above(queue):
     assert len(await queue.get_tasks()) == 1
 
 
+@pytest.mark.medium
 @sqlite_only
 @pytest.mark.parametrize(("size", "fits"), [(16 * MIB, True), (16 * MIB + 1, False), (17 * MIB, False)])
 async def test_a_result_just_within_the_limit_and_above(queue, size, fits):

@@ -469,6 +469,7 @@ async def test_a_hit_deletes_the_steps_of_an_earlier_attempt(program, storage, c
 # Faults
 
 
+@pytest.mark.medium
 @atomic_only
 @pytest.mark.parametrize("after_commit", [False, True])
 @pytest.mark.parametrize(("operation", "nth"), [("apply", 1), ("apply", 2), ("apply", 4), ("get_entries", 1)])
@@ -535,6 +536,7 @@ DAMAGES = [
 ]
 
 
+@pytest.mark.medium
 @memory_only
 @pytest.mark.parametrize("damage", DAMAGES, ids=repr)
 async def test_a_damaged_entry_is_a_miss_and_is_replaced(program, watched, storage, damage):

@@ -146,6 +146,7 @@ async def test_a_stop_requeues_a_waiting_call_at_once(make_queue):
     assert (await queue.wait(second)).skipped
 
 
+@pytest.mark.medium
 @memory_only
 @pytest.mark.parametrize("seed", range(20))
 async def test_a_random_walk_never_runs_equal_calls_at_once_and_leaves_none_waiting(make_queue, seed):

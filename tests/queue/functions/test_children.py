@@ -68,6 +68,7 @@ async def test_a_waiting_parent_has_no_result_timeout_or_expiry(queue, clock):
     assert_task(await queue.get_task(parent.id), "completed", attempts=1, result={"page": pages})
 
 
+@pytest.mark.medium
 @memory_only
 async def test_a_recursion_completes_in_one_cascade(queue):
     """S23.2."""

@@ -144,6 +144,7 @@ def with_context(context: TaskContext): ...
 def unresolved(page: "Nowhere"): ...  # noqa: F821
 
 
+@pytest.mark.medium
 @memory_only
 @pytest.mark.parametrize(
     ("mistake", "error", "message"),

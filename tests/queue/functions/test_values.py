@@ -220,6 +220,7 @@ async def test_a_schedule_takes_over_another_order(make_queue, clock):
         assert await queue.result(run.task_id) == "{'b': 2, 'a': 1}"
 
 
+@pytest.mark.medium
 @memory_only
 @pytest.mark.parametrize(
     ("returns", "value", "reads"),
