@@ -53,7 +53,7 @@ class BlindSpots(NamedTuple):
 def blind_spots_of(parts: Parts, reach: Reach) -> BlindSpots:
     """Return what is not compared of a function, given its parts and what its code can reach."""
     scope = parts.scope
-    read = [part for part in [*parts.found, *parts.unset] if is_read(part, reach)]
+    read = [part for part in [*parts.found, *parts.replaced] if is_read(part, reach)]
     opaque = {part.name: part for part in read if _has_opaque_data(part, parts)}
     attributes = [name for name, part in opaque.items() if part.is_of_instance]
     held = (attributes_of(one) for part in read for one in part.objects if is_a(one, ModuleType))

@@ -11,14 +11,17 @@ from hashlib import sha256
 from pathlib import Path
 
 from durable_queue._caching import names
+from durable_queue._caching.blanks import parts_of_function
 from durable_queue._caching.blind_spots import BlindSpots, blind_spots_of, is_read
+from durable_queue._caching.code_changes import Changes
 from durable_queue._caching.code_definitions import default_of
 from durable_queue._caching.code_objects import is_a
 from durable_queue._caching.earlier import EarlierCode
 from durable_queue._caching.files import paths_among
-from durable_queue._caching.parts import Kind, Part, Parts, parts_of_function
+from durable_queue._caching.parts import Kind, Part, Parts
 from durable_queue._caching.reach import Reach, reach_of
 from durable_queue._caching.settings import Settings
+from durable_queue._caching.variables import Place
 
 logger = logging.getLogger("durable_queue")
 
@@ -34,6 +37,7 @@ class Code:
     Args:
         root: the function with its decorators, or the class of an argument.
         defaults: the defaults of the function, by parameter.
+        blanks: see `parts_of_function`.
 
     Attributes:
         scope: says which modules count.
@@ -42,20 +46,27 @@ class Code:
         parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
         defaults: by parameter, the name and the digest of its default.
         instance: those of `parts` that are the class and the plain data of a method's instance.
+        same_in_each_process: what the function of that name returns.
         paths: each `Path` that the code can read, with the name of the variable that has it.
         blind_spots: what is not compared.
         settings: the variables that must keep their values for `digest` to stay true.
     """
 
-    def __init__(self, root: object, defaults: Mapping[str, object] | None = None) -> None:
+    def __init__(
+        self,
+        root: object,
+        defaults: Mapping[str, object] | None = None,
+        blanks: dict[Place, object] | None = None,
+    ) -> None:
         given = {parameter: default_of(parameter, value) for parameter, value in (defaults or {}).items()}
-        parts = parts_of_function(root, given.values())
+        parts = parts_of_function(root, given.values(), {} if blanks is None else blanks)
         self.scope = parts.scope
         self.digest = _digest([PYTHON_VERSION, parts.whole])
         self.parts = {names.PYTHON: PYTHON_VERSION} | _by_name(parts.found)
         first_digests = {part.name: part.digest for part in reversed(parts.found)}
         self.defaults = {parameter: (one.name, first_digests[one.name]) for parameter, one in given.items()}
         self.instance = _by_name(part for part in parts.found if _is_data_of_instance(part, parts))
+        self.same_in_each_process = _same_in_each_process(parts)
         self._root = root
         # A call may change a global, so this is taken now unless it would be slow.
         self._earlier = EarlierCode(root) if sum(part.size for part in parts.found) < _LARGE else None
@@ -76,11 +87,11 @@ class Code:
 
     def _follow_reach(self, root: object, parts: Parts) -> None:
         """Set the attributes that count only what the code can reach, and not every attribute of its objects."""
-        reach, changed = reach_of(root, parts.functions, parts.scope), parts.changed_names()
+        reach = reach_of(root, parts.functions, parts.scope)
         self.paths = _paths_with_names(reach, parts.found)
         self.blind_spots = blind_spots_of(parts, reach)
         read = (part for part in parts.found if is_read(part, reach))
-        self.settings = Settings((part for part in read if not part.is_changed_by(changed)), parts)
+        self.settings = Settings((part for part in read if not part.is_changed_by(parts.changes)), parts)
 
 
 def same_in_each_process(function: object) -> dict[str, str]:
@@ -88,15 +99,17 @@ def same_in_each_process(function: object) -> dict[str, str]:
 
     The instance of a method is left out because it travels with each call, and so is whatever calls change.
     """
-    parts = parts_of_function(function)
-    changed = parts.changed_names()
-    varying = {part.name for part in parts.found if part.is_of_instance or part.is_changed_by(changed)}
+    return _same_in_each_process(parts_of_function(function, (), {}))
+
+
+def _same_in_each_process(parts: Parts) -> dict[str, str]:
+    varying = {part.name for part in parts.found if part.is_of_instance or part.is_changed_by(parts.changes)}
     return _by_name(part for part in parts.found if part.name not in varying)
 
 
-def names_changed_by(functions: Iterable[object]) -> set[str]:
-    """Return the variables and attributes that some functions or their helpers assign to, or change in place."""
-    return {name for function in functions for name in Parts(function).changed_names()}
+def changes_by(functions: Iterable[object]) -> Changes:
+    """Return what some functions and their helpers change."""
+    return Changes(code for function in functions for code in Parts(function).own_code)
 
 
 def _digest(texts: Iterable[str]) -> str:

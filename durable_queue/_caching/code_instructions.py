@@ -4,25 +4,17 @@ from __future__ import annotations
 
 import dis
 from bisect import bisect_left
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from itertools import pairwise, takewhile
+from itertools import takewhile
 from types import CodeType
 from typing import NamedTuple
 
 _PADDING = {"NOP", "EXTENDED_ARG", "NOT_TAKEN"}
-_JUMPS = {*dis.hasjrel, *dis.hasjabs}
-_LOADS_GLOBAL = {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
-_LOADS_CELL = {"LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"}
-_LOADS_ATTRIBUTE = {"LOAD_ATTR", "LOAD_METHOD"}
-_INSTANCE = ("self", "cls")
-_ASSIGNS_VARIABLE = {"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_DEREF"}
-_LONGEST_TARGET = 50
-"""How many instructions the target of an assignment may have, as in ``counts[key(row)] += 1``."""
-_CHANGING_METHODS = {
-    *("add", "append", "appendleft", "clear", "discard", "extend", "extendleft", "insert", "move_to_end"),
-    *("pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault", "sort", "subtract", "update"),
-}
+JUMPS = {*dis.hasjrel, *dis.hasjabs}
+LOADS_GLOBAL = {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
+LOADS_CELL = {"LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"}
+LOADS_ATTRIBUTE = {"LOAD_ATTR", "LOAD_METHOD"}
 
 
 class Use(NamedTuple):
@@ -48,7 +40,7 @@ def steps_of(code: CodeType) -> tuple[str, tuple[object, ...]]:
 
     The compiler pads and fuses instructions according to the lines that they are on. Both are undone here.
     """
-    instructions = _instructions(code)
+    instructions = instructions_of(code)
     offsets = [one.offset for one in instructions]
     handlers = {
         index: (bisect_left(offsets, entry.target), entry.depth, entry.lasti)
@@ -57,7 +49,7 @@ def steps_of(code: CodeType) -> tuple[str, tuple[object, ...]]:
     }
     starts = [0]
     for one in instructions:
-        starts.append(starts[-1] + len(_unfused(one)))
+        starts.append(starts[-1] + len(unfused(one)))
 
     steps: list[object] = []
     constants = []
@@ -69,23 +61,23 @@ def steps_of(code: CodeType) -> tuple[str, tuple[object, ...]]:
         if one.opcode in dis.hasconst:
             constants.append(code.co_consts[one.arg or 0])
             steps.append((one.opname, handler))
-        elif one.opcode in _JUMPS:
+        elif one.opcode in JUMPS:
             steps.append((one.opname, starts[bisect_left(offsets, one.argval)], handler))
         else:
-            steps += [(*step, handler) for step in _unfused(one)]
+            steps += [(*step, handler) for step in unfused(one)]
     return ascii(steps), tuple(constants)
 
 
 def uses_of(code: CodeType) -> Iterator[Use]:
     """Yield each use of an outer variable, also by the functions, classes and comprehensions inside this code."""
-    instructions = _instructions(code)
+    instructions = instructions_of(code)
     for index, one in enumerate(instructions):
-        if one.opname in _LOADS_GLOBAL or (one.opname in _LOADS_CELL and one.argval in code.co_freevars):
+        if one.opname in LOADS_GLOBAL or (one.opname in LOADS_CELL and one.argval in code.co_freevars):
             following = (instructions[later] for later in range(index + 1, len(instructions)))
-            attributes = list(takewhile(lambda later: later.opname in _LOADS_ATTRIBUTE, following))
+            attributes = list(takewhile(lambda later: later.opname in LOADS_ATTRIBUTE, following))
             yield Use(
                 one.argval,
-                one.opname in _LOADS_GLOBAL,
+                one.opname in LOADS_GLOBAL,
                 tuple(later.argval for later in attributes),
                 _text_operand(instructions, index + 1 + len(attributes), "[]"),
                 _begins_update(instructions, index),
@@ -108,8 +100,8 @@ def words_of(code: CodeType) -> Iterator[str]:
 
 def joined_names_of(code: CodeType) -> Iterator[str]:
     """Yield each text that this code joins to a path: ``a/b.txt`` for ``folder / "a" / "b.txt"``."""
-    for inner in _nested(code):
-        instructions, index = _instructions(inner), 0
+    for inner in nested_in(code):
+        instructions, index = instructions_of(inner), 0
         while index < len(instructions):
             names = []
             while (name := _text_operand(instructions, index, "/")) is not None:
@@ -122,8 +114,8 @@ def joined_names_of(code: CodeType) -> Iterator[str]:
 
 def texts_of(code: CodeType) -> Iterator[str]:
     """Yield the constant strings that this code and the code inside it load; a docstring is none of them."""
-    for inner in _nested(code):
-        for one in _instructions(inner):
+    for inner in nested_in(code):
+        for one in instructions_of(inner):
             if one.opcode in dis.hasconst:
                 members = one.argval if isinstance(one.argval, tuple) else (one.argval,)
                 yield from (member for member in members if isinstance(member, str))
@@ -131,8 +123,8 @@ def texts_of(code: CodeType) -> Iterator[str]:
 
 def imports_of(code: CodeType) -> Iterator[str]:
     """Yield the modules that this code and the code inside it import. A relative import begins with a dot."""
-    for inner in _nested(code):
-        instructions = _instructions(inner)
+    for inner in nested_in(code):
+        instructions = instructions_of(inner)
         for index, one in enumerate(instructions):
             if one.opname == "IMPORT_NAME":
                 # The two instructions before it load the level and the imported names.
@@ -140,79 +132,16 @@ def imports_of(code: CodeType) -> Iterator[str]:
                 yield "." * level + (one.argval or names[0])
 
 
-def changed_names_of(code: CodeType) -> Iterator[str]:
-    """Yield the outer variables that this code assigns to or changes, and the attributes of those and of ``self``.
-
-    A change by a function that gets the value as an argument is not found; see `changes_parameter`.
-    """
-    for inner in _nested(code):
-        changed_locals = _changed_locals(inner)
-        for one, following in _with_following(inner):
-            if one.opname in _ASSIGNS_VARIABLE and one.argval not in inner.co_cellvars:
-                yield one.argval
-            elif one.opname in _LOADS_GLOBAL | _LOADS_CELL or _local_of(one) in _INSTANCE:
-                yield from _changed_name(str(one.argval), following, changed_locals)
-
-
-def changes_parameter(code: CodeType) -> bool:
-    """Whether this code changes the contents of one of its arguments, other than ``self``."""
-    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-    return not _changed_locals(code).difference(_INSTANCE).isdisjoint(parameters)
-
-
-def _changed_locals(code: CodeType) -> set[str]:
-    loads = ((_local_of(one), following) for one, following in _with_following(code))
-    return {name for name, following in loads if name and _changed_name(name, following, ())}
-
-
-def _with_following(code: CodeType) -> Iterator[tuple[dis.Instruction, Sequence[dis.Instruction]]]:
-    instructions = _instructions(code)
-    return (
-        (one, instructions[index + 1 : index + _LONGEST_TARGET]) for index, one in enumerate(instructions)
-    )
-
-
-def _local_of(one: dis.Instruction) -> str | None:
-    """Return the local variable that an instruction leaves on top of the stack, or None."""
-    operation, name = _unfused(one)[-1]
-    return str(name) if operation.startswith("LOAD_FAST") else None
-
-
-def _changed_name(
-    name: str, following: Sequence[dis.Instruction], changed_locals: Collection[str]
-) -> list[str]:
-    """Return the variable that has just been loaded, or one of its attributes, if these instructions change that."""
-    # How many values lie on the stack above the loaded one. `COPY` begins an augmented assignment.
-    above = 0
-    for one, after in pairwise(following):
-        if above == 0 and one.opname in ("STORE_ATTR", "DELETE_ATTR"):
-            return [one.argval]
-        if above == 0 and one.opname.startswith("STORE_FAST"):
-            return [name] if _unfused(one)[0][1] in changed_locals else []
-        if above == 0 and one.opname == "COPY" and after.opname in _LOADS_ATTRIBUTE:
-            return [after.argval]
-        if above == 0 and one.opname in _LOADS_ATTRIBUTE:
-            if one.argval in _CHANGING_METHODS:
-                return [name]
-            name = one.argval
-        elif above == 1 and one.opname in ("STORE_SUBSCR", "DELETE_SUBSCR", "COPY"):
-            return [name]
-        else:
-            is_lookup = above == 1 and _operator_of(one) == "[]"
-            above += dis.stack_effect(one.opcode, one.arg)
-            if (above <= 0 and not is_lookup) or one.opcode in _JUMPS:
-                break
-    return []
-
-
-def _nested(code: CodeType) -> Iterator[CodeType]:
+def nested_in(code: CodeType) -> Iterator[CodeType]:
+    """Yield a code object, and those of the functions, classes and comprehensions inside it."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _nested(constant)
+            yield from nested_in(constant)
 
 
-def _operator_of(one: dis.Instruction) -> str | None:
+def operator_of(one: dis.Instruction) -> str | None:
+    """Return the binary operator that an instruction applies, such as ``/`` or ``[]``; otherwise None."""
     return {"BINARY_OP": one.argrepr, "BINARY_SUBSCR": "[]"}.get(one.opname)
 
 
@@ -220,16 +149,17 @@ def _text_operand(instructions: Sequence[dis.Instruction], index: int, operator:
     """Return the text that is loaded at an index, if it is the right operand of this operator."""
     match instructions[index : index + 2]:
         case [load, use] if load.opname == "LOAD_CONST" and type(load.argval) is str:
-            return load.argval if _operator_of(use) == operator else None
+            return load.argval if operator_of(use) == operator else None
     return None
 
 
 @lru_cache(maxsize=512)
-def _instructions(code: CodeType) -> list[dis.Instruction]:
+def instructions_of(code: CodeType) -> list[dis.Instruction]:
+    """Return the instructions without padding. The list is shared, and must not be changed."""
     return [one for one in dis.get_instructions(code) if one.opname not in _PADDING]
 
 
-def _unfused(one: dis.Instruction) -> list[tuple[str, object]]:
+def unfused(one: dis.Instruction) -> list[tuple[str, object]]:
     """Return name and argument of an instruction, or of the two that one like ``STORE_FAST_LOAD_FAST`` stands for."""
     name = one.opname.replace("_BORROW", "")
     if name.count("_FAST") == 2:
@@ -262,7 +192,7 @@ def _begins_update(instructions: Sequence[dis.Instruction], start: int) -> bool:
                 one.opname in ("STORE_GLOBAL", "STORE_DEREF") and one.argval == instructions[start].argval
             )
             return is_target and is_in_place and depth == 0
-        if depth <= 0 or one.opcode in _JUMPS:
+        if depth <= 0 or one.opcode in JUMPS:
             break
         if one.opname != "SWAP":
             is_in_place = one.opname == "BINARY_OP" and one.argrepr.endswith("=")

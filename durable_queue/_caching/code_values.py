@@ -215,7 +215,11 @@ class Describer:
         elif is_a(value, PurePath):
             names = [name for name in attributes if not name.startswith("_")]
         elif self._is_record(kind):
-            names = [name for name in attributes if name not in _NO_DATA and not self._is_derived(kind, name)]
+            names = [
+                name
+                for name in attributes
+                if name not in _NO_DATA and not self._is_lazy_client(kind, name, attributes[name])
+            ]
         elif _is_wrapper(value, attributes) or (
             callable(value)
             and (self._scope.as_in_0_4_0 or has_hidden_state(kind) or not self._are_settings(attributes))
@@ -231,9 +235,13 @@ class Describer:
             names = list(attributes) if self._are_settings(attributes) else []
         return tuple((name, attributes[name]) for name in names)
 
-    def _is_derived(self, kind: type, name: str) -> bool:
-        """Whether an attribute is that of a `cached_property`, which is there only after its first use."""
-        return not self._scope.as_in_0_4_0 and is_a(inherited(kind, name), cached_property)
+    def _is_lazy_client(self, kind: type, name: str, value: object) -> bool:
+        """Whether a `cached_property` has made a client or the like, which is there only after its first use."""
+        return (
+            not self._scope.as_in_0_4_0
+            and is_a(inherited(kind, name), cached_property)
+            and self.is_opaque(value)
+        )
 
     def _are_settings(self, attributes: dict[str, Any]) -> bool:
         """Whether an object of a library holds nothing but plain data, as a filter of Pillow or a linear model does."""

@@ -10,20 +10,19 @@ from __future__ import annotations
 import hashlib
 import os
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Mapping
 from enum import Enum, auto
-from functools import partial
-from itertools import chain
+from functools import cached_property, partial
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from durable_queue._caching.code_changes import Changes
 from durable_queue._caching.code_definitions import Description, named_parts_of
-from durable_queue._caching.code_instructions import changed_names_of, changes_parameter
-from durable_queue._caching.code_objects import attributes_of, is_a, module_of, name_of
+from durable_queue._caching.code_objects import attributes_of, inherited, is_a, module_of, name_of
 from durable_queue._caching.names import INSTANCE, OWN_CODE
 from durable_queue._caching.reach import CONSTRUCTORS
 from durable_queue._caching.scope import Scope
-from durable_queue._caching.variables import Variable, environment_passed_on
+from durable_queue._caching.variables import Place, Variable, environment_passed_on
 from durable_queue._caching.walk import Walk
 from durable_queue._util.json_text import SCALARS
 
@@ -75,12 +74,14 @@ class Part:
         """Whether it is the instance of the cached method, or one of its attributes."""
         return self.kind in (Kind.INSTANCE, Kind.ATTRIBUTE)
 
-    def is_changed_by(self, changed: Collection[str]) -> bool:
-        """Whether code that changes the variables and attributes with these names would change this part."""
-        attributes = (
-            name for one in self.objects if not is_a(one, ModuleType) for name in attributes_of(one)
+    def is_changed_by(self, changes: Changes) -> bool:
+        """Whether running some code may change this part, also by filling a `cached_property`."""
+        return changes.has(self.variable.words) or any(
+            name in changes.attributes or is_a(inherited(type(one), name), cached_property)
+            for one in self.objects
+            if not is_a(one, ModuleType)
+            for name in attributes_of(one)
         )
-        return any(name in changed for name in chain(self.variable.words, attributes))
 
 
 class Parts(Walk):
@@ -89,18 +90,21 @@ class Parts(Walk):
     Args:
         root: the function with its decorators, or the class.
         defaults: those of the function's parameters.
-        unset: variables that are to count as None.
+        stand_ins: for some variables, the values that are to count in place of theirs.
 
     Attributes:
         found: the parts, nearest first.
-        unset: as given.
+        replaced: those variables with their own values, if `blanks.parts_of_function` has given stand-ins.
         whole: the digest of them all, and of which of them share an object.
     """
 
-    def __init__(self, root: Any, defaults: Iterable[Variable] = (), unset: Collection[Part] = ()) -> None:
+    def __init__(
+        self, root: Any, defaults: Iterable[Variable] = (), stand_ins: Mapping[Place, object] | None = None
+    ) -> None:
         super().__init__(Scope(root))
         self.found: list[Part] = []
-        self.unset = unset
+        self.replaced: list[Part] = []
+        self._stand_ins = stand_ins or {}
         self._waiting: deque[Part] = deque()
         self._whole = hashlib.sha256()
         # The values are kept, so that no later one gets the same address.
@@ -127,18 +131,16 @@ class Parts(Walk):
         values = (part.variable.value for part in self.found if part.kind is Kind.DEFINITION)
         return [value for value in values if type(value) is FunctionType]
 
-    def changed_names(self) -> set[str]:
-        """Return the variables and attributes that the user's functions among the parts assign to or change."""
-        return {name for code in self._own_code() for name in changed_names_of(code)}
-
-    def changes_parameters(self) -> bool:
-        """Return whether one of these functions changes the contents of an argument."""
-        return any(map(changes_parameter, self._own_code()))
-
-    def _own_code(self) -> list[CodeType]:
-        """Leave out constructors, which change only the object that they make."""
+    @property
+    def own_code(self) -> list[CodeType]:
+        """The code of the user's functions, except constructors, which change only the object that they make."""
         own = filter(self.scope.has_function, self.functions)
         return [function.__code__ for function in own if function.__name__ not in CONSTRUCTORS]
+
+    @cached_property
+    def changes(self) -> Changes:
+        """What that code changes."""
+        return Changes(self.own_code)
 
     def is_opaque(self, part: Part) -> bool:
         """Whether the value of a part is itself an object whose contents cannot be read."""
@@ -164,7 +166,9 @@ class Parts(Walk):
             elif part.kind is Kind.INSTANCE:
                 for name, held in self.describer.attributes(value):
                     read_again = partial(_attribute_of, value, name)
-                    self._add_variable(Kind.ATTRIBUTE, Variable(("self", name), held, None, read_again))
+                    self._add_variable(
+                        Kind.ATTRIBUTE, Variable(("self", name), held, None, read_again, value)
+                    )
         except Exception:  # noqa: BLE001 - a lazy import can raise anything
             # What cannot be read may have changed, so no other digest is to equal this one.
             digest = os.urandom(32)
@@ -231,8 +235,8 @@ class Parts(Walk):
         self._whole.update(b"%d;" % number)
 
     def _add_variable(self, kind: Kind, variable: Variable) -> None:
-        if any(variable.name == part.name for part in self.unset):
-            variable = variable._replace(value=None)
+        if variable.place in self._stand_ins:
+            variable = variable._replace(value=self._stand_ins[variable.place])
         name, value = variable.name or self._part.name, variable.value
         # Many functions may read one large table. Whether equal constants are one object differs between processes.
         is_constant = type(value) in SCALARS or is_a(value, self.describer.without_identity)
@@ -246,18 +250,6 @@ class Parts(Walk):
         self.found.append(part := Part(name, kind, variable))
         self._waiting.append(part)
         return part
-
-
-def parts_of_function(root: object, defaults: Collection[Variable] = ()) -> Parts:
-    """Return the parts of a function or a class, in which an object that the code makes on first use counts as None.
-
-    Whether such a client or model is there yet depends on which calls have run, and so differs from run to run.
-    """
-    parts = Parts(root, defaults)
-    changed = parts.changed_names()
-    assigned = (part for part in parts.found if not changed.isdisjoint(part.variable.words[-1:]))
-    unset = list(filter(parts.is_opaque, assigned))
-    return Parts(root, defaults, unset) if unset else parts
 
 
 def _attribute_of(instance: object, name: str) -> object:

@@ -6,8 +6,9 @@ so a large one is only checked for being the same object.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 
+from durable_queue._caching.code_changes import Changes
 from durable_queue._caching.parts import Part, Parts
 from durable_queue._util.json_text import SCALARS
 
@@ -32,7 +33,8 @@ class Settings:
     """The settings of one function.
 
     Bytecode does not show every change, for example one by a library. So a value is no setting either if its contents
-    change during the first call of the function. If a helper changes its arguments, that holds for every call.
+    change during the first call of the function. If the code may pass it to a helper that changes its argument, that
+    holds for every call.
 
     Args:
         candidates: the variables that the function reads, except those that its code is seen to change.
@@ -44,13 +46,12 @@ class Settings:
         self._watched = list(
             {(one.name, id(one.variable.value)): _Setting(one) for one in candidates}.values()
         )
-        self._may_calls_change = True
-        self._may_later_calls_change = bool(self._watched) and parts.changes_parameters()
+        self._has_returned = False
         self._running: set[object] = set()
 
     def begin_call(self, call: object) -> None:
         """Note that the function is about to be called."""
-        if self._watched and self._may_calls_change:
+        if self._watched:
             self._running.add(call)
 
     def end_call(self, call: object, *, has_returned: bool) -> None:
@@ -58,14 +59,13 @@ class Settings:
         if call in self._running:
             self._compare()
             self._running.remove(call)
-            if has_returned and not self._may_later_calls_change:
-                self._may_calls_change = False
+            self._has_returned |= has_returned
 
-    def differences(self, changed_by_tasks: Callable[[], Collection[str]]) -> list[Part]:
+    def differences(self, changed_by_tasks: Callable[[], Changes]) -> list[Part]:
         """Return the settings that have another value now.
 
         Args:
-            changed_by_tasks: returns the names that the code of any task changes. It is asked only after a difference.
+            changed_by_tasks: returns what the code of any task changes. It is asked only after a difference.
         """
         if not (self._watched and self._compare()):
             return []
@@ -85,10 +85,15 @@ class Settings:
             if is_same_object and (type(value) in SCALARS or part.size > _LARGE):
                 continue
             differs = self._parts.digest_again(value) != part.digest
-            if differs and is_same_object and self._running and not setting.differs:
+            if differs and is_same_object and not setting.differs and self._may_be_changed_by_call(part):
                 self._forget(part.variable.words)
             setting.value, setting.differs = value, differs
         return any(setting.differs for setting in self._watched)
+
+    def _may_be_changed_by_call(self, part: Part) -> bool:
+        return bool(self._running) and (
+            not self._has_returned or self._parts.changes.may_have(part.variable.words)
+        )
 
     def _forget(self, words: tuple[str, ...]) -> None:
         """Stop watching a variable, and the keys and attributes that the code reads from it."""

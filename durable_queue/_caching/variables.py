@@ -27,6 +27,8 @@ _COLLECTIONS = (list, set, dict, deque, Counter, defaultdict, OrderedDict)
 _USE_ENVIRONMENT = {"environ", "getenv"}
 _ONLY_ADD = {"append", "appendleft", "extend", "add", "update"}
 
+Place = tuple[int, str]
+
 
 class Variable(NamedTuple):
     """A value with the name by which the user's code knows it.
@@ -37,12 +39,19 @@ class Variable(NamedTuple):
         value: as much as the code can see through them.
         key: the key that follows those words, as in ``options["size"]``; or None.
         read_again: returns what is there now; None for a value that the program does not set, such as a library's.
+        owner: the globals or the instance in which the first word is looked up, where that is known.
     """
 
     words: tuple[str, ...]
     value: Any
     key: str | None = None
     read_again: Callable[[], object] | None = None
+    owner: object = None
+
+    @property
+    def place(self) -> Place:
+        """Tells it from a variable of the same name in another module."""
+        return id(self.owner), self.name
 
     @property
     def name(self) -> str:
@@ -156,7 +165,8 @@ def _read(function: FunctionType, use: Use, scope: Scope) -> Variable:
         words.append(rest[0])
         value = tuple.__getitem__(value, fields.index(rest[0]))
     if library is None:
-        return Variable(tuple(words), value, key, lambda: _read(function, use, scope).value)
+        owner = function.__globals__ if use.is_global else function
+        return Variable(tuple(words), value, key, lambda: _read(function, use, scope).value, owner)
     if callable(value) or is_a(value, ModuleType):
         # A package may load its functions and modules on first use, so it must not matter whether they are there.
         return Variable((use.name,), library)

@@ -151,6 +151,10 @@ GLOBALS = VALUES | {
     "def f(): return g('SIZE')",
     "client that the program sets": "X = «None¦threading.Lock()»" + READ,
     "setting that the code may assign": "X = «None¦1»\ndef f():\n global X\n X = X or 2\n return X",
+    "setting of a cached_property": "class C:\n a = functools.cached_property(int)\nX = C()\nX.a = «1¦2»"
+    + READ,
+    "setting with the name of a lazy client": "X = «1¦2»\ndef make():\n X = threading.Lock()\n def g():\n"
+    "  nonlocal X\n  X = X or threading.Lock()\n return g\ng = make()\ndef f(): return g(), X",
     "tally that is read": "X = [«1¦2»]\ndef f():\n X.append(0)\n return X[0]",
     "tally that a helper reads": "X = «1¦2»\ndef g(): return X\ndef f():\n global X\n X += 1\n return g()",
     "amount of an update": "X = «1¦2»\ndef f():\n a = [0]\n a[0] += X\n return a",
@@ -206,8 +210,8 @@ HARMLESS = {
     "logger": "X = logging.getLogger('edits'); X.setLevel(«10¦20»)\ndef f(): X.debug('a')",
     "client that is made on first use": "X = «None¦threading.Lock()»\ndef g():\n global X\n X = X or threading.Lock()\n"
     "def f(): return g(), X",
-    "cached_property that has been used": "class C:\n a = functools.cached_property(lambda _: 1)\nX = C()«¦; X.a»"
-    + READ,
+    "client of a cached_property": "class C:\n a = functools.cached_property(lambda _: threading.Lock())\n"
+    "X = C()«¦; X.a»" + READ,
     "list of calls": "X = [«¦1»]\ndef f(): X.append(1)",
     "number of calls": "X = «0¦1»\ndef f():\n global X\n X += 1",
     "counter of calls": "X = collections.Counter(«¦'a'»)\ndef f(): X['a'] += 1",

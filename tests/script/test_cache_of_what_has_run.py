@@ -48,8 +48,13 @@ CHANGES = {
         "P.rate = 2",
     ),
     "BODY": (
-        "BODY = {'rate': 1, 'prompt': 'a' * 20_000}" + function("amount * dict(**BODY)['rate']", **RATE),
+        "BODY = {'rate': 1, 'prompt': 'a' * 20_000}\ndef add(to): to.append(1)"
+        + function("add([]) or amount * dict(**BODY)['rate']", **RATE),
         "BODY['rate'] = 2",
+    ),
+    "rate": (
+        "rate = 1\nclass Other:\n def set(self): self.rate = 3" + function("Other and amount * rate", **RATE),
+        "rate = 2",
     ),
     "LARGE": ("LARGE = [1] * 99_999" + function("amount * max(LARGE)", **RATE), "LARGE = [2] * 99_999"),
     "self.rate": (METHOD.format(True), "shop.rate = 2"),
@@ -144,6 +149,8 @@ OWN_STATE = {
     "def g(n): return c.add(n)",
     "later change of an argument": "USE = {'n': 0}\ndef add(use): use['n'] += 1\n"
     "def g(n):\n if n == 2: add(USE)\n return n",
+    "later change of a keyword": "USE = {'n': 0}\ndef add(n, use): use['n'] += n\n"
+    "def g(n):\n if n == 2: add(n, use=USE)\n return n",
     "later change of an alias": "USE = {'n': 0}\ndef g(n):\n use = USE\n if n == 2: use['n'] += 1\n return n",
     "change by a library": "import heapq\nHEAP = []\ndef g(n): return heapq.heappush(HEAP, n) or n",
     "not a number": "NAN = float('nan')\ndef g(n): return n if NAN else 0",
@@ -169,6 +176,18 @@ def test_what_another_task_changes_is_no_setting(edited, caplog):
     with BlockingQueue(edited.storage, tasks=script) as queue:
         for function_, amount in (script.f, 1), (script.note, 1), (script.f, 2), (script.f, 2):
             results(queue, function_, amount)
+
+    assert (len(world.taken()), caplog.text) == (2, "")
+
+
+def test_what_middleware_changes_is_no_setting(edited, caplog):
+    """S29.18."""
+    source = (
+        "import contextlib\nUSE = {'n': 0}\n@contextlib.contextmanager\ndef count(_):\n yield\n USE['n'] += 1"
+    )
+    script = edited.load(source + function("amount + 0 * USE['n']", **RATE))
+    with BlockingQueue(edited.storage, tasks=script, middleware=[script.count]) as queue:
+        results(queue, script.f, 1, 2, 1, 2)
 
     assert (len(world.taken()), caplog.text) == (2, "")
 

@@ -89,6 +89,47 @@ def test_older_results_make_room_for_a_large_one(edited, monkeypatch):
     assert [one.calls for one in runs] == [1, 1, 1, 0, 1]
 
 
+FILLED_BY_CALLS = {
+    "own class": "API = None\nclass Api: pass\ndef use():\n global API\n API = API or Api()",
+    "dict": "CLIENTS = {}\ndef use():\n if 1 not in CLIENTS: CLIENTS[1] = threading.Lock()",
+    "counter": "N = 0\ndef use():\n global N\n N += 1\n assert N < 9",
+}
+
+
+@pytest.mark.parametrize("case", FILLED_BY_CALLS)
+def test_what_the_first_stage_fills_does_not_repeat_the_second(edited, case):
+    """S29.5: in the second run the first stage is skipped, and fills nothing."""
+    source = "from helpers import use" + function("use()", parameters="_: object")
+    source += "@task(cache=True)\ndef first() -> None: use()"
+
+    runs = [edited(source, "f.bind(first.bind().output)", helpers=FILLED_BY_CALLS[case]) for _ in range(2)]
+
+    assert [one[1:] for one in runs] == [(1, [], []), (0, [], [])]
+
+
+def test_what_an_uncached_task_sets_between_two_stages_is_compared(edited):
+    """S29.5."""
+    source = """
+class Tool:
+    def __init__(self):
+        self.weight = None
+    @task(cache=True)
+    def load(self) -> int:
+        return 1
+    @task
+    def fit(self, _: int, weight: int) -> int:
+        self.weight = weight
+        return 0
+    @task(cache=True)
+    def predict(self, _: int) -> int:
+        return self.weight
+tool = Tool()
+"""
+    call = "tool.predict.bind(tool.fit.bind(tool.load.bind().output, {}).output)"
+
+    assert [edited(source, call.format(weight)).result for weight in (1, 2)] == [1, 2]
+
+
 def test_a_run_that_goes_on_notices_an_edit_that_was_undone(edited):
     """S29.8, S30.13: the cache has a result that fits, but the stored task has another."""
     root = """

@@ -20,7 +20,7 @@ APPEND = "\ndef append(file):\n    with open(file, 'a') as opened:\n        retu
 HELPERS = "def build(): return 1"
 
 BLIND_SPOTS = {
-    "data in C": ("HEADER = struct.Struct('<H')", "HEADER.size", "the contents of HEADER"),
+    "data in C": ("HEADER = struct.Struct('<H')", "len(HEADER.pack(1))", "the contents of HEADER"),
     "model": (LIBRARY + "MODEL = of_library(trees=[[1]])", "bool(MODEL)", "the contents of MODEL"),
     "model in a dict": (LIBRARY + "ALL = {1: of_library(a=[[1]])}", "len(ALL)", "the contents of ALL"),
     "method of a model": (
@@ -28,9 +28,9 @@ BLIND_SPOTS = {
         "draw('a')",
         "the contents of draw",
     ),
-    "model that a method has loaded": (
-        "class C:\n def load(self):\n  global H\n  H = struct.Struct('<H')\nC().load()",
-        "bool(C and H)",
+    "model that a helper has loaded": (
+        "H = None\ndef load():\n global H\n H = H or struct.Struct('<H')\nload()",
+        "load()",
         "the contents of H",
     ),
     "model in a class": ("class C: H = struct.Struct('<H')", "C.H.size", "the contents of C.H"),

@@ -8,13 +8,13 @@ from typing import NamedTuple
 
 from durable_queue import task
 
-CALLS = Path("calls")
+CALLS = "calls"
 CORRUPT = "corrupt"
 UNCACHED = {"root", "announce", "publish"}
 
 
 def note(name: str) -> None:
-    with CALLS.open("a") as file:
+    with Path(CALLS).open("a") as file:
         file.write(f"{name}\n")
 
 

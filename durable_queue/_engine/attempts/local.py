@@ -89,6 +89,7 @@ class Services:
             self.storage,
             self.drafter.registry,
             self.clock,
+            hooks=self.drafter.hooks,
             faults=self.faults,
             threads=self.threads,
             is_started=self.is_started,

@@ -32,6 +32,7 @@ from durable_queue._engine.caching.reports import Reports
 from durable_queue._engine.caching.turns import Turns
 from durable_queue._engine.caching.upgrading import upgraded, with_files_by_role
 from durable_queue._engine.faults import Faults
+from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import TaskType
@@ -81,12 +82,13 @@ class Cache:
         registry: Registry,
         clock: QueueClock,
         *,
+        hooks: Hooks,
         faults: Faults,
         threads: HandlerThreads,
         is_started: Callable[[], bool],
     ) -> None:
         self.say: Callable[[str], None] | None = None
-        self._storage, self._registry, self._clock = storage, registry, clock
+        self._storage, self._registry, self._clock, self._hooks = storage, registry, clock, hooks
         self._faults, self._threads, self._is_started = faults, threads, is_started
         self._checked_for_names: set[TaskType] = set()
         self.start()
@@ -99,7 +101,7 @@ class Cache:
         self._functions = CachedFunctions()
         self._folders = folders.Folders()
         self._reports = Reports(self.say)
-        self._drift = Drift(self._registry)
+        self._drift = Drift(self._registry, self._hooks)
         self._prefetched: dict[str, CachedCall] = {}
         self._handed_off: dict[str, Miss] = {}
 

@@ -19,6 +19,7 @@ from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
     from durable_queue._caching.code import Code
+    from durable_queue._caching.variables import Place
 
 
 @attrs.define(eq=False, repr=False, kw_only=True)
@@ -61,6 +62,7 @@ class CachedFunctions:
     def __init__(self) -> None:
         self._codes: dict[TaskType | type, Code] = {}
         self._states: dict[tuple[object, ...], State] = {}
+        self._blanks: dict[Place, object] = {}
 
     def has_taken(self, task_type: TaskType) -> bool:
         """Whether the code and the globals of this function have been taken."""
@@ -98,9 +100,9 @@ class CachedFunctions:
             from durable_queue._caching.code import Code  # noqa: PLC0415 - most programs cache nothing
 
             if isinstance(source, TaskType):
-                self._codes[source] = Code(source.handler, _defaults_of(source))
+                self._codes[source] = Code(source.handler, _defaults_of(source), self._blanks)
             else:
-                self._codes[source] = Code(source)
+                self._codes[source] = Code(source, {}, self._blanks)
         return self._codes[source]
 
 

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import IntEnum
 from functools import cached_property
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from durable_queue._engine.caching import sentences
 from durable_queue._engine.caching.calls import CachedCall
+from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry import Registry
+
+if TYPE_CHECKING:
+    from durable_queue._caching.code_changes import Changes
 
 
 class Ran(NamedTuple):
@@ -45,8 +49,8 @@ class Degree(IntEnum):
 class Drift:
     """Looks for such differences during one start of a queue."""
 
-    def __init__(self, registry: Registry) -> None:
-        self._registry = registry
+    def __init__(self, registry: Registry, hooks: Hooks) -> None:
+        self._registry, self._hooks = registry, hooks
 
     def of_settings(self, call: CachedCall) -> Degree:
         """Compare the settings of a call's function with those that the cache has taken."""
@@ -74,7 +78,7 @@ class Drift:
         self.end_call(call, has_returned=True)
         if ran.code is None:
             return self.of_settings(call)
-        here = call.state.codes[0].parts
+        here = call.state.codes[0].same_in_each_process
         if not (names := [name for name, digest in ran.code.items() if here.get(name, digest) != digest]):
             return Degree.NONE
         if not call.state.does_code_decide:
@@ -83,7 +87,8 @@ class Drift:
         return Degree.DECISIVE
 
     @cached_property
-    def _changed_by_tasks(self) -> set[str]:
-        from durable_queue._caching.code import names_changed_by  # noqa: PLC0415 - most programs cache nothing
+    def _changed_by_tasks(self) -> Changes:
+        from durable_queue._caching.code import changes_by  # noqa: PLC0415 - most programs cache nothing
 
-        return names_changed_by(one.handler for one in list(self._registry.types.values()) if one.handler)
+        handlers = [one.handler for one in list(self._registry.types.values()) if one.handler]
+        return changes_by([*handlers, *self._hooks.middleware])
