@@ -7,6 +7,7 @@ import os
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from hashlib import sha256
 from pathlib import Path
 
@@ -46,7 +47,6 @@ class Code:
         parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
         defaults: by parameter, the name and the digest of its default.
         instance: those of `parts` that are the class and the plain data of a method's instance.
-        same_in_each_process: what the function of that name returns.
         paths: each `Path` that the code can read, with the name of the variable that has it.
         blind_spots: what is not compared.
         settings: the variables that must keep their values for `digest` to stay true.
@@ -66,8 +66,7 @@ class Code:
         first_digests = {part.name: part.digest for part in reversed(parts.found)}
         self.defaults = {parameter: (one.name, first_digests[one.name]) for parameter, one in given.items()}
         self.instance = _by_name(part for part in parts.found if _is_data_of_instance(part, parts))
-        self.same_in_each_process = _same_in_each_process(parts)
-        self._root = root
+        self._root, self._parts = root, parts
         # A call may change a global, so this is taken now unless it would be slow.
         self._earlier = EarlierCode(root) if sum(part.size for part in parts.found) < _LARGE else None
         self.paths: dict[str, str] = {}
@@ -78,6 +77,11 @@ class Code:
             # Its files may have changed, so no other digest is to equal this one.
             self.digest = os.urandom(16).hex()
             self.blind_spots, self.settings = BlindSpots([], [], [], {}), Settings((), parts)
+
+    @cached_property
+    def same_in_each_process(self) -> dict[str, str]:
+        """What the function of this name returns. Only a function that runs in a pool needs it."""
+        return _same_in_each_process(self._parts)
 
     @property
     def earlier(self) -> EarlierCode:
