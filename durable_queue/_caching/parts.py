@@ -203,7 +203,9 @@ class Parts(Walk):
     def _name_as_part(self, value: Any) -> str | None:
         """Return the name by which other parts refer to a value; None if the value is no part by itself."""
         if type(value) is FunctionType:
-            return str(value.__qualname__)
+            # A library may rename a function that it shares between classes, as attrs does with `evolve`.
+            is_named = self.scope.has_function(value) or "__wrapped__" in vars(value)
+            return value.__qualname__ if is_named else value.__code__.co_qualname
         if is_a(value, type):
             return name_of(value) if module_of(value) in self.scope else None
         return INSTANCE if value is self.scope.instance else None

@@ -212,6 +212,7 @@ HARMLESS = {
     "def f(): return g(), X",
     "client of a cached_property": "class C:\n a = functools.cached_property(lambda _: threading.Lock())\n"
     "X = C()«¦; X.a»" + READ,
+    "later class of attrs": "@attrs.frozen\nclass C: a: int = 1\n@attrs.frozen\nclass «A¦B»: pass" + MAKE,
     "list of calls": "X = [«¦1»]\ndef f(): X.append(1)",
     "number of calls": "X = «0¦1»\ndef f():\n global X\n X += 1",
     "counter of calls": "X = collections.Counter(«¦'a'»)\ndef f(): X['a'] += 1",
