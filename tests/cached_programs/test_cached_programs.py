@@ -66,7 +66,12 @@ def test_the_law_holds_in_a_pool():
             20,
             "no line says that a function runs again",
         ),
-        ("_engine.caching.reports._wants_blind_spots", lambda _call: False, 0, "a warning is missing"),
+        (
+            "_engine.caching.reports.Reports.looked_up",
+            lambda _reports, _call: None,
+            0,
+            "a warning is missing",
+        ),
         ("_engine.caching.turns.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
     ],
     ids=["files", "two results", "wrong names", "no reason", "no warning", "no turns"],
