@@ -37,6 +37,9 @@ LABEL_LIMIT = 200
 METADATA_LIMIT = 8 * 1024
 """The most metadata of a task, in bytes of JSON."""
 
+OWN_METADATA = "durable_queue.record"
+"""The one entry of a task's metadata that the tasks which it makes do not inherit. `run` keeps its record there."""
+
 
 class _CommonOptions(TypedDict, total=False):
     retry_policy: durable_queue.RetryPolicy | None

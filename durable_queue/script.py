@@ -28,9 +28,9 @@ def run(
 
     The storage holds one run, which is known by its function, its arguments and the working directory. After a
     failure, Ctrl+C or a crash, the same call goes on: it retries what has failed and repeats nothing that has
-    completed. If only the call itself and cached functions have run, it begins anew instead, which costs little and
-    sees added files. Once a run has returned, the next one begins anew, and only the results of functions with
-    ``cache=True`` are kept.
+    completed. It says on stderr which edits it does not take up. If no uncached work would be repeated, it begins anew
+    instead, provided that it has cached calls or that the function of the call has changed. Once a run has returned,
+    the next one begins anew, and only the results of functions with ``cache=True`` are kept.
 
     Args:
         call: from ``function.bind(...)``.
@@ -45,7 +45,8 @@ def run(
     Raises:
         TaskFailedError: the call or a task that it has spawned has failed, and all other work is done.
         QueueStateError: the storage has an unfinished run of another call, or the tasks of an application. Or the run
-            waits for something that cannot come.
+            waits for something that cannot come, or needs outputs that were deleted.
+        StorageError: the storage was deleted during the run.
         QueueInUseError: another process is using the storage.
         KeyboardInterrupt: after Ctrl+C, once the running tasks have ended.
     """

@@ -216,9 +216,12 @@ class _Stopping:
             check_optional_delay(grace, "grace"),
             clock=self._clock,
             # At once, because a handler whose subprocess got the same signal may fail before the stop has begun.
-            on_signal=engine_of(queue).interruptions.notice_signal,
+            on_signal=self._notice_signal,
         )
         self._stopping: asyncio.Task[None] | None = None
+
+    def _notice_signal(self) -> None:
+        engine_of(self._queue).interruptions.notice_signal(is_ctrl_c=signal.SIGINT in self._receiver.signals)
 
     @property
     def received(self) -> signal.Signals | None:

@@ -62,10 +62,10 @@ class Code:
         parts = parts_of_function(root, given.values(), {} if blanks is None else blanks)
         self.scope = parts.scope
         self.digest = _digest([PYTHON_VERSION, parts.whole])
-        self.parts = {names.PYTHON: PYTHON_VERSION} | _by_name(parts.found)
+        self.parts = {names.PYTHON: PYTHON_VERSION} | digests_by_name(parts.found)
         first_digests = {part.name: part.digest for part in reversed(parts.found)}
         self.defaults = {parameter: (one.name, first_digests[one.name]) for parameter, one in given.items()}
-        self.instance = _by_name(part for part in parts.found if _is_data_of_instance(part, parts))
+        self.instance = digests_by_name(part for part in parts.found if _is_data_of_instance(part, parts))
         self._root, self._parts = root, parts
         # A call may change a global, so this is taken now unless it would be slow.
         self._earlier = EarlierCode(root) if sum(part.size for part in parts.found) < _LARGE else None
@@ -108,7 +108,7 @@ def same_in_each_process(function: object) -> dict[str, str]:
 
 def _same_in_each_process(parts: Parts) -> dict[str, str]:
     varying = {part.name for part in parts.found if part.is_of_instance or part.is_changed_by(parts.changes)}
-    return _by_name(part for part in parts.found if part.name not in varying)
+    return digests_by_name(part for part in parts.found if part.name not in varying)
 
 
 def changes_by(functions: Iterable[object]) -> Changes:
@@ -120,7 +120,8 @@ def _digest(texts: Iterable[str]) -> str:
     return sha256(" ".join(texts).encode()).hexdigest()[:32]
 
 
-def _by_name(parts: Iterable[Part]) -> dict[str, str]:
+def digests_by_name(parts: Iterable[Part]) -> dict[str, str]:
+    """Return one digest for each name among some parts."""
     digests = defaultdict(set)
     for part in parts:
         digests[part.name].add(part.digest)

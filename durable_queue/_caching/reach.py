@@ -42,7 +42,7 @@ _IMPLICIT = re.compile(r"__(call|get|getattr|getitem|iter|enter|exit|fspath|wrap
 
 CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
 
-_REFLECTION = {"getattr", "vars", "__dict__", "asdict", "astuple", "model_dump"}
+REFLECTION = {"getattr", "vars", "__dict__", "asdict", "astuple", "model_dump"}
 """Code with one of these names can read an attribute without naming it."""
 
 
@@ -155,7 +155,7 @@ class _Search:
         if is_own or not is_standard(module_of_function(function)):
             self.allow(words)
             self._joined_names.update(joined_names_of(function.__code__))
-        if is_own and words & _REFLECTION:
+        if is_own and words & REFLECTION:
             self._allows_all = True
             self.allow([name for name in self._set_aside if not name.startswith("__")])
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
+import os
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from threading import RLock
 from typing import Any, TextIO
 
@@ -15,15 +16,35 @@ from durable_queue.tasks import TERMINAL_STATUSES, TaskStatus
 
 _FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{remaining}{postfix}]"
 
+_USUAL_SIZE = os.terminal_size((80, 24))
+
+_lock = RLock()
+"""Held while anything is written to the screen. It is reentrant, because a signal handler may print."""
+
+if hasattr(os, "register_at_fork"):
+    # A child would inherit this lock, or that of the stream, as taken by a thread that the child does not have.
+    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
+
 
 class _Meter(tqdm):  # type: ignore[misc]
     # The thread of tqdm would draw without our lock, and outlive the run.
     monitor_interval = 0
 
 
-# The default lock of tqdm is one of multiprocessing, which starts a process to track it. In a frozen program that
-# process is the program again, which would start the next one.
-_Meter.set_lock(RLock())
+class _NoLock(nullcontext[None]):
+    """Stands in for the lock of tqdm, because we draw under our own.
+
+    The default one belongs to multiprocessing, which starts a process to track it. In a frozen program that process is
+    the program again. Any real lock would also stay taken when drawing raises.
+    """
+
+    def acquire(self) -> None:
+        """Do nothing."""
+
+    release = acquire
+
+
+_Meter.set_lock(_NoLock())
 
 
 class Bar:
@@ -33,9 +54,7 @@ class Bar:
         self._title = title
         self._stream = sys.stderr
         self._meter: Any = None
-        # Reentrant, because a signal handler may print.
-        self._lock = RLock()
-        self._is_drawn = self._is_inside_line = False
+        self._is_drawn = self._is_inside_line = self._is_broken = False
 
     def show(self, counts: Mapping[TaskStatus, int], hits: int) -> None:
         """Draw the bar for the counts of a run, and for its number of hits in the cache."""
@@ -47,19 +66,39 @@ class Bar:
             "cancelled": counts[TaskStatus.CANCELLED],
         }
         postfix = ", ".join(f"{count} {word}" for word, count in extras.items() if count)
-        with self._lock:
-            if self._is_inside_line:
+        with self._drawing():
+            if self._is_inside_line or self._is_broken:
                 return
             if self._meter is None:
                 self._meter = self._new_meter(done, total)
             meter, self._is_drawn = self._meter, True
-            meter.total = total
+            meter.total, meter.ncols = total, self._width()
             meter.set_postfix_str(postfix, refresh=False)
             if done > meter.n:
                 meter.update(done - meter.n)
             else:
                 meter.n = done
                 meter.refresh()
+
+    @contextmanager
+    def _drawing(self) -> Iterator[None]:
+        """Give the bar up if it cannot be drawn, as with an odd ``TQDM_`` variable in the environment."""
+        with _lock:
+            try:
+                yield
+            except Exception:
+                logging.getLogger("durable_queue").debug("the progress bar cannot be drawn", exc_info=True)
+                if self._meter is not None:
+                    # Otherwise tqdm would draw it once more when it is collected.
+                    self._meter.disable = True
+                self._meter, self._is_drawn, self._is_broken = None, False, True
+
+    def _width(self) -> int:
+        """Return how many columns the bar takes. The last one stays free, because some terminals wrap there."""
+        columns = 0
+        with suppress(AttributeError, OSError, ValueError):
+            columns = os.get_terminal_size(self._stream.fileno()).columns
+        return (columns or _USUAL_SIZE.columns) - 1
 
     def _new_meter(self, done: int, total: int) -> Any:
         return _Meter(
@@ -68,24 +107,27 @@ class Bar:
             total=total,
             file=self._stream,
             bar_format=_FORMAT,
-            dynamic_ncols=True,
+            dynamic_ncols=False,
+            ncols=self._width(),
+            nrows=_USUAL_SIZE.lines,
             mininterval=0,
             miniters=1,
         )
 
     def write(self, stream: TextIO, text: str) -> int:
         """Write the text of somebody else to one of the terminal's streams."""
-        with self._lock:
+        with _lock:
             if self._is_drawn and text:
                 self._is_drawn = False
-                self._meter.clear()
-                self._stream.flush()
+                with self._drawing():
+                    self._meter.clear()
+                    self._stream.flush()
             if text:
                 self._is_inside_line = not text.endswith("\n")
             return stream.write(text)
 
     def _close(self) -> None:
-        with self._lock:
+        with self._drawing():
             if self._meter is not None:
                 if self._is_inside_line:
                     sys.stdout.flush()

@@ -23,7 +23,7 @@ def register_functions(queue: BlockingQueue, registry: Registry, call: Call[Any]
     A function that cannot be registered raises its error only when a call of it is enqueued. A script may well
     import functions that this run does not use.
     """
-    own = list(dict.fromkeys(declarations_in(call)))
+    own = list(dict.fromkeys(_declarations_in(call)))
     forms: dict[Declaration, list[Any]] = {declaration: [] for declaration in own}
     for declaration, function in (found for one in own for found in _functions_beside(one)):
         if function not in forms.setdefault(declaration, []):
@@ -40,7 +40,7 @@ def register_functions(queue: BlockingQueue, registry: Registry, call: Call[Any]
             registry.note_refusal(str(declaration), error)
 
 
-def declarations_in(call: Call[Any]) -> Iterator[Declaration]:
+def _declarations_in(call: Call[Any]) -> Iterator[Declaration]:
     """Yield the function of a call, and then those of the calls whose outputs it takes at any depth."""
     calls, seen = [call], {call}
     for one in calls:

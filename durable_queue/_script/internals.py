@@ -5,18 +5,26 @@ An application has no use for these: it neither forgets active tasks nor disowns
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from durable_queue._caching.states import Reason
 from durable_queue._core.outputs import argument_results
-from durable_queue._core.reopening import reopen_together
 from durable_queue._core.transaction import Transaction
 from durable_queue.blocking import BlockingQueue
+from durable_queue.clock import Duration, FakeQueueClock
+from durable_queue.errors import QueueClosedError
+from durable_queue.health import DrainResult
 from durable_queue.queue import engine_of
 from durable_queue.tasks import StoredTask
 
 T = TypeVar("T")
+
+_LOOK_EVERY = 0.02
+"""The seconds between two looks at a queue that is draining or stopping."""
 
 
 class Internals:
@@ -48,9 +56,9 @@ class Internals:
 
         self.write(remove)
 
-    def retry_together(self, ids: Sequence[str]) -> None:
-        """Retry tasks in one write."""
-        self.write(partial(reopen_together, ids=ids))
+    def call_before_writes(self, hook: Callable[[Transaction], Awaitable[None]] | None) -> None:
+        """Have a function add to each transaction of the queue; None ends that."""
+        self._engine.writer.before_write = hook
 
     def have_steps(self, tasks: Sequence[StoredTask]) -> bool:
         """Whether any of these tasks has a stored step."""
@@ -63,12 +71,66 @@ class Internals:
 
         return self.write(look)
 
-    def find_outdated(self, tasks: Sequence[StoredTask]) -> list[StoredTask]:
-        """Return those of some completed, cached tasks whose files or code have changed."""
+    def compare_with_cache(self, tasks: Sequence[StoredTask]) -> dict[str, Reason | None]:
+        """See `Cache.compare`."""
         engine = self._engine
         return self._queue.call(
-            engine.services.cache.find_outdated(tasks, partial(argument_results, engine.storage))
+            engine.services.cache.compare(tasks, partial(argument_results, engine.storage))
         )
+
+    @property
+    def is_storage_failing(self) -> bool:
+        """Whether the queue is waiting out a failure of its storage."""
+        return bool(self._engine.faults.consecutive or self._engine.failed.by_task)
+
+    def drain_with_fake_clock(self) -> DrainResult:
+        """Drain the queue, or raise TimeoutError while its storage fails. A fake clock would end no timeout."""
+
+        async def drain() -> DrainResult:
+            draining = asyncio.ensure_future(self._queue.asynchronous.drain())
+            try:
+                while not await self._ends_soon(draining):
+                    if self.is_storage_failing:
+                        raise TimeoutError
+                return await draining
+            finally:
+                draining.cancel()
+
+        return self._queue.call(drain())
+
+    def stop(self, grace: Duration | None, on_wait: Callable[[int], object]) -> None:
+        """Stop the queue once its handlers have ended, without waiting for a storage that fails.
+
+        Args:
+            grace: as for `DurableQueue.stop`.
+            on_wait: called once with the number of running handlers, if there are any.
+        """
+        # A handler's SystemExit closes the queue.
+        with suppress(QueueClosedError):
+            self._queue.call(self._stop(grace, on_wait))
+
+    async def _stop(self, grace: Duration | None, on_wait: Callable[[int], object]) -> None:
+        queue, has_told = self._queue.asynchronous, False
+        stops = [asyncio.ensure_future(queue.stop(grace=grace))]
+        try:
+            while not await self._ends_soon(stops[-1]):
+                running = len(self._engine.slots.running)
+                if running and not has_told:
+                    has_told = True
+                    on_wait(running)
+                if not running and self.is_storage_failing and not stops[1:]:
+                    stops.append(asyncio.ensure_future(queue.stop(grace=0)))
+            await asyncio.gather(*stops)
+        finally:
+            for stop in stops:
+                stop.cancel()
+
+    async def _ends_soon(self, work: asyncio.Future[T]) -> bool:
+        """Wait a moment for some work. A fake clock has to pass the delays that follow a failure of the storage."""
+        done, _ = await asyncio.wait([work], timeout=_LOOK_EVERY)
+        if not done and self.is_storage_failing and isinstance(self.clock, FakeQueueClock):
+            self.clock.advance(self._engine.faults.delay)
+        return bool(done)
 
     def notice_ctrl_c(self) -> None:
         """Tell the queue of a KeyboardInterrupt, which only the caller's thread sees."""

@@ -9,22 +9,20 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
-from itertools import count, islice
+from itertools import count
 from pathlib import Path
-from types import MethodType
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._engine.calls.enqueue import one_node
 from durable_queue._engine.drafting import Drafter, Drafting
 from durable_queue._engine.registry import Registry
-from durable_queue._script.functions import declarations_in
+from durable_queue._options import OWN_METADATA
 from durable_queue._util import json_text
-from durable_queue.calls import Call, MethodDeclaration
+from durable_queue.calls import Call
 from durable_queue.clock import QueueClock
 from durable_queue.tasks import StoredTask
 
@@ -36,9 +34,6 @@ ROOT_KEY = "run"
 
 RETURNED = "returned"
 """The value of the entry on the root of a run that has returned its result."""
-
-_MOST_ATTRIBUTES = 100
-"""How many attributes of instances are compared. Every task of the run carries their digests."""
 
 
 class Identity(NamedTuple):
@@ -56,33 +51,16 @@ def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Ident
     return Identity(_digest(calls), _digest(os.path.normcase(Path.cwd())))
 
 
-def instance_data_of(call: Call[Any]) -> dict[str, str]:
-    """Map a short digest of each attribute to its name, for the instances whose methods a call uses."""
-    methods = [one.function for one in declarations_in(call) if isinstance(one, MethodDeclaration)]
-    if not methods:
-        return {}
-    from durable_queue._caching.earlier import digests_of_attributes  # noqa: PLC0415 - most scripts have no methods
-
-    found = [digests_of_attributes(cast(MethodType, method).__self__) for method in dict.fromkeys(methods)]
-    names = {digest[:6]: name for digests in found for name, digest in digests.items()}
-    return dict(islice(names.items(), _MOST_ATTRIBUTES))
-
-
-def mark_for(identity: Identity, instance_data: Iterable[str]) -> str:
+def mark_for(identity: Identity) -> str:
     """Return the value of the entry for a new run."""
-    return " ".join([*identity, *instance_data])
+    return " ".join(identity)
 
 
 def identity_in(root: StoredTask) -> Identity:
     """Return the identity of the unfinished run that has this root."""
+    # Release 0.4.0 has put the digests of an instance behind these two.
     call, folder, *_ = f"{mark_of(root) or ''} ".split(" ")
     return Identity(call, folder)
-
-
-def changed_attributes(root: StoredTask, instance_data: Mapping[str, str]) -> list[str]:
-    """Return the names of the attributes that had other values when the run of this root began."""
-    stored = (mark_of(root) or "").split()[2:]
-    return [name for digest, name in instance_data.items() if stored and digest not in stored]
 
 
 def _digest(value: object) -> str:
@@ -110,6 +88,8 @@ def why_foreign(task: StoredTask) -> str | None:
 
 
 async def mark_returned(tx: Transaction, root_id: str) -> None:
-    """Note on the root that its run has returned."""
+    """Note on the root that its run has returned, and drop the record, which only an unfinished run needs."""
     root = await tx.require(root_id)
-    tx.put(changed(root, metadata_text=json_text.encode(root.metadata | {ENTRY: RETURNED}, sort_keys=True)))
+    metadata = root.metadata | {ENTRY: RETURNED}
+    metadata.pop(OWN_METADATA, None)
+    tx.put(changed(root, metadata_text=json_text.encode(metadata, sort_keys=True)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -9,23 +10,16 @@ from pathlib import PurePath
 
 import attrs
 
+from durable_queue._engine.caching.sentences import listed
 from durable_queue._engine.registry import Registry
 from durable_queue._operator.display import describe_count, describe_time, label, short_id, visible
 from durable_queue._script.marks import ROOT_KEY
 from durable_queue._script.stored_run import StoredRun
-from durable_queue.errors import DurableQueueError, QueueStateError
-from durable_queue.tasks import StoredTask, TaskStatus, kind_of
+from durable_queue._util.storage_faults import advice_on_fault, fault_of, with_cause
+from durable_queue.errors import QueueStateError, StorageError
+from durable_queue.tasks import StoredTask, TaskStatus
 
-MOST_LISTED = 10
-"""How many failed tasks are named."""
-
-ABOUT_FRESH = (
-    "This run has kept the plan and the results of an earlier one. To begin anew, pass fresh=True to run."
-)
-
-ABOUT_INSTANCE = (
-    "The instance is not stored. If a finished task has set attributes on self, later tasks may lack them."
-)
+TO_BEGIN_ANEW = "To begin anew, pass fresh=True."
 
 
 def say(text: str) -> None:
@@ -36,29 +30,59 @@ def say(text: str) -> None:
             sys.stderr.flush()
 
 
-def continuing(root: StoredTask, done: int, total: int, *, keeps_uncached: bool) -> str:
+def is_on_terminal() -> bool:
+    """Whether stderr is a terminal."""
+    with suppress(AttributeError, OSError, ValueError):
+        return sys.stderr.isatty()
+    return False
+
+
+def continuing(root: StoredTask, done: int, total: int) -> str:
     """Return the line of a run that goes on."""
     verb = "is" if 1 in (done, total) else "are"
-    line = f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
-    # Only the results of cached functions are compared with the present code and files.
+    return f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
+
+
+def beginning_anew(reason: str) -> str:
+    """Return the line of a run that begins anew because its root has changed."""
+    return visible(f"Beginning anew, because {reason}.")
+
+
+def calls_are_repeated(tasks: Sequence[StoredTask], adjective: str) -> str:
+    """Return the clause that beginning anew would repeat some calls."""
+    functions = listed(list(dict.fromkeys(task.type for task in tasks)))
+    return f"{describe_count(len(tasks), f'{adjective} call')} of {functions} would be repeated"
+
+
+def has_kept(*, plan: bool, results: bool) -> str | None:
+    """Return the note for the error of a run that has gone on; None if it has kept nothing."""
+    kept = [words for words, is_kept in [("the plan", plan), ("the results", results)] if is_kept]
+    return f"This run has kept {listed(kept)} of an earlier one. {TO_BEGIN_ANEW}" if kept else None
+
+
+def elsewhere(folder: str | None) -> str:
+    """Return the words about a run in another working directory. Release 0.4.0 has not stored which."""
+    return " in another working directory" + (f", {visible(folder)}" if folder else "")
+
+
+def waiting_for_storage(error: BaseException) -> str:
+    """Return the line of a run whose storage keeps failing."""
+    fault = fault_of(error)
+    statement = with_cause("The run is waiting, because its storage fails", fault)
+    if fault != "other":
+        return f"{statement}. {advice_on_fault(fault)} Or press Ctrl+C to stop."
     return (
-        f"{line}. Uncached results are kept even if code or files have changed; fresh=True drops them."
-        if keeps_uncached
-        else line
+        f"{statement}: {_words_of_system(error.__cause__ or error)}. Check that the storage can be written, and look "
+        "for a quota or a limit on the size of files. Or press Ctrl+C to stop."
     )
 
 
-def replacing_outdated(changes: str) -> str:
-    """Return the line of a run that begins anew because of some changes."""
-    return f"Beginning anew, because {changes}."
-
-
-def keeping_outdated(changes: str) -> str:
-    """Return the warning of a run that goes on in spite of some changes."""
-    return (
-        f"Warning: {changes}. This run goes on with the old results, because beginning anew would forget other "
-        "work. For new results, pass fresh=True to run."
-    )
+def _words_of_system(error: BaseException) -> str:
+    """Return what SQLite or the operating system has said. The text of any other error may hold data."""
+    if isinstance(error, OSError) and error.errno:
+        return os.strerror(error.errno)
+    is_of_disk = str(getattr(error, "sqlite_errorname", "")).startswith("SQLITE_IOERR")
+    return str(error) if is_of_disk else type(error).__name__
 
 
 def advice(*, needs_manual_retry: bool) -> str:
@@ -105,46 +129,44 @@ class Messages:
             "has not made. Give run a file or a schema of its own"
         )
 
-    def other_run(self, root: StoredTask, kept: str, *, is_elsewhere: bool) -> QueueStateError:
+    def other_run(self, root: StoredTask, kept: str, where: str) -> QueueStateError:
         """Return the error for a storage whose unfinished run is of another call.
 
         Args:
             root: the root of that run.
             kept: what would be forgotten.
-            is_elsewhere: whether it was started in another working directory.
+            where: what `elsewhere` returns; empty if the working directory is the same.
         """
-        where = " in another working directory" if is_elsewhere else ""
+        call = self.call(root, StoredRun((), self.registry))
         return QueueStateError(
-            f"this storage has an unfinished run of another call: {self._call(root)}, begun at {_began(root)}{where}. "
-            f"Beginning anew would forget {kept}. Finish that run by making its call again, pass fresh=True to give "
-            f"it up, or use another file. To see its arguments: durable-queue show --payload {self.file} {ROOT_KEY}"
+            f"this storage has an unfinished run of another call: {call}, begun at {_began(root)}{where}. "
+            f"Beginning anew would forget {kept}. Finish that run by making its call again{' there' if where else ''}, "
+            "pass fresh=True to give it up, or use another file. "
+            f"To see its arguments: durable-queue show --payload {self.file} {ROOT_KEY}"
         )
 
-    def what_has_changed(self, attributes: Sequence[str], outdated: Sequence[StoredTask]) -> str:
-        """Return a clause about changed attributes of an instance and about outdated calls; empty without any."""
-        clauses = []
-        if attributes:
-            names = ", ".join(visible(f"self.{name}") for name in attributes[:MOST_LISTED])
-            clauses.append(f"{names} {'have' if attributes[1:] else 'has'} changed since the run began")
-        if outdated:
-            others = f" and {describe_count(len(outdated) - 1, 'other call')}" if outdated[1:] else ""
-            clauses.append(f"the files, code or settings of {self._call(outdated[0])}{others} have changed")
-        return ", and ".join(clauses)
+    def outputs_are_deleted(self, root: StoredTask) -> QueueStateError:
+        """Return the error for a run that needs the outputs of tasks that are gone."""
+        return QueueStateError(
+            f"the run of {_began(root)} in {self.file} cannot go on, because outputs that it needs were deleted, as by "
+            f"a purge. {TO_BEGIN_ANEW} That repeats the calls that are not in the cache"
+        )
 
-    def tolerated(self, failures: Sequence[StoredTask]) -> str:
-        """Return the lines about the failures that have not kept a run from its result."""
-        return self._list(f"The run has gone on without {describe_count(len(failures), 'task')}:", failures)
+    def storage_is_gone(self) -> StorageError:
+        """Return the error for a storage that was deleted during the run."""
+        return StorageError(
+            f"the run cannot go on, because its state is gone: {self.file} was deleted or moved. Keep it out of the "
+            "reach of whatever cleans up. The next run begins anew",
+            kind="missing",
+        )
 
-    def fatal(self, run: StoredRun, failures: Sequence[StoredTask]) -> list[str]:
-        """Return the notes for the error of a run that has failed."""
-        heading = f"{len(failures):,} of {describe_count(len(run.tasks), 'task')} failed:"
-        notes = [self._list(heading, failures)] if failures else []
-        if unsafe := [short_id(task.id) for task in failures if run.needs_manual_retry(task)]:
-            notes.append(
-                "A task with rerun_interrupted=False was interrupted, and may have had its effect. It is not retried "
-                f"until you say so: durable-queue retry {self.file} {' '.join(unsafe)}"
-            )
-        return notes
+    def manual_retry(self, tasks: Sequence[StoredTask]) -> str:
+        """Return the note about failed tasks that `run` does not retry."""
+        ids = " ".join(short_id(task.id) for task in tasks)
+        return (
+            "A task with rerun_interrupted=False was interrupted, and may have had its effect. It is not retried "
+            f"until you say so: durable-queue retry {self.file} {ids}"
+        )
 
     def stuck(self, explanation: str) -> QueueStateError:
         """Return the error for a run that waits for something that cannot come."""
@@ -152,29 +174,11 @@ class Messages:
             f"the run cannot go on. {explanation} For the ways out: durable-queue why {self.file} {ROOT_KEY}"
         )
 
-    def _list(self, heading: str, failures: Sequence[StoredTask]) -> str:
-        lines = [
-            f"  {self._call(task)}, task {short_id(task.id)}: {_how(task)}" for task in failures[:MOST_LISTED]
-        ]
-        if len(failures) > MOST_LISTED:
-            lines.append(f"  and {len(failures) - MOST_LISTED:,} more")
-        command = f"durable-queue show --payload {self.file} {short_id(failures[0].id)}"
-        return "\n".join([heading, *lines, f"To see the arguments and the traceback of one: {command}"])
-
-    def _call(self, task: StoredTask) -> str:
+    def call(self, task: StoredTask, run: StoredRun) -> str:
         """Return a task as a call. Only paths and numbers are shown, because any text may be a secret."""
-        found = self.registry.types.get(task.type)
         if task.name is not None:
             return label(task)
-        if found is not None and not self.is_confidential:
-            with suppress(DurableQueueError):
-                values = vars(found.decode(task)).values()
-                shown = (str(one) if isinstance(one, PurePath | int | float) else "..." for one in values)
-                return visible(f"{task.type}({', '.join(shown)})")
-        return visible(f"{task.type}(...)")
-
-
-def _how(task: StoredTask) -> str:
-    failure = task.last_failure
-    is_cancelled = task.status is TaskStatus.CANCELLED and kind_of(failure) != "expired"
-    return "cancelled" if failure is None or is_cancelled else visible(failure.error_type)
+        arguments = None if self.is_confidential else run.arguments_of(task)
+        values = [None] if arguments is None else arguments.values()
+        shown = (str(one) if isinstance(one, PurePath | int | float) else "..." for one in values)
+        return visible(f"{task.type}({', '.join(shown)})")

@@ -5,12 +5,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
-from durable_queue._script.messages import say, summary
+from durable_queue._script.messages import is_on_terminal, say, summary
 from durable_queue.blocking import BlockingQueue
 from durable_queue.events import TaskCompleted
 from durable_queue.tasks import TaskStatus
+
+if TYPE_CHECKING:
+    from durable_queue._script.bar import Bar
 
 Progress: TypeAlias = Callable[[dict[TaskStatus, int]], object] | bool | None
 """The argument `progress` of `run`."""
@@ -31,15 +34,17 @@ def showing(progress: Progress, queue: BlockingQueue, title: str, hits: int) -> 
     """
     if callable(progress):
         yield _reporter(progress, queue)
-    elif sys.stderr is not None and (_has_screen() if progress is None else progress):
-        yield from _drawing(queue, title, hits)
+    elif (
+        sys.stderr is not None and (_has_screen() if progress is None else progress) and (bar := _bar(title))
+    ):
+        yield from _drawing(queue, bar, hits)
     else:
         yield lambda: None
 
 
 def _has_screen() -> bool:
     shell = sys.modules["IPython"].get_ipython() if "IPython" in sys.modules else None
-    return hasattr(shell, "kernel") or sys.stderr.isatty()
+    return hasattr(shell, "kernel") or is_on_terminal()
 
 
 def _reporter(report: Callable[[dict[TaskStatus, int]], object], queue: BlockingQueue) -> Tick:
@@ -53,10 +58,16 @@ def _reporter(report: Callable[[dict[TaskStatus, int]], object], queue: Blocking
     return tick
 
 
-def _drawing(queue: BlockingQueue, title: str, hits: int) -> Iterator[Tick]:
-    from durable_queue._script.bar import Bar  # noqa: PLC0415 - only a script that draws a bar loads tqdm
+def _bar(title: str) -> Bar | None:
+    try:
+        from durable_queue._script.bar import Bar  # noqa: PLC0415 - only a script that draws a bar loads tqdm
+    except Exception:  # noqa: BLE001 - tqdm reads its settings from the environment when it is imported
+        return None
+    return Bar(title)
 
-    bar, counts = Bar(title), queue.counts()
+
+def _drawing(queue: BlockingQueue, bar: Bar, hits: int) -> Iterator[Tick]:
+    counts = queue.counts()
 
     def tick() -> None:
         nonlocal counts, hits

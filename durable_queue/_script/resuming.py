@@ -1,65 +1,152 @@
-"""Decides whether an unfinished run goes on or is replaced."""
+"""Decides whether an unfinished run goes on or is replaced.
+
+For a run of the same call there is one question: would beginning anew repeat or forget anything that is not safe to
+repeat? If it would, the run goes on, and names what has changed and is not taken up. Otherwise it begins anew, provided
+that this gains something: the run has cached calls, which make it cheap, or its root has changed.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 
 import attrs
 
+from durable_queue._caching.states import Reason
 from durable_queue._operator.display import describe_count
+from durable_queue._script import messages
+from durable_queue._script.changes import Changes
+from durable_queue._script.internals import Internals
 from durable_queue._script.marks import Identity, identity_in
-from durable_queue._script.messages import Messages, keeping_outdated, replacing_outdated, say
-from durable_queue._script.stored_run import StoredRun
-from durable_queue.tasks import StoredTask
+from durable_queue._script.messages import Messages, say
+from durable_queue._script.program import Program
+from durable_queue._script.record import Record, record_in
+from durable_queue._script.stored_run import StoredRun, has_finished
+from durable_queue.tasks import StoredTask, TaskStatus
 
 
-@attrs.define(slots=False)
-class Resuming:
-    """The decision about one unfinished run.
+@attrs.frozen
+class GoingOn:
+    """A run that goes on.
 
     Attributes:
-        have_steps: says whether any of some tasks has a stored step.
-        find_outdated: returns those of some completed, cached tasks whose files or code have changed.
+        record: what its finished tasks have run with.
+        not_taken_up: the sentences about what has changed since.
     """
 
     run: StoredRun
     root: StoredTask
+    record: Record
+    not_taken_up: Sequence[str]
+
+
+@attrs.define(slots=False)
+class Resuming:
+    """The decision about one unfinished run."""
+
+    run: StoredRun
+    root: StoredTask
+    program: Program
     messages: Messages
-    have_steps: Callable[[Sequence[StoredTask]], bool]
-    find_outdated: Callable[[Sequence[StoredTask]], Sequence[StoredTask]]
+    internals: Internals
 
-    def goes_on(self, identity: Identity, attributes: Sequence[str]) -> bool:
-        """Whether a new run continues it; raise if that run can neither continue nor replace it.
+    def decide(self, identity: Identity) -> GoingOn | None:
+        """Return how a call with this identity goes on with the run; None if it begins anew.
 
-        Args:
-            identity: that of the new run.
-            attributes: the attributes of a method's instance whose values differ from the stored run's.
+        Raises:
+            QueueStateError: it can do neither.
         """
-        run, stored = self.run, identity_in(self.root)
-        if stored != identity:
-            if self._loss:
-                raise self.messages.other_run(
-                    self.root, self._loss, is_elsewhere=stored.folder != identity.folder
-                )
-            return False
-        may_be_replaced = not (self._loss or run.is_held or run.has_uncached_parents)
-        if may_be_replaced and run.has_only_cached_work:
-            return False
-        outdated = self.find_outdated(run.completed_cached())
-        if changes := self.messages.what_has_changed(attributes, outdated):
-            say(replacing_outdated(changes) if may_be_replaced else keeping_outdated(changes))
-            return not may_be_replaced
-        return True
+        if (stored := identity_in(self.root)) != identity:
+            self._check_can_be_replaced(is_elsewhere=stored.folder != identity.folder)
+            return None
+        harm = self._harm()
+        if self.run.lacks_outputs:
+            if harm or not self._are_all_children_cached():
+                raise self.messages.outputs_are_deleted(self.root)
+            return None
+        if harm is None and self.run.has_cached_calls:
+            return None
+        changes = Changes(self.run, self.root, self.program, self._record, self.messages)
+        if harm is None and (reason := changes.reason_to_begin_anew()):
+            say(messages.beginning_anew(reason))
+            return None
+        not_taken_up = changes.not_taken_up(harm, self._not_in_cache) if harm else ()
+        return GoingOn(self.run, self.root, self._record, not_taken_up)
 
-    @cached_property
-    def _loss(self) -> str | None:
-        """What a new beginning would forget, in words; None if it would repeat nothing that is unsafe to repeat."""
+    def _check_can_be_replaced(self, *, is_elsewhere: bool) -> None:
+        completed = [one for one in self.run.completed() if not self.run.is_cached(one)]
+        if loss := describe_count(len(completed), "completed task") if completed else self._other_loss():
+            record = record_in(self.root)
+            where = messages.elsewhere(record.folder if record else None) if is_elsewhere else ""
+            raise self.messages.other_run(self.root, loss, where)
+
+    def _are_all_children_cached(self) -> bool:
+        """Whether only cached functions and the root have finished tasks. The record also knows of deleted ones."""
+        if (record := record_in(self.root)) is None:
+            return False
+        others = (one for name, one in record.functions.items() if name != self.root.type)
+        return all(one.was_cached for one in others)
+
+    # What beginning anew would do
+
+    def _harm(self) -> str | None:
+        """Return a clause about what a new beginning would repeat or forget; None if all of that is safe."""
         run = self.run
-        if completed := run.completed_uncached():
-            return describe_count(len(completed), "completed task")
+        completed = [one for one in run.completed() if self._is_uncached(one)]
+        if others := [one for one in completed if one is not self.root] or completed:
+            return messages.calls_are_repeated(others, "completed")
+        if loss := self._other_loss():
+            return f"that would forget {loss}"
+        if parents := [one for one in run.parents if one is not self.root and not self._was_cached(one)]:
+            return messages.calls_are_repeated(parents, "finished")
+        if any(one.status is TaskStatus.RUNNING and not run.is_cached(one) for one in run.tasks.values()):
+            return "that would forget work that a task has handed off"
+        return "that would forget a hold" if run.is_held else None
+
+    def _other_loss(self) -> str | None:
+        run = self.run
         if any(map(run.needs_manual_retry, run.tasks.values())):
             return "that a task with rerun_interrupted=False was interrupted"
         if any(map(run.must_not_run_twice, run.parents)):
             return "that a task with rerun_interrupted=False has run"
-        return "its finished steps" if self.have_steps(run.unfinished()) else None
+        return "its finished steps" if self.internals.have_steps(run.unfinished()) else None
+
+    def _was_cached(self, task: StoredTask) -> bool:
+        """Whether the function of a task is cached, and was so when its tasks ran."""
+        then = self._record.functions.get(task.type)
+        return self.run.is_cached(task) and (then is None or then.was_cached)
+
+    def _is_uncached(self, task: StoredTask) -> bool:
+        """Whether a new beginning would repeat a completed call, although nothing has changed."""
+        if not self._was_cached(task):
+            return not task.skipped or not self.run.is_cached(task)
+        # The cache keeps no call that has spawned.
+        return self.run.has_spawned and self._lacks_entry(task)
+
+    def _lacks_entry(self, task: StoredTask) -> bool:
+        return task.id in self._not_in_cache and self._not_in_cache[task.id] is None
+
+    @cached_property
+    def _not_in_cache(self) -> Mapping[str, Reason | None]:
+        """See `Cache.compare`."""
+        return self.internals.compare_with_cache(list(filter(self.run.is_cached, self.run.completed())))
+
+    @cached_property
+    def _record(self) -> Record:
+        finished = {one.type for one in self.run.tasks.values() if has_finished(one)}
+        if (record := record_in(self.root)) is None:
+            return self._assumed_record(finished)
+        # A fresh retry by hand makes the calls of a function unfinished again.
+        record.functions = {name: one for name, one in record.functions.items() if name in finished}
+        return record
+
+    def _assumed_record(self, finished: set[str]) -> Record:
+        """Return a record for a run of release 0.4.0, which counts as unchanged."""
+        record = self.program.new_record()
+        record.functions = {
+            name: self.program.record_of(name) for name in finished & set(self.program.outlines)
+        }
+        for task in self.run.completed():
+            if task.children is None and self._lacks_entry(task):
+                record.functions[task.type].was_cached = False
+        return record

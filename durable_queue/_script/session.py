@@ -6,27 +6,34 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import count
 from types import ModuleType
 from typing import Any, TypeVar, cast
 
-from durable_queue._operator.display import describe_explanation, label, visible
+from durable_queue._core.reopening import reopen_together
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
+from durable_queue._operator.display import visible
 from durable_queue._script import marks, messages
+from durable_queue._script.ending import Ending, explanation_of
 from durable_queue._script.functions import register_functions
 from durable_queue._script.internals import Internals
 from durable_queue._script.messages import Messages, say
+from durable_queue._script.program import Program
 from durable_queue._script.progress import Progress, Tick, showing
-from durable_queue._script.resuming import Resuming
+from durable_queue._script.recording import Recorder
+from durable_queue._script.resuming import GoingOn, Resuming
 from durable_queue._script.storages import storage_for
-from durable_queue._script.stored_run import StoredRun
+from durable_queue._script.stored_run import StoredRun, has_finished
 from durable_queue._script.waiting import Waiting
-from durable_queue._sentences import Style
 from durable_queue._util.checks import check_kind
 from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call, Output, declaration_of
-from durable_queue.errors import QueueClosedError, QueueStateError, TaskFailedError
-from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+from durable_queue.errors import QueueClosedError, QueueStateError, StorageError, TaskFailedError
+from durable_queue.tasks import StoredTask, TaskStatus
 
 T = TypeVar("T")
 
@@ -37,6 +44,8 @@ _REFUSED_OPTIONS = {
 
 _FIRST_TASKS = 20
 """How many tasks are looked at before the queue is started, which would recover the tasks of an application."""
+
+_calls_of_run = count()
 
 
 def run_to_end(
@@ -107,8 +116,9 @@ class Session:
         self._queue = queue
         self._stop_grace = options.get("stop_grace")
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
-        self._waiting = Waiting(queue, self._registry, self._clock, options.get("gates") or {})
+        self._waiting = Waiting(queue, self._internals, self._messages, options.get("gates") or {})
         self._has_explained_wait = False
+        self._follows_other_run = next(_calls_of_run) > 0
 
     def run(self, call: Call[Any], *, finds_functions: bool, fresh: bool, progress: Progress) -> Any:
         """Return the result of a call."""
@@ -117,75 +127,85 @@ class Session:
             register_functions(queue, self._registry, call)
         # First, so that a call which cannot be stored leaves the last run as it is.
         identity = marks.identity_of(call, self._registry, self._clock)
-        instance_data = marks.instance_data_of(call)
         # A task that does not decrypt is left to `start`, whose error names the missing key.
         first = [*queue.get_tasks(limit=_FIRST_TASKS), *queue.get_tasks(status=TaskStatus.RUNNING)]
         self._refuse_foreign(task for task in first if not task.is_encrypted)
         queue.start(paused=True)
         last = StoredRun(queue.get_tasks(), self._registry)
         self._refuse_foreign(last.tasks.values())
-        root = last.unfinished_root
-        if root is None or fresh or not self._goes_on(last, root, identity, instance_data):
-            root_id = self._begin_anew(last, call, marks.mark_for(identity, instance_data))
-            return self._finish(root_id, progress, hits=0)
-        self._internals.retry_together([task.id for task in last.to_retry()])
-        completed = [task for task in last.tasks.values() if task.status is TaskStatus.COMPLETED]
-        say(
-            messages.continuing(
-                root, len(completed), len(last.tasks), keeps_uncached=bool(last.completed_uncached())
-            )
+        program, root = Program(self._registry), last.unfinished_root
+        if root is not None and not fresh:
+            resuming = Resuming(last, root, program, self._messages, self._internals)
+            if going_on := resuming.decide(identity):
+                return self._go_on(going_on, program, call, progress)
+        if last.tasks:
+            self._internals.forget(last.tasks)
+        root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
+        self._internals.call_before_writes(
+            Recorder(program.new_record(), program, call, root_id, ()).before_write
         )
-        if instance_data:
-            say(messages.ABOUT_INSTANCE)
-        try:
-            return self._finish(root.id, progress, hits=sum(task.skipped for task in completed))
-        except Exception as error:
-            error.add_note(messages.ABOUT_FRESH)
-            raise
+        return self._finish(root_id, progress)
 
     def _refuse_foreign(self, tasks: Iterable[StoredTask]) -> None:
         for task in tasks:
             if marks.mark_of(task) is None:
                 raise self._messages.foreign_storage(task)
 
-    def _goes_on(
-        self, last: StoredRun, root: StoredTask, identity: marks.Identity, instance_data: Mapping[str, str]
-    ) -> bool:
-        resuming = Resuming(
-            last, root, self._messages, self._internals.have_steps, self._internals.find_outdated
-        )
-        return resuming.goes_on(identity, marks.changed_attributes(root, instance_data))
+    def _go_on(self, going_on: GoingOn, program: Program, call: Call[Any], progress: Progress) -> Any:
+        last, root, not_taken_up = going_on.run, going_on.root, going_on.not_taken_up
+        to_retry = last.to_retry()
+        policies = program.new_policies([*to_retry, *last.waiting_to_start()], going_on.record)
+        finished = {task.id for task in last.tasks.values() if has_finished(task)}
+        recorder = Recorder(going_on.record, program, call, root.id, finished)
 
-    def _begin_anew(self, last: StoredRun, call: Call[Any], mark: str) -> str:
-        if last.tasks:
-            self._internals.forget(last.tasks)
-        return self._queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: mark})
+        async def reopen(tx: Transaction) -> None:
+            for task in (await tx.get_many(policies)).values():
+                tx.put(changed(task, retry_policy=policies[task.id]))
+            await reopen_together(tx, [task.id for task in to_retry])
+            await recorder.store(tx)
 
-    def _finish(self, root_id: str, progress: Progress, *, hits: int) -> Any:
+        self._internals.write(reopen)
+        self._internals.call_before_writes(recorder.before_write)
+        completed = last.completed()
+        for line in (*not_taken_up, messages.continuing(root, len(completed), len(last.tasks))):
+            say(line)
+        try:
+            return self._finish(root.id, progress, sum(task.skipped for task in completed), not_taken_up)
+        except (QueueStateError, TaskFailedError) as error:
+            note = messages.has_kept(plan=bool(last.parents) or last.has_spawned, results=bool(completed))
+            if note and not not_taken_up:
+                error.add_note(note)
+            raise
+
+    def _finish(
+        self, root_id: str, progress: Progress, hits: int = 0, not_taken_up: Sequence[str] = ()
+    ) -> Any:
         root = self._queue.get_task(root_id)
         with showing(progress, self._queue, visible(root.type if root else ""), hits) as tick:
             self._work(tick)
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
-            self._report(StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry))
+            run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
+            Ending(run, self._queue, self._messages, not_taken_up, self._follows_other_run).report()
         result = self._queue.result(root_id)
+        self._internals.call_before_writes(None)
         self._internals.write(partial(marks.mark_returned, root_id=root_id))
         return result
 
     def _work(self, tick: Tick) -> None:
-        queue = self._queue
         try:
             tick()
-            queue.resume()
             self._waiting.until_idle(tick, self._explain_wait)
         except KeyboardInterrupt:
             # Before any other call: the failures that the signal causes must not count against their tasks.
             self._internals.notice_ctrl_c()
-            queue.pause()
-            if running := queue.health().slots_used:
-                say(messages.interrupted(running))
-            queue.stop(grace=self._stop_grace)
-            tick()
+            self._internals.stop(self._stop_grace, lambda running: say(messages.interrupted(running)))
+            with suppress(StorageError):
+                tick()
+            raise
+        except Exception:
+            # Closing the queue would wait for ever for writes that fail.
+            self._internals.stop(self._stop_grace, lambda _: None)
             raise
         tick()
 
@@ -193,35 +213,4 @@ class Session:
         """Say once why nothing runs, so that a long wait does not look like a hang."""
         if not self._has_explained_wait and task.hand_off_reference is None:
             self._has_explained_wait = True
-            say(self._explanation(task))
-
-    def _explanation(self, task: StoredTask) -> str:
-        return describe_explanation(self._queue.explain(task.id), {}, Style(names={task.id: label(task)}))
-
-    def _report(self, run: StoredRun) -> None:
-        """List the tolerated failures of a run that has come to rest, and raise unless all its tops have completed."""
-        if tolerated := run.tolerated_failures():
-            say(self._messages.tolerated(tolerated))
-        unfinished = [task for task in run.tops if task.status is not TaskStatus.COMPLETED]
-        if unfinished:
-            failures = run.fatal_failures()
-            top = min(unfinished, key=lambda task: task.status not in ACTIVE_STATUSES)
-            error = self._error_for(
-                top, messages.advice(needs_manual_retry=any(map(run.needs_manual_retry, failures)))
-            )
-            for note in self._messages.fatal(run, failures):
-                error.add_note(note)
-            raise error
-
-    def _error_for(self, top: StoredTask, advice: str) -> Exception:
-        if top.status in ACTIVE_STATUSES:
-            stuck = self._messages.stuck(self._explanation(top))
-            for name, refusal in self._registry.refusals.items():
-                stuck.add_note(f"{name} could not be registered: {refusal}")
-            return stuck
-        try:
-            self._queue.result(top.id, timeout=0)
-        except TaskFailedError as error:
-            error._advice = advice  # noqa: SLF001 - a script has no queue whose `retry` it could call
-            return error
-        return QueueStateError(f"task {top.id!r} was retried while the run was ending; run the script again")
+            say(explanation_of(task, self._queue))

@@ -6,9 +6,10 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
 
 from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.outputs import needed_outputs
 from durable_queue._engine.registry import Registry
 from durable_queue._script.marks import RETURNED, ROOT_KEY, mark_of
-from durable_queue.tasks import StoredTask, TaskStatus, kind_of
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus, kind_of
 
 
 class StoredRun:
@@ -46,43 +47,38 @@ class StoredRun:
         ids = {task.parent_id for task in self.tasks.values()}
         return [task for task in self.tasks.values() if task.id in ids]
 
-    @property
-    def has_uncached_parents(self) -> bool:
-        """Whether an uncached function other than the root's has returned outputs."""
-        return any(task is not self.root and not self.is_cached(task) for task in self.parents)
+    @cached_property
+    def has_cached_calls(self) -> bool:
+        """Whether any of its tasks is of a cached function."""
+        return any(map(self.is_cached, self.tasks.values()))
 
     @property
-    def has_only_cached_work(self) -> bool:
-        """Whether it has cached calls, and no uncached task except the root has started."""
-        uncached = [task for task in self.tasks.values() if not self.is_cached(task)]
-        has_started = any(_has_started(task) for task in uncached if task is not self.root)
-        return len(uncached) < len(self.tasks) and not has_started
+    def has_spawned(self) -> bool:
+        """Whether any of its tasks was spawned."""
+        return len(self.tops) > 1
+
+    @cached_property
+    def lacks_outputs(self) -> bool:
+        """Whether a task that is still to complete needs the output of one that is gone."""
+        return any(id_ not in self.tasks for task in self._needed for id_ in needed_outputs(task))
 
     def is_cached(self, task: StoredTask) -> bool:
         """Whether the function of a task is safe to call again."""
         found = self._registry.types.get(task.type)
         return found is not None and bool(found.cache)
 
-    def completed_uncached(self) -> list[StoredTask]:
-        """Return the tasks whose work a new beginning would repeat."""
-        return [
-            one
-            for one in self.tasks.values()
-            if one.status is TaskStatus.COMPLETED and not self.is_cached(one)
-        ]
-
-    def completed_cached(self) -> list[StoredTask]:
-        """Return the completed calls that the cache may have. It never has those of parents."""
-        parents = {task.id for task in self.parents}
-        return [
-            one
-            for one in self.tasks.values()
-            if one.status is TaskStatus.COMPLETED and self.is_cached(one) and one.id not in parents
-        ]
+    def completed(self) -> list[StoredTask]:
+        """Return the tasks that have completed."""
+        return [one for one in self.tasks.values() if one.status is TaskStatus.COMPLETED]
 
     def unfinished(self) -> list[StoredTask]:
         """Return the tasks that may have stored steps."""
         return [one for one in self.tasks.values() if one.status is not TaskStatus.COMPLETED]
+
+    def waiting_to_start(self) -> list[StoredTask]:
+        """Return the active tasks that are not running."""
+        statuses = ACTIVE_STATUSES - {TaskStatus.RUNNING}
+        return [one for one in self.tasks.values() if one.status in statuses]
 
     def needs_manual_retry(self, task: StoredTask) -> bool:
         """Whether a task was interrupted and is not safe to repeat, so that only `retry` may run it again."""
@@ -98,8 +94,9 @@ class StoredRun:
 
     def to_retry(self) -> list[StoredTask]:
         """Return the failed and cancelled tasks that the run still has a use for."""
-        needed = self._below_tops(lambda task, id_: not (task.tolerates(id_) and id_ in self._read_as_failed))
-        return [task for task in needed if task.status in REOPENABLE and not self.needs_manual_retry(task)]
+        return [
+            task for task in self._needed if task.status in REOPENABLE and not self.needs_manual_retry(task)
+        ]
 
     def fatal_failures(self) -> list[StoredTask]:
         """Return the failures that keep the root or a spawned task from completing."""
@@ -109,6 +106,31 @@ class StoredRun:
         """Return the other failures."""
         fatal = {task.id for task in self.fatal_failures()}
         return [task for task in self.tasks.values() if _has_own_failure(task) and task.id not in fatal]
+
+    def arguments_of(self, task: StoredTask) -> dict[str, object] | None:
+        """Return the arguments of a task in the order of its signature; None if they cannot be read."""
+        found = self._registry.types.get(task.type)
+        if found is None:
+            return None
+        inputs = filter(None, map(self.tasks.get, task.output_ids))
+        results = {
+            one.id: (one.result_text, one.result_facts)
+            for one in inputs
+            if one.status is TaskStatus.COMPLETED
+        }
+        try:
+            given = vars(found.decode(task, results))
+        except Exception:  # noqa: BLE001 - the hooks of the application can raise anything
+            return None
+        order = found.signature.parameters if found.signature else given
+        return {name: given[name] for name in order if name in given}
+
+    @cached_property
+    def _needed(self) -> list[StoredTask]:
+        """The tasks that have not completed, and that the run still has a use for."""
+        return list(
+            self._below_tops(lambda task, id_: not (task.tolerates(id_) and id_ in self._read_as_failed))
+        )
 
     @cached_property
     def _read_as_failed(self) -> set[str]:
@@ -136,6 +158,11 @@ class StoredRun:
                     found.add(id_)
                     left.append(below)
         return (task for task in self.tasks.values() if task.id in found)
+
+
+def has_finished(task: StoredTask) -> bool:
+    """Whether the function of a task has returned. A parent has finished while it still waits for its children."""
+    return task.status is TaskStatus.COMPLETED or task.children is not None
 
 
 def _has_started(task: StoredTask) -> bool:

@@ -6,10 +6,14 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 
-from durable_queue._engine.registry import Registry
+from durable_queue._script.internals import Internals
 from durable_queue._script.marks import mark_of
+from durable_queue._script.messages import Messages, say, waiting_for_storage
+from durable_queue._util.storage_faults import fault_of
 from durable_queue.blocking import BlockingQueue
-from durable_queue.clock import FakeQueueClock, QueueClock
+from durable_queue.clock import FakeQueueClock
+from durable_queue.errors import StorageError
+from durable_queue.events import QueueStorageFailure
 from durable_queue.gates import ManualGate
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
@@ -26,43 +30,75 @@ class Waiting:
     """The wait of one run.
 
     Args:
-        queue: running.
-        registry: its functions.
-        clock: its clock.
+        queue: paused.
+        internals: those of the queue.
+        messages: make the error for a storage that is gone.
         gates: its gates, by name.
     """
 
     def __init__(
-        self, queue: BlockingQueue, registry: Registry, clock: QueueClock, gates: Mapping[str, ManualGate]
+        self, queue: BlockingQueue, internals: Internals, messages: Messages, gates: Mapping[str, ManualGate]
     ) -> None:
-        self._queue = queue
-        self._registry = registry
-        self._clock = clock
+        self._queue, self._internals, self._messages = queue, internals, messages
+        self._registry, self._clock = internals.registry, internals.clock
         self._gates = gates
+        self._explained_faults: set[str] = set()
 
     def until_idle(self, tick: Callable[[], object], on_long_wait: Callable[[StoredTask], object]) -> None:
-        """Return once no task of the run is running or can still start.
+        """Let the queue work, and return once no task of the run is running or can still start.
 
         Args:
             tick: called now and then.
             on_long_wait: called while nothing runs, with a task that the run waits for.
+
+        Raises:
+            StorageError: the storage is gone. Its other failures are waited out.
         """
-        is_fake = isinstance(self._clock, FakeQueueClock)
+        # It ends with the queue. Ending it here would delay the reaction to Ctrl+C.
+        failures = self._queue.subscribe(QueueStorageFailure)
+        self._queue.resume()
         while True:
-            tick()
             try:
-                left = self._queue.drain() if is_fake else self._queue.drain(within=HORIZON, timeout=TICK)
-            except TimeoutError:
-                continue
-            if not (left.scheduled or left.handed_off):
-                return
-            awaited = self._next_to_come()
-            if awaited is None:
-                if self._is_drained():
+                tick()
+                if self._wait_a_moment(on_long_wait):
                     return
-            elif not self._skip_time(awaited):
-                on_long_wait(awaited)
+            except StorageError as error:
+                self._check_is_there(error)
+                if not (error.is_outage or self._internals.is_storage_failing):
+                    raise
                 self._queue.call(asyncio.sleep(TICK))
+            for event in failures.take():
+                if isinstance(event, QueueStorageFailure):
+                    self._note_failure(event)
+
+    def _note_failure(self, event: QueueStorageFailure) -> None:
+        self._check_is_there(event.error)
+        # A single failure is only in the log, because the next try usually succeeds.
+        if event.consecutive > 1 and (fault := fault_of(event.error)) not in self._explained_faults:
+            self._explained_faults.add(fault)
+            say(waiting_for_storage(event.error))
+
+    def _check_is_there(self, error: BaseException) -> None:
+        if fault_of(error) == "missing":
+            raise self._messages.storage_is_gone() from error
+
+    def _wait_a_moment(self, on_long_wait: Callable[[StoredTask], object]) -> bool:
+        """Return whether the wait is over."""
+        try:
+            if isinstance(self._clock, FakeQueueClock):
+                left = self._internals.drain_with_fake_clock()
+            else:
+                left = self._queue.drain(within=HORIZON, timeout=TICK)
+        except TimeoutError:
+            return False
+        if not (left.scheduled or left.handed_off):
+            return True
+        if (awaited := self._next_to_come()) is None:
+            return self._is_drained()
+        if not self._skip_time(awaited):
+            on_long_wait(awaited)
+            self._queue.call(asyncio.sleep(TICK))
+        return False
 
     def _is_drained(self) -> bool:
         """Whether the queue is still idle; a task may have started or ended while the others were read."""

@@ -188,7 +188,8 @@ def test_a_refusal_is_remembered_and_any_other_failure_is_not(desk):
     assert re.fullmatch(
         r"task '\w+' of type 'ask' failed .*HTTPStatusError.*\n"
         r"The run has gone on without 1 task:\n"
-        r"  ask\(\.\.\.\), task \w{8}: HTTPStatusError\n"
+        r"  1 call of ask with HTTPStatusError:\n"
+        r"    ask\(\.\.\.\), task \w{8}\n"
         r"To see the arguments and the traceback.*\n",
         said,
     )

@@ -218,10 +218,10 @@ def test_all_other_work_is_done_before_it_raises(store):
     with pytest.raises(TaskFailedError, match="Fix the cause, and run the script again") as raised:
         run(sizes.bind(Path("data")), store)
     assert world.taken() == ["a", "b", "c", "d", "sizes"]
-    heading, first, second, command = raised.value.__notes__[0].splitlines()
-    assert heading == "2 of 5 tasks failed:"
-    assert first.startswith(f"  size({Path('data/a')}), task ")
-    assert second.endswith(": ValueError")
+    heading, group, first, second, command = raised.value.__notes__[0].splitlines()
+    assert (heading, group) == ("2 of 5 tasks failed:", "  2 calls of size with ValueError:")
+    assert first.startswith(f"    size({Path('data/a')}), task ")
+    assert second.startswith(f"    size({Path('data/c')}), task ")
     assert "durable-queue show --payload" in command
     assert "secret text about a" in str(raised.value.__cause__)
 
@@ -233,8 +233,8 @@ def test_many_failures_are_counted_and_their_texts_are_not_shown():
     with pytest.raises(TaskFailedError) as raised:
         run(spawner.bind(words), MemoryQueueStorage())
     [note] = raised.value.__notes__
-    assert note.count("upper(...)") == 10
-    assert "and 2 more" in note
+    assert note.count("upper(...)") == 5
+    assert "and 7 more" in note
     assert "token" not in note
 
 
@@ -242,7 +242,8 @@ def test_tolerated_failures_are_listed(store, capsys):
     """S30.6."""
     world.broken.add("b")
     assert run(sentence.bind(["a"], ["b"]), store) == "A ?"
-    assert "The run has gone on without 1 task:\n  upper(...), task " in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert "gone on without 1 task:\n  1 call of upper with ValueError:\n    upper(...), task " in said
 
 
 def test_a_closed_manual_gate_cannot_come(store):

@@ -72,7 +72,8 @@ def test_a_failed_run_goes_on(store, capsys):
     fail(each.bind(["a", "b", "c"]), store, "b")
     assert run(each.bind(["a", "b", "c"]), store) == ["A", "B", "C"]
     assert world.taken() == ["b"]
-    assert ": 2 of 4 tasks are done. Uncached results are kept" in capsys.readouterr().err
+    [line] = capsys.readouterr().err.splitlines()
+    assert line.endswith(": 2 of 4 tasks are done")
 
 
 def test_a_call_with_inputs_goes_on(store):
@@ -109,6 +110,37 @@ def test_a_second_failure_mentions_fresh(store):
     assert "fresh=True" in second.__notes__[-1]
 
 
+def test_an_error_says_nothing_of_a_plan_if_none_was_kept(store):
+    """S30.3: the root has failed before it had made one."""
+    fail(each.bind(["a", "b"]), store, "each")
+    error = fail(each.bind(["a", "b"]), store, "b")
+    assert "fresh=True" not in "".join([str(error), *error.__notes__])
+
+
+def purge(store):
+    queue = BlockingQueue(store)
+    assert queue.purge()
+    queue.close()
+
+
+def test_a_run_whose_outputs_were_purged_says_so(store):
+    """S30.15: beginning anew would repeat a call that nobody can see any more."""
+    fail(each.bind(["a", "b"]), store, "b")
+    purge(store)
+    with pytest.raises(QueueStateError, match=r"outputs that it needs were deleted.*fresh=True"):
+        run(each.bind(["a", "b"]), store)
+    assert world.taken() == []
+    assert run(each.bind(["a", "b"]), store, fresh=True) == ["A", "B"]
+
+
+def test_a_run_whose_cached_outputs_were_purged_begins_anew(store, folder):
+    """S30.15."""
+    fail(total_size.bind(folder), store, "add")
+    purge(store)
+    assert run(total_size.bind(folder), store) == 3
+    assert world.taken() == ["add"]
+
+
 def test_fresh_begins_anew(store):
     """S30.2."""
     fail(each.bind(["a", "b"]), store, "b")
@@ -134,13 +166,13 @@ def test_a_failed_spawn_is_retried_although_the_root_has_completed(store):
 
 
 def test_a_tolerated_failure_is_retried_if_its_reader_has_not_started(store):
-    """S30.3."""
+    """S30.14."""
     fail(sentence.bind(["a"], ["b"]), store, "a", "b")
     assert run(sentence.bind(["a"], ["b"]), store) == "A B"
 
 
 def test_a_ready_reader_waits_for_the_retry_of_a_tolerated_failure(store):
-    """S30.3: the reader would otherwise start beside that retry, and get the default."""
+    """S30.14: the reader would otherwise start beside that retry, and get the default."""
     world.broken.add("a")
     gate = ManualGate(is_open=False)
     with pytest.raises(QueueStateError, match="cannot go on"):
@@ -152,7 +184,7 @@ def test_a_ready_reader_waits_for_the_retry_of_a_tolerated_failure(store):
 
 
 def test_a_tolerated_failure_stays_if_its_reader_has_started(store):
-    """S30.3."""
+    """S30.14."""
     fail(sentence.bind(["a"], ["b"]), store, "b", "join")
     assert run(sentence.bind(["a"], ["b"]), store) == "A ?"
     assert world.taken() == ["join"]
@@ -181,7 +213,7 @@ def test_a_run_of_cached_calls_begins_anew_and_sees_added_and_deleted_files(stor
     assert "Continuing" not in capsys.readouterr().err
 
 
-def test_a_run_keeps_its_plan_once_an_uncached_task_has_started(store, folder):
+def test_a_run_keeps_its_plan_once_an_uncached_task_has_completed(store, folder):
     """S30.3, S30.4."""
     fail(sizes_and_word.bind(folder), store, "bb")
     (folder / "ccc").write_text("ccc")
@@ -189,25 +221,22 @@ def test_a_run_keeps_its_plan_once_an_uncached_task_has_started(store, folder):
     assert world.taken() == ["bb"]
 
 
-def test_a_failed_join_goes_on_if_its_inputs_still_hold(store, folder, capsys):
-    """S30.3."""
+def test_a_failed_join_sees_an_added_file(store, folder, capsys):
+    """S30.3, S30.4: an uncached task that has only failed is safe to repeat."""
     fail(total_size.bind(folder), store, "add")
-    assert run(total_size.bind(folder), store) == 3
-    assert world.taken() == ["add"]
-    assert capsys.readouterr().err.startswith("Continuing")
+    (folder / "ccc").write_text("ccc")
+    assert run(total_size.bind(folder), store) == 6
+    assert world.taken() == ["add", "ccc"]
+    assert capsys.readouterr().err == ""
 
 
 @pytest.mark.parametrize(("edit", "total"), [(lambda file: file.write_text("four"), 6), (Path.unlink, 2)])
-def test_a_failed_join_gets_new_inputs_after_a_file_has_changed(store, folder, capsys, edit, total):
-    """S30.13: the file may well be why the join has failed."""
+def test_a_failed_join_gets_new_inputs_after_a_file_has_changed(store, folder, edit, total):
+    """S30.3: the file may well be why the join has failed."""
     fail(total_size.bind(folder), store, "add")
     edit(folder / "a")
     assert run(total_size.bind(folder), store) == total
     assert "bb" not in world.taken()
-    assert (
-        f"Beginning anew, because the files, code or settings of size({folder / 'a'})"
-        in capsys.readouterr().err
-    )
 
 
 def test_a_run_that_has_to_keep_an_outdated_result_warns(store, folder, capsys):
@@ -216,7 +245,7 @@ def test_a_run_that_has_to_keep_an_outdated_result_warns(store, folder, capsys):
     (folder / "a").write_text("four")
     assert run(sizes_and_word.bind(folder), store) == ("WORD", [1, 2])
     warning = capsys.readouterr().err.splitlines()[0]
-    assert warning.startswith(f"Warning: the files, code or settings of size({folder / 'a'}) have changed")
+    assert warning.startswith(f"The files of size({folder / 'a'}) have changed, but")
     assert "fresh=True" in warning
 
 
@@ -253,7 +282,7 @@ def test_an_outdated_result_does_not_repeat_a_parent_that_may_have_had_an_effect
     (folder / "a").write_text("four")
     assert run(root.bind(folder), store) == [1, 2]
     assert world.taken() == ["bb"]
-    assert capsys.readouterr().err.startswith("Warning:")
+    assert capsys.readouterr().err.startswith("The files of size(")
 
 
 def test_a_hold_is_not_forgotten(store, folder):
@@ -305,8 +334,9 @@ def test_the_same_call_in_another_folder_is_another_run(store, folder, monkeypat
     """S30.2, S30.5."""
     fail(each.bind(["a", "b"]), store, "b")
     monkeypatch.chdir(folder)
-    with pytest.raises(QueueStateError, match="in another working directory"):
+    with pytest.raises(QueueStateError) as raised:
         run(each.bind(["a", "b"]), store)
+    assert f"in another working directory, {Path.cwd().parent}. " in str(raised.value)
 
 
 def test_a_call_that_cannot_be_stored_leaves_the_last_run(store):
@@ -325,7 +355,7 @@ def test_an_encrypted_run_goes_on_after_a_rotation_and_shows_no_argument():
     error = fail(call, "run.db", "4711", encryption=Keys([old]))
     assert "4711" not in "".join(error.__notes__).replace(error.cause.id[-8:], "")
     assert b"telltale" not in Path("run.db").read_bytes()
-    assert b"durable_queue.run" not in Path("run.db").read_bytes()
+    assert b"durable_queue.r" not in Path("run.db").read_bytes()
     with BlockingQueue(SqliteQueueStorage("run.db"), encryption=Keys([new, old])) as queue:
         queue.reencrypt()
     assert run(call, "run.db", encryption=Keys([new])) == "TELLTALE 4711"

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from durable_queue import BlockingQueue
+from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import not_on_windows
 from tests.waiting import until
 
@@ -48,9 +50,7 @@ def test_a_killed_run_goes_on_and_a_pipe_gets_no_bar():
         pass
     done = finish("a", "b", "c")
     assert done.stdout.splitlines() == ["a b c", "False"]
-    assert re.fullmatch(
-        r"Continuing the run of [-\d :]+: 1 of 4 tasks is done\. .*fresh=True drops them\.\n", done.stderr
-    )
+    assert re.fullmatch(r"Continuing the run of [-\d :]+: 1 of 4 tasks is done\n", done.stderr)
     assert calls() == ["a", "b", "b", "c"]
 
 
@@ -62,7 +62,7 @@ def test_a_second_process_is_refused():
 
 
 def test_a_task_that_must_not_run_twice_waits_for_the_command_that_the_error_names():
-    """S30.3."""
+    """S30.14."""
     with blocked_in("once", "once", "b"):
         pass
     for _ in range(2):
@@ -140,17 +140,137 @@ def test_a_second_ctrl_c_does_not_wait(name, runs_again):
     assert (finish(name).returncode == 0, len(calls())) == (runs_again, 1 + runs_again)
 
 
+CONVERT = """
+import multiprocessing, subprocess, sys, time
+from pathlib import Path
+from durable_queue import BlockingQueue, run, stop_on_signals, task
+from durable_queue_sqlite import SqliteQueueStorage
+
+def write():
+    Path("out").write_text("half")
+    with Path("calls").open("a") as calls:
+        calls.write("convert ")
+    while Path("block").exists():
+        time.sleep(0.01)
+    Path("out").write_text("whole")
+
+@task({options})
+def convert() -> {returns}:
+    if {method!r}:
+        child = multiprocessing.get_context({method!r}).Process(target=write)
+        child.start()
+        child.join()
+    else:
+        subprocess.run([sys.executable, "-c", "import convert; convert.write()"])
+    while Path("block").exists():
+        time.sleep(0.01)
+    return {returns}("out")
+
+if __name__ == "__main__":
+    if sys.argv[1:]:
+        with BlockingQueue(SqliteQueueStorage("queue.db"), tasks=[convert]) as queue, stop_on_signals(queue) as stop:
+            queue.enqueue(convert.bind())
+            stop.wait()
+            Path("block").unlink()
+    else:
+        run(convert.bind(), "run.db")
+"""
+
+
+@contextlib.contextmanager
+def converting(*arguments, options="", returns="Path", method=None):
+    Path("convert.py").write_text(CONVERT.format(options=options, returns=returns, method=method))
+    Path("block").touch()
+    command = [sys.executable, "convert.py", *arguments]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True) as process:
+        try:
+            until(calls)
+            yield process
+        finally:
+            process.kill()
+
+
+@not_on_windows("a console is needed for Ctrl+C")
+@pytest.mark.parametrize(
+    ("how", "left"),
+    [
+        ({}, "whole"),
+        ({"method": "forkserver"}, "whole"),
+        ({"method": "forkserver", "options": "cache=True"}, "whole"),
+        ({"returns": "str"}, "half"),
+        ({"options": "rerun_interrupted=False"}, "half"),
+    ],
+    ids=["path", "fork server", "cached with a fork server", "text", "only once"],
+)
+def test_a_call_that_returns_a_path_after_ctrl_c_has_ended_its_subprocess_runs_again(how, left):
+    """S30.8, S29.7: any other uncached call may have sent a mail."""
+    with converting(**how) as process:
+        os.killpg(process.pid, signal.SIGINT)
+        next(line for line in process.stderr if "Waiting for 1 running task" in line)
+        Path("block").unlink()
+        assert process.wait() == -signal.SIGINT
+    subprocess.run([sys.executable, "convert.py"], check=True)
+    assert Path("out").read_text() == left
+
+
+@not_on_windows("a console is needed for Ctrl+C")
+@pytest.mark.parametrize(("name", "status"), [("SIGINT", "pending"), ("SIGTERM", "completed")])
+def test_in_a_queue_only_ctrl_c_makes_such_a_call_run_again(name, status):
+    """S30.8."""
+    with converting("queue") as process:
+        os.killpg(process.pid, getattr(signal, name))
+        process.wait()
+    queue = BlockingQueue(SqliteQueueStorage("queue.db"))
+    assert [one.status.value for one in queue.get_tasks()] == [status]
+    queue.close()
+
+
+@not_on_windows("it has no limit on the size of files")
+def test_the_first_ctrl_c_ends_a_run_whose_file_cannot_be_written():
+    """S30.15."""
+    Path("limited.py").write_text("""
+import resource
+from durable_queue import run, task
+
+@task
+def large() -> str:
+    resource.setrlimit(resource.RLIMIT_FSIZE, (600_000, 600_000))
+    return "x" * 700_000
+
+run(large.bind(), "run.db")
+""")
+    with subprocess.Popen([sys.executable, "limited.py"], stderr=subprocess.PIPE, text=True) as process:
+        try:
+            line = next(line for line in process.stderr if line.startswith("The run is waiting"))
+            assert "its storage fails: disk I/O error" in line
+            process.send_signal(signal.SIGINT)
+            assert process.wait() == -signal.SIGINT
+        finally:
+            process.kill()
+
+
+def test_an_edit_after_a_kill_is_named():
+    """S30.13: the record is stored with the first finished task of each function."""
+    with blocked_in("b", "a", "b"):
+        pass
+    Path("edited.py").write_text(Path(TOOL[1]).read_text().replace('"bad input"', '"other input"'))
+    done = subprocess.run([sys.executable, "edited.py", "a", "b"], capture_output=True, text=True, check=True)
+    assert done.stderr.startswith(
+        "plain has been edited, but the finished calls of plain keep their results."
+    )
+
+
 class Terminal:
     """A pseudo-terminal, and what a terminal would show for it."""
 
-    def __init__(self):
+    def __init__(self, size=(24, 200)):
         import pty  # noqa: PLC0415 - not on Windows
         import termios  # noqa: PLC0415
 
         import pyte  # noqa: PLC0415 - not in the extra `test`
 
         self._outer, self.inner = pty.openpty()
-        termios.tcsetwinsize(self.inner, (24, 200))
+        termios.tcsetwinsize(self.inner, size)
         os.set_blocking(self._outer, False)
         self._screen = pyte.Screen(200, 24)
         self._stream = pyte.ByteStream(self._screen)
@@ -185,6 +305,68 @@ def test_a_terminal_gets_one_bar_below_all_other_output():
     assert re.fullmatch(r"\S*tool.py:\d+: UserWarning: a warning", warning)
     assert re.fullmatch(r"each: 100%\|\S+\| 5/5 \[[\d:<]+, 1 cached\]", bar)
     assert summary == "5 tasks completed, 1 of them from the cache"
+
+
+@pytest.mark.integration
+@not_on_windows("it has no pseudo-terminals")
+def test_a_terminal_without_a_size_gets_a_bar_of_80_columns():
+    """S30.9: the last column stays free."""
+    with contextlib.closing(Terminal((0, 0))) as terminal:
+        subprocess.run([*TOOL, "a"], stdout=subprocess.DEVNULL, stderr=terminal.inner, check=True)
+        until(lambda: terminal.lines()[1:])
+        bar, _ = terminal.lines()
+    assert (bar[:10], len(bar)) == ("each: 100%", 79)
+
+
+@pytest.mark.parametrize("setting", [{"TQDM_ASCII": "1"}, {"TQDM_NCOLS": "wide"}, {"TQDM_DISABLE": "1"}])
+def test_a_bar_that_cannot_be_drawn_is_left_out(setting):
+    """S30.9: tqdm fails when it draws, or already when it is imported."""
+    Path("bar.py").write_text(Path(TOOL[1]).read_text().replace('"tool.db"', '"tool.db", progress=True'))
+    done = subprocess.run(
+        [sys.executable, "bar.py", "noisy"],
+        env=os.environ | setting,
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert done.stdout.startswith("a printed line\nnoisy\n")
+    assert "Traceback" not in done.stderr
+
+
+@not_on_windows("it has no fork")
+def test_a_child_that_is_forked_while_the_bar_is_drawn_can_print():
+    """S30.9: the drawing lasts until the fork has begun."""
+    Path("forking.py").write_text("""
+import io, os, sys, threading
+from durable_queue import run, task
+import durable_queue._script.bar
+
+is_running, is_drawing, is_forking = threading.Event(), threading.Event(), threading.Event()
+os.register_at_fork(before=is_forking.set)
+
+class Slow(io.StringIO):
+    def write(self, text):
+        if is_running.is_set():
+            is_drawing.set()
+            is_forking.wait()
+        return len(text)
+
+@task
+def job() -> int:
+    is_running.set()
+    is_drawing.wait()
+    if (child := os.fork()) == 0:
+        import signal
+        signal.alarm(20)
+        print("converting", file=sys.stderr)
+        os._exit(0)
+    return os.waitpid(child, 0)[1]
+
+sys.stderr = Slow()
+print(run(job.bind(), "run.db", progress=True))
+""")
+    done = subprocess.run([sys.executable, "forking.py"], capture_output=True, text=True, check=True)
+    assert done.stdout == "0\n"
 
 
 @pytest.mark.integration

@@ -10,7 +10,6 @@ from durable_queue import (
     BlockingQueue,
     MemoryQueueStorage,
     TaskContext,
-    TaskFailedError,
     run,
     task,
 )
@@ -197,58 +196,6 @@ def f() -> int:
 """
     assert [script(source), script(source)] == [(count, "called"), (count, second)]
     assert ("more than 100 paths" in caplog.text) == (second == "called")
-
-
-TOOL = """
-import threading
-class Tool:
-    def __init__(self, word):
-        self.words, self.lock = [word], threading.Lock()
-    @task
-    def first(self) -> str:
-        world.enter("f")
-        return self.words[0]
-    @task
-    def second(self, first: str) -> str:
-        return first + BUG
-    @task
-    def both(self) -> str:
-        return self.second.bind(self.first.bind().output).output
-"""
-
-
-@pytest.mark.parametrize("word", ["a", "b"])
-def test_a_run_that_goes_on_names_the_attributes_that_have_changed(script, capsys, word):
-    """S30.13: a fix in the class changes none."""
-    with pytest.raises(TaskFailedError, match="NameError"):
-        script(TOOL, "Tool('a').both.bind()")
-
-    assert script(TOOL.replace("BUG", "'!'"), f"Tool({word!r}).both.bind()")[0] == "a!"
-    said = capsys.readouterr().err
-    assert ("Warning: self.words has changed since the run began." in said) == (word == "b")
-    assert said.count("Warning") == (word == "b")
-    assert "The instance is not stored." in said
-
-
-def test_a_run_warns_of_an_instance_that_began_without_attributes(script, capsys):
-    """S30.13: its tasks may have set some, and the next instance may have some."""
-    source = TOOL.replace("self.words, self.lock = [word], threading.Lock()", "pass")
-    source = source.replace("self.words[0]", "'a'")
-    with pytest.raises(TaskFailedError, match="NameError"):
-        script(source, "Tool('a').both.bind()")
-
-    script(source.replace("BUG", "'!'"), "Tool('a').both.bind()")
-    assert "The instance is not stored." in capsys.readouterr().err
-
-
-def test_a_run_with_nothing_to_lose_begins_anew_on_an_instance_with_other_data(script, capsys):
-    """S30.13: its plan has the old value."""
-    source = TOOL.replace("self.first.bind().output", "self.words[0]")
-    with pytest.raises(TaskFailedError, match="NameError"):
-        script(source, "Tool('a').both.bind()")
-
-    assert script(source.replace("BUG", "'!'"), "Tool('b').both.bind()")[0] == "b!"
-    assert "Beginning anew, because self.words has changed" in capsys.readouterr().err
 
 
 def test_a_global_that_the_parent_sets_is_compared(script):

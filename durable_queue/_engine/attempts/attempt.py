@@ -80,7 +80,7 @@ from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
 from durable_queue._util.json_text import SCALARS
-from durable_queue._util.subprocesses import usage_of_ended_subprocesses
+from durable_queue._util.subprocesses import ended_subprocesses
 from durable_queue._util.templates import Results
 from durable_queue.clock import TimerHandle
 from durable_queue.errors import (
@@ -307,17 +307,27 @@ class Attempt:
             return Requeued(has_started=False)
 
         self._phase = "calling"
-        subprocesses = usage_of_ended_subprocesses() if task_type.cache else None
+        # Ctrl+C does not reach the subprocesses of a pool or a cluster.
+        is_exposed = task_type.cache or (task_type.signature is not None and self._runner is None)
+        subprocesses = ended_subprocesses() if is_exposed else None
         value = await self._call_handler(task_type, task_type.handler, instance, miss)
         self._backend.has_returned = True
         self._raise_if_given_up(value)
 
         self._phase = "returned"
-        if task_type.cache and self._owner.interruptions.may_have_spoiled(task, subprocesses):
+        if is_exposed and self._is_spoiled(task_type, value, subprocesses):
             return Requeued()
         if miss is None and self._is_simple_result(value):
             return task_type.completed(value, self._elapsed())
         return await self._outcome_of_value(task, task_type, value, miss)
+
+    def _is_spoiled(self, task_type: TaskType, value: object, subprocesses: object) -> bool:
+        # The paths that a parent passes on to its children are not its result.
+        result = None if self._backend.taken else value
+        interruptions = self._owner.interruptions
+        return interruptions.may_have_spoiled(
+            self.task, result, subprocesses, is_cached=bool(task_type.cache)
+        )
 
     async def _ask_cache(
         self, task: StoredTask, task_type: TaskType, instance: object, results: Results | None

@@ -14,7 +14,8 @@ from typing import Any
 
 import attrs
 
-from durable_queue._util.subprocesses import usage_of_ended_subprocesses
+from durable_queue._caching.files import paths_in
+from durable_queue._util.subprocesses import ended_subprocesses
 from durable_queue.errors import TaskTimeoutError
 from durable_queue.outcomes import Failed, Interrupted, Outcome
 from durable_queue.tasks import StoredTask
@@ -30,18 +31,21 @@ class Interruptions:
     Attributes:
         rule_for: how an interruption counts for a task.
         is_signalled: whether a signal or KeyboardInterrupt stops the queue; any thread may set it.
+        is_ctrl_c: whether that is SIGINT or KeyboardInterrupt.
     """
 
     rule_for: Callable[[StoredTask], Interrupted]
     is_signalled: bool = False
+    is_ctrl_c: bool = False
 
-    def notice_signal(self) -> None:
+    def notice_signal(self, *, is_ctrl_c: bool) -> None:
         """Note that a signal is about to stop the queue."""
+        self.is_ctrl_c |= is_ctrl_c
         self.is_signalled = True
 
     def forget_signal(self) -> None:
         """Note that the queue is started again."""
-        self.is_signalled = False
+        self.is_signalled = self.is_ctrl_c = False
 
     def notice_ctrl_c(self) -> None:
         """Note whether the caller, who stops the queue, is reacting to Ctrl+C."""
@@ -50,21 +54,27 @@ class Interruptions:
         # private; a test with a real signal fails if a Python lacks it.
         count = getattr(asyncio_runner_of(signal.getsignal(signal.SIGINT)), "_interrupt_count", 0)
         if count or any(isinstance(error, KeyboardInterrupt) for error in handled):
-            self.notice_signal()
+            self.notice_signal(is_ctrl_c=True)
 
-    def may_have_spoiled(self, task: StoredTask, subprocesses: object) -> bool:
-        """Whether a signal may have ended a subprocess of a call that has returned, and the call can be repeated.
+    def may_have_spoiled(
+        self, task: StoredTask, value: object, subprocesses: object, *, is_cached: bool
+    ) -> bool:
+        """Whether a signal may have ended a subprocess of a call that has returned, and the call is to be repeated.
 
-        A function that does not check how its subprocess has ended returns half a file as if it were whole.
+        A function that does not check how its subprocess has ended returns half a file as if it were whole. An uncached
+        call may also have sent a mail, so it is repeated only after Ctrl+C, and only if it returns a path.
 
         Args:
             task: that of the call.
-            subprocesses: what `usage_of_ended_subprocesses` has returned before the call.
+            value: what the call has returned.
+            subprocesses: what `ended_subprocesses` has returned before the call.
+            is_cached: whether its function is cached.
         """
         return (
             self.is_signalled
-            and subprocesses != usage_of_ended_subprocesses()
+            and subprocesses != ended_subprocesses()
             and not self.rule_for(task).uses_attempt
+            and (is_cached or (self.is_ctrl_c and bool(paths_in(value))))
         )
 
     def judge(self, task: StoredTask, outcome: Outcome, error: BaseException) -> Outcome:

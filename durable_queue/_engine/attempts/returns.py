@@ -16,6 +16,7 @@ from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_op
 from durable_queue._engine.notices import output_is_unused
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
+from durable_queue._options import OWN_METADATA
 from durable_queue._util.checks import AUTOMATIC
 from durable_queue._util.templates import RESULT
 from durable_queue.calls import Call
@@ -96,7 +97,9 @@ async def _new_tasks(
         for index, (spawned, options) in enumerate(returned.spawned, 1)
     ]
     now, template = drafter.clock.now(), None
-    drafting = Drafting(drafter, nodes, now, task.metadata if task.metadata_text else None)
+    metadata = task.metadata if task.metadata_text else {}
+    metadata.pop(OWN_METADATA, None)
+    drafting = Drafting(drafter, nodes, now, metadata)
     if is_parent:
         template = Template(
             drafter.registry,

@@ -286,30 +286,33 @@ class Cache:
 
     # A run that may go on
 
-    async def find_outdated(
+    async def compare(
         self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]
-    ) -> list[StoredTask]:
-        """Return the completed tasks whose files or code have changed. Without an entry, that cannot be told."""
+    ) -> dict[str, Reason | None]:
+        """Return, by id, the completed tasks whose result the cache would not give now.
+
+        The value says what has changed. It is None for a task that has no entry.
+        """
         # Not those of this start: the tasks that run first may yet set a global.
-        functions, calls, outdated = CachedFunctions(), [], []
+        functions, calls = CachedFunctions(), []
         for task in tasks:
             task_type = self._registry.types[task.type]
-            try:
+            # The function may not take these arguments any more, and then no entry is that of the task.
+            with suppress(Exception):
                 results = await results_of(task) if task.takes_outputs else None
                 calls.append(functions.call_of(task, task_type, task_type.decode(task, results), results))
-            except Exception:  # noqa: BLE001 - the function does not take these arguments any more
-                outdated.append(task)
         await self._read_entries(calls)
         calls = [call for call in calls if call.results]
-        fitting = await self._threads.run(lambda: [call.state.fitting(call.results) for call in calls])
-        for call, found in zip(calls, fitting, strict=True):
+        found: dict[str, Reason | None] = dict.fromkeys(task.id for task in tasks)
+        verdicts = await self._threads.run(lambda: list(map(_result_or_reason, calls)))
+        for call, verdict in zip(calls, verdicts, strict=True):
             self._reports.looked_up(call)
-            # After an edit has been undone, a result may fit that is not the one which the task has got.
-            if kept := [one for one in found if one.result_text == call.task.result_text]:
-                self._reports.used(call, kept[0])
+            if isinstance(verdict, Reason):
+                found[call.task.id] = verdict
             else:
-                outdated.append(call.task)
-        return outdated
+                self._reports.used(call, verdict)
+                del found[call.task.id]
+        return found
 
     # Shared by all of them
 
@@ -378,6 +381,15 @@ class Cache:
 
     async def _with_retries(self, operation: str, read: Callable[[], Awaitable[T]]) -> T:
         return await self._faults.retry(operation, read, while_=self._is_started)
+
+
+def _result_or_reason(call: CachedCall) -> Result | Reason:
+    """Return the stored result that a completed task has got, or why that result is out of date."""
+    # After an edit has been undone, a result may fit that is not the one which the task has got.
+    own = [one for one in call.results if one.result_text == call.task.result_text]
+    if fitting := call.state.fitting(own):
+        return fitting[0]
+    return call.state.reason_against(own) if own else Reason([names.UNKNOWN_CODE])
 
 
 def _refusal_of(call: CachedCall) -> Notice | None:

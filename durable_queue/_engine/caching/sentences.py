@@ -18,7 +18,8 @@ _OR_VERSION = (
 )
 
 
-def _listed(names: Sequence[str]) -> str:
+def listed(names: Sequence[str]) -> str:
+    """Return some names as a list in a sentence. A long list is shortened."""
     if len(names) > _MOST_NAMES + 1:
         names = [*names[:_MOST_NAMES], f"{len(names) - _MOST_NAMES} more"]
     *first, last = names
@@ -27,7 +28,7 @@ def _listed(names: Sequence[str]) -> str:
 
 def have_changed(names: Sequence[str]) -> str:
     """Return the clause that some things have changed."""
-    return f"{_listed(names)} {'have' if names[1:] or names[0] in PLURALS else 'has'} changed"
+    return f"{listed(names)} {'have' if names[1:] or names[0] in PLURALS else 'has'} changed"
 
 
 def runs_again(function: str, reason: Reason) -> str:
@@ -38,7 +39,7 @@ def runs_again(function: str, reason: Reason) -> str:
 
 def goes_back(function: str, names: Sequence[str]) -> str:
     """Return the line for a function that takes results other than those that it has used last."""
-    return f"{function} takes its results from before the change of {_listed(names)}."
+    return f"{function} takes its results from before the change of {listed(names)}."
 
 
 # What is not compared
@@ -48,7 +49,7 @@ def values_are_not_compared(names: Sequence[str]) -> Notice:
     """For variables that hold an object whose contents cannot be read."""
     return Notice(
         "cache: values",
-        f"the cache cannot compare the contents of {_listed(names)}, and may give old results of {{}} after a change; "
+        f"the cache cannot compare the contents of {listed(names)}, and may give old results of {{}} after a change; "
         f"pass what the result depends on as an argument, {_OR_VERSION}",
     )
 
@@ -57,7 +58,7 @@ def modules_are_not_compared(names: Sequence[str]) -> Notice:
     """For modules of the user's that are imported in a function, or used as values."""
     return Notice(
         "cache: modules",
-        f"the cache does not notice an edit of {_listed(names)}, which {{}} imports inside a function or uses as a "
+        f"the cache does not notice an edit of {listed(names)}, which {{}} imports inside a function or uses as a "
         f"value; import the module at the top of the file and name the functions that you call, {_OR_VERSION}",
     )
 
@@ -66,7 +67,7 @@ def files_are_not_compared(names: Sequence[str]) -> Notice:
     """For strings in the code or in globals that name a file."""
     return Notice(
         "cache: files",
-        f"{{}} has the name of a file in a string ({_listed(names)}), and the cache does not notice when that file "
+        f"{{}} has the name of a file in a string ({listed(names)}), and the cache does not notice when that file "
         f"changes; if the function reads the file, put its Path into a global or an argument, {_OR_VERSION}",
     )
 
@@ -75,7 +76,7 @@ def changed_files_are_not_compared(names: Sequence[str]) -> Notice:
     """For paths in globals whose files have changed during a call."""
     return Notice(
         "cache: changed global file",
-        f"the file in {_listed(names)} changed during a call of {{}}, so the cache does not compare it for that call; "
+        f"the file in {listed(names)} changed during a call of {{}}, so the cache does not compare it for that call; "
         "if the function writes that file, return its Path. If it is a log, keep its name in a str. If you have "
         "edited the file, increase version= in @task, which is 1 by default",
     )
@@ -127,7 +128,7 @@ def process_differs(names: Sequence[str]) -> Notice:
     """For a pool process whose code or globals are not those of the queue's process."""
     return Notice(
         "cache: process",
-        f"a process that runs {{}} differs from the main process in {_listed(names)}, so its results are not cached; "
+        f"a process that runs {{}} differs from the main process in {listed(names)}, so its results are not cached; "
         "such a process imports the script anew and skips its main block. Pass settings as arguments, and restart the "
         "program after an edit",
     )

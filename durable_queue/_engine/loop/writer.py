@@ -86,6 +86,7 @@ class Writer:
         context: the context variables that transactions, and so handlers, start with.
         batch: the worker's part of the transaction under way, or None.
         transactions: how many have begun.
+        before_write: may add to each transaction that has changes, after all else is decided; usually None.
     """
 
     def __init__(self, parts: Parts, worker: Worker) -> None:
@@ -94,6 +95,7 @@ class Writer:
         self.context = contextvars.copy_context()
         self.batch: Batch | None = None
         self.transactions = 0
+        self.before_write: Callable[[Transaction], Awaitable[None]] | None = None
         self._sequences = Sequences()
         # The calls that wait for a transaction, and those of the transaction under way.
         self._calls: deque[_Call] = deque()
@@ -327,6 +329,8 @@ class Writer:
         decided = await self._decide_calls(tx, calls) if calls else []
         if tx.records or tx.requests:
             try:
+                if self.before_write is not None:
+                    await self.before_write(tx)
                 await self._parts.storage.apply(tx.changes())
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 # Only calls and new tasks have preconditions. Any other conflict is a fault of the storage.

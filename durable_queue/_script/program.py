@@ -1,0 +1,99 @@
+"""The task functions of a script, as they are before any of its tasks has run.
+
+Tasks fill counters, clients and other globals. Only the start of a run is a moment that every process has in common.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from functools import cached_property
+
+from durable_queue._caching import names
+from durable_queue._caching.code_changes import Changes
+from durable_queue._caching.outline import Outline
+from durable_queue._engine.registry import Registry
+from durable_queue._script.record import FunctionRecord, Record
+from durable_queue.retry import RetryPolicy
+from durable_queue.tasks import StoredTask
+
+_IMPORT = os.urandom(4).hex()
+"""The id of a process is not enough to know it by: in a container, every start has the same one."""
+
+
+class Program:
+    """The registered functions at the start of one call of `run`.
+
+    Attributes:
+        outlines: by type name.
+        policies: see `Record`.
+        process: see `Record`.
+    """
+
+    def __init__(self, registry: Registry) -> None:
+        self._types = types = dict(registry.types)
+        self.outlines = {
+            name: Outline(one.handler, one.version) for name, one in types.items() if one.handler
+        }
+        self.policies = {name: one.retry_policy for name, one in types.items() if one.retry_policy}
+        self.process = f"{_IMPORT} {os.getpid()}"
+
+    def new_record(self) -> Record:
+        """Return the record of a run that has no finished task."""
+        return Record(os.getcwd(), self.process, self.policies)  # noqa: PTH109 - as text
+
+    def record_of(self, function: str) -> FunctionRecord:
+        """Return the record of a function as it is now."""
+        return FunctionRecord(dict(self.outlines[function].digests), bool(self._types[function].cache))
+
+    def new_policies(self, tasks: Iterable[StoredTask], record: Record) -> dict[str, RetryPolicy]:
+        """Return, by id, the new retry policy of each task whose function has declared another than it does now."""
+        found, default = {}, RetryPolicy.none()
+        for task in tasks:
+            then, now = record.policies.get(task.type, default), self.policies.get(task.type, default)
+            # Any other policy was given to this very call.
+            if task.type in self._types and task.retry_policy == then != now:
+                found[task.id] = now
+        return found
+
+    def differences(self, function: str, record: Record) -> list[str]:
+        """Return the names of what has changed in a function since its finished tasks ran."""
+        outline, then = self.outlines.get(function), record.functions.get(function)
+        if outline is None or then is None:
+            return []
+        # A name comes or goes through an edit of the code that uses it, which is then found itself.
+        found = [name for name, digest in outline.digests.items() if then.digests.get(name, digest) != digest]
+        if names.PYTHON in found:
+            # All bytecode differs then.
+            return [names.PYTHON]
+        if found and record.process == self.process:
+            # As in a notebook, the variables still hold what the tasks have put into them.
+            filled = {part.name for part in outline.found if part.is_changed_by(self._changes)}
+            return [name for name in found if name not in filled]
+        return found
+
+    def assigned_by(self, function: str) -> dict[str, dict[str, str | None]]:
+        """Return `FunctionRecord.assigned` for a function whose call has just returned."""
+        changes, found = self.outlines[function].changes, {}
+        for reader in self.readers_of(function):
+            before, task_type = self.outlines[reader], self._types[reader]
+            now = Outline(task_type.handler, task_type.version)
+            # A reader that fills the variable itself, as with a lazy client, does not miss it.
+            if assigned := {
+                part.name: before.digests.get(part.name)
+                for part in now.found
+                if now.digests[part.name] != before.digests.get(part.name)
+                and part.is_changed_by(changes)
+                and not part.is_changed_by(now.changes)
+            }:
+                found[reader] = assigned
+        return found
+
+    def readers_of(self, function: str) -> list[str]:
+        """Return the other functions that load a name to which this one assigns."""
+        assigned = self.outlines[function].changes.attributes if function in self.outlines else set()
+        return [name for name, one in self.outlines.items() if name != function and assigned & one.words]
+
+    @cached_property
+    def _changes(self) -> Changes:
+        return Changes(code for outline in self.outlines.values() for code in outline.own_code)

@@ -1,0 +1,77 @@
+"""What a run remembers about the program that has worked on it, so that a later start can tell what has changed.
+
+The record is one entry in the metadata of the root. So it is written, encrypted and deleted together with the tasks.
+No other task inherits that entry.
+"""
+
+from __future__ import annotations
+
+import json
+
+import attrs
+
+from durable_queue._caching.files import FileState
+from durable_queue._options import OWN_METADATA
+from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
+from durable_queue.tasks import StoredTask
+
+MIXED = ""
+"""Stands for the digest of a part that has differed between the finished calls of a function."""
+
+
+@attrs.define
+class FunctionRecord:
+    """What a function was when its tasks finished. A task has finished once its function has returned.
+
+    Attributes:
+        digests: see `Outline`.
+        was_cached: whether it was cached for all of these tasks.
+        assigned: the variables that it has set for other functions. By reader and variable, this has the digest from
+            before that, or None if the variable did not exist.
+    """
+
+    digests: dict[str, str]
+    was_cached: bool
+    assigned: dict[str, dict[str, str | None]] = attrs.Factory(dict)
+
+
+@attrs.define
+class Record:
+    """The record of one run.
+
+    Attributes:
+        folder: its working directory.
+        process: tells the process that has last worked on it from any other.
+        policies: the retry policies that the functions have declared in that process.
+        functions: those that have finished tasks, by type name.
+        files: those that the root has got, as they were when it had finished.
+    """
+
+    folder: str
+    process: str
+    policies: dict[str, RetryPolicy]
+    functions: dict[str, FunctionRecord] = attrs.Factory(dict)
+    files: list[FileState] = attrs.Factory(list)
+
+    def to_text(self) -> str:
+        """Return the value of the entry."""
+        data = attrs.asdict(self, recurse=False) | {
+            "policies": {name: policy_to_json(policy) for name, policy in self.policies.items()},
+            "functions": {name: attrs.asdict(function) for name, function in self.functions.items()},
+        }
+        return json.dumps(data, separators=(",", ":"))
+
+
+def record_in(root: StoredTask) -> Record | None:
+    """Return the record of a run; None if there is none that can be read, as in a run of release 0.4.0."""
+    try:
+        data = json.loads(root.metadata[OWN_METADATA])
+        return Record(
+            data["folder"],
+            data["process"],
+            {name: policy_from_json(policy) for name, policy in data["policies"].items()},
+            {name: FunctionRecord(**function) for name, function in data["functions"].items()},
+            [FileState(*state) for state in data["files"]],
+        )
+    except (KeyError, TypeError, ValueError):
+        return None

@@ -1,0 +1,355 @@
+"""What `run` does with an unfinished run after its script has been edited."""
+
+from pathlib import Path
+
+import pytest
+
+from durable_queue import BlockingQueue, FakeQueueClock, TaskFailedError, TaskStatus, run
+from tests.script import world
+
+FRESH = " To begin anew, pass fresh=True."
+
+MERGE = """
+TARGET = "staging"
+def subject(row):
+    return row
+@task
+def send(row: str, target: str) -> str:
+    world.enter(row)
+    return subject(row) + target
+@task
+def merge() -> list[str]:
+    world.enter("merge")
+    return [send.bind(row, TARGET).output for row in "ab"]
+"""
+EDITED_ROOT = MERGE.replace('in "ab"', 'in "abc"')
+EDITED_CHILD = MERGE.replace("+ target", "+ target.upper()")
+
+
+@pytest.fixture
+def start(edited, store, capsys, monkeypatch):
+    """Return a function that runs a script as a new process would, and returns its result, its calls and its lines."""
+
+    def start(source, *broken, call="merge.bind()", **options):
+        monkeypatch.setattr("durable_queue._script.program._IMPORT", str(next(starts)))
+        script = edited.load(source)
+        world.broken.update(broken)
+        try:
+            result = run(eval(call, vars(script)), store, clock=FakeQueueClock(), **options)
+        except TaskFailedError as error:
+            result = error
+        assert isinstance(result, TaskFailedError) == bool(broken), result
+        world.broken.clear()
+        lines = capsys.readouterr().err.splitlines()
+        return result, world.taken(), [line for line in lines if not line.startswith("Continuing the run")]
+
+    starts = iter(range(100))
+    return start
+
+
+@pytest.fixture
+def store(edited):
+    return edited.storage
+
+
+@pytest.mark.parametrize(
+    ("source", "result", "reason"),
+    [
+        (MERGE.replace("staging", "live"), ["alive", "blive"], "TARGET has changed"),
+        (EDITED_ROOT, ["astaging", "bstaging", "cstaging"], "merge has been edited"),
+    ],
+    ids=["global", "code"],
+)
+def test_a_changed_root_begins_anew_if_nothing_has_completed(start, source, result, reason):
+    """S30.3."""
+    start(MERGE, "a", "b")
+    assert start(source)[::2] == (result, [f"Beginning anew, because {reason}."])
+
+
+def test_a_changed_root_is_named_if_calls_would_be_repeated(start):
+    """S30.3, S30.4, S30.13: the error says it before its advice, and it is said again in the next run."""
+    start(MERGE, "b")
+    line = f"merge has been edited, but is not called again, because 1 completed call of send would be repeated.{FRESH}"
+
+    error, calls, lines = start(EDITED_ROOT, "b")
+    assert (calls, lines) == (["b"], [line])
+    assert str(error).endswith(f"{line} Fix the cause, and run the script again.")
+    assert start(EDITED_ROOT) == (["astaging", "bstaging"], ["b"], [line])
+
+
+def test_a_changed_global_of_the_root_is_named_and_its_value_is_not(start):
+    """S30.13."""
+    start(MERGE, "b")
+    [line] = start(MERGE.replace("staging", "live"))[2]
+    assert line.startswith("TARGET has changed, but merge is not called again, because 1 completed call")
+
+
+def test_an_undone_edit_and_a_comment_are_no_changes(start):
+    """S30.13."""
+    start(MERGE, "b")
+    start(EDITED_ROOT, "b")
+    assert start(MERGE.replace("@task", "# A comment.\n@task"))[2] == []
+
+
+BINDINGS = {
+    "directly": "send.bind(row, TARGET)",
+    "from a dict": "{'mail': send}['mail'].bind(row, TARGET)",
+    "from a global": "STAGES[0].bind(row, TARGET)",
+    "in a helper": "fan_out(send, row)",
+    "beside a method of the same name": "send.bind(row if row else row.send(), TARGET)",
+}
+
+
+@pytest.mark.parametrize("binding", BINDINGS.values(), ids=BINDINGS)
+@pytest.mark.parametrize("edit", [("+ target", "+ target * 1"), ("return row", "return row * 1")])
+def test_fixing_a_child_is_no_change_of_its_parent(start, binding, edit):
+    """S30.3, S30.13: the root may have had effects, and the child keeps its idempotency key."""
+    source = MERGE.replace("send.bind(row, TARGET)", binding).replace(
+        "world.enter(row)", "world.enter(TaskContext.current().idempotency_key); world.enter(row)"
+    )
+    source += "STAGES = [send]\ndef fan_out(stage, row):\n    return stage.bind(row, TARGET)\n"
+    first = start(source, "a", "b")[1]
+    first.remove("merge")
+    assert start(source.replace(*edit))[1:] == (first, [])
+
+
+def test_a_task_function_that_the_root_calls_plainly_is_its_code(start):
+    """S30.13."""
+    source = MERGE.replace("row, TARGET)", "row, sign())") + "@task\ndef sign() -> str:\n    return '1'\n"
+    start(source, "a", "b")
+    result, _, lines = start(source.replace("'1'", "'2'"))
+    assert (result, lines) == (["a2", "b2"], ["Beginning anew, because sign has changed."])
+
+
+def test_an_edited_child_is_named_as_long_as_it_has_results_of_other_code(start):
+    """S30.13: going back to the first code leaves the result of the second."""
+    kept = f"send has been edited, but the finished calls of send keep their results.{FRESH}"
+    source = EDITED_ROOT
+    start(source, "b", "c")
+    assert start(source.replace("+ target", "+ '!'"), "c")[2] == [kept]
+    assert start(source) == (["astaging", "b!", "cstaging"], ["c"], [kept])
+
+
+def test_code_whose_calls_have_only_failed_leaves_no_trace(start):
+    """S30.13."""
+    start(MERGE, "a", "b")
+    assert start(EDITED_CHILD, "b")[2] == []
+    assert start(EDITED_CHILD) == (["aSTAGING", "bSTAGING"], ["b"], [])
+
+
+def test_a_root_that_was_called_again_by_hand_counts_as_it_is_then(start, store):
+    """S30.13."""
+    error = start(MERGE, "b")[0]
+    queue = BlockingQueue(store)
+    queue.retry(error.task.id, fresh=True)
+    queue.close()
+    lines = start(EDITED_ROOT, "c")[2] + start(EDITED_ROOT)[2]
+    assert "edited" not in " ".join(lines)
+
+
+SETTINGS = {
+    "None": ("SIGN = None", "global SIGN; SIGN = '!'", "SIGN"),
+    "undefined": ("", "global SIGN; SIGN = '!'", "SIGN"),
+    "in a dict": ("SIGN = {}", "SIGN.update(end='!')", "SIGN['end']"),
+}
+
+
+@pytest.mark.parametrize(("definition", "assignment", "name"), SETTINGS.values(), ids=SETTINGS)
+def test_a_global_that_the_root_has_set_is_missed(start, definition, assignment, name):
+    """S30.3, S30.13: the root is called again if that is safe."""
+    source = definition + MERGE.replace('world.enter("merge")', assignment).replace("+ target", f"+ {name}")
+    clause = f"{name} has changed: merge had set it, and it is unset now"
+    start(source, "a", "b")
+    assert start(source, "b")[2] == [f"Beginning anew, because {clause}."]
+    assert start(source, "b")[2] == [f"{clause}, because finished calls are not repeated.{FRESH}"]
+
+
+FILLED = """
+client, known, stats = None, {}, {"calls": 0}
+def connect():
+    global client
+    client = client or threading.Lock()
+def subject(row):
+    connect()
+    stats["calls"] += 1
+    return known.setdefault(row, row)
+"""
+
+
+def test_what_the_tasks_fill_themselves_is_no_change(start, edited, store, capsys):
+    """S30.13: neither in a new process, nor in one that still has those values."""
+    source = MERGE.replace('world.enter("merge")', "subject('')") + FILLED
+    start(source, "b")
+    assert start(source, "b")[2] == []
+
+    script = edited.load(source)
+    world.broken.add("b")
+    for _ in range(2):
+        with pytest.raises(TaskFailedError):
+            run(script.merge.bind(), store)
+        script.subject("filled")
+    assert "changed" not in capsys.readouterr().err
+
+
+TOOL = """
+class Tool:
+    def __init__(self, target, host):
+        self.target, self.host, self.lock = target, host, threading.Lock()
+    def subject(self, row):
+        return row
+    @task
+    def send(self, row: str, target: str) -> str:
+        world.enter(row)
+        return self.subject(row) + target + self.host
+    @task
+    def merge(self) -> list[str]:
+        world.enter("merge")
+        return [self.send.bind(row, self.target).output for row in "ab"]
+"""
+
+
+def test_a_method_is_compared_with_what_it_uses_of_its_instance(start):
+    """S30.3, S30.13."""
+    start(TOOL, "a", "b", call="Tool('1', '1').merge.bind()")
+    fixed = TOOL.replace("return row", "return row.upper()")
+    assert start(fixed, "a", "b", call="Tool('1', '2').merge.bind()")[1:] == (["a", "b"], [])
+    lines = start(fixed, "b", call="Tool('2', '2').merge.bind()")[2]
+    assert lines == ["Beginning anew, because self.target has changed."]
+    assert start(fixed, call="Tool('2', '3').merge.bind()") == (
+        ["A22", "B23"],
+        ["b"],
+        [f"self.host has changed, but the finished calls of send keep their results.{FRESH}"],
+    )
+
+
+def test_an_attribute_that_the_root_has_set_is_missed(start):
+    """S30.13."""
+    source = TOOL.replace('world.enter("merge")', "self.host = 'found'")
+    start(source, "b", call="Tool('1', '').merge.bind()")
+    [line] = start(source, call="Tool('1', '').merge.bind()")[2]
+    assert line.startswith("self.host has changed: merge had set it, and it is unset now")
+
+
+FROM_FILE = """
+@task
+def send(row: str, log: Path) -> str:
+    with log.open("a") as file:
+        file.write(row)
+    world.enter(row)
+    return row
+@task
+def merge(rows: Path, log: Path) -> list[str]:
+    log.touch()
+    return [send.bind(row, log).output for row in rows.read_text()]
+"""
+
+
+def test_the_file_that_the_root_has_read_is_compared_and_a_log_is_not(start):
+    """S30.3, S30.13."""
+    call = "merge.bind(Path('rows'), Path('log'))"
+    Path("rows").write_text("a")
+    start(FROM_FILE, "a", call=call)
+    assert start(FROM_FILE, "a", call=call)[2] == []
+    Path("rows").write_text("bc")
+    assert start(FROM_FILE, "c", call=call)[1:] == (["b", "c"], ["Beginning anew, because rows has changed."])
+    Path("rows").write_text("bde")
+    [line] = start(FROM_FILE, call=call)[2]
+    assert line.startswith("rows has changed, but merge is not called again")
+
+
+def test_a_large_value_counts_by_its_size(start):
+    """S30.13: every start pays for the digest."""
+    source = MERGE.replace("row, TARGET)", "row, str(ROWS[0]))")
+    start(source + "ROWS = [1] * 100_001", "a", "b")
+    assert start(source + "ROWS = [2] * 100_001", "a", "b")[2] == []
+    assert start(source + "ROWS = [2] * 100_002")[2] == ["Beginning anew, because ROWS has changed."]
+
+
+CACHED = MERGE.replace("@task\ndef send", "@task(cache=True)\ndef send")
+
+
+def test_a_function_that_has_become_cached_keeps_its_completed_calls(start):
+    """S30.4: the cache does not have them, also after other calls have completed with it."""
+    more = {source: source.replace('in "ab"', 'in "abc"') for source in (MERGE, CACHED)}
+    start(more[MERGE], "b", "c")
+    assert start(more[CACHED], "c")[1:] == (["b", "c"], [])
+    assert start(more[CACHED]) == (["astaging", "bstaging", "cstaging"], ["c"], [])
+
+
+def test_an_outdated_call_runs_again_and_the_cache_says_why(start):
+    """S30.3, S29.11."""
+    start(CACHED, "b")
+    _, calls, [line] = start(CACHED.replace("return row", "return row * 2"))
+    assert calls == ["a", "b", "merge"]
+    assert line.startswith("send runs again, because subject has changed.")
+
+
+CRAWL = """
+@task(cache=True)
+def visit(page: int) -> None:
+    world.enter(str(page))
+    if page < 3:
+        TaskContext.current().spawn(visit.bind(page + 1))
+"""
+
+
+def test_cached_calls_that_have_spawned_are_not_repeated(start):
+    """S30.4, S30.13: the cache has none of them, so the record has to notice an edit."""
+    start(CRAWL, "2", call="visit.bind(0)")
+    assert start(CRAWL, "3", call="visit.bind(0)")[1:] == (["2", "3"], [])
+    _, calls, lines = start(CRAWL.replace("< 3", "< 2"), call="visit.bind(0)")
+    assert calls == ["3"]
+    assert lines[0].startswith("visit has been edited, but is not called again, because 2 completed calls")
+
+
+def test_an_uncached_parent_is_not_repeated_for_an_edited_root(start):
+    """S30.4."""
+    source = MERGE + "@task\ndef top() -> list[str]:\n    return merge.bind().output\n"
+    start(source, "a", "b", call="top.bind()")
+    _, calls, [line] = start(source.replace("return merge", "pass; len(''); return merge"), call="top.bind()")
+    assert calls == ["a", "b"]
+    assert "because 1 finished call of merge would be repeated" in line
+
+
+def test_work_that_is_handed_off_is_not_forgotten(edited, store):
+    """S30.4: its report would find no task, and a new one would hand the work off again."""
+    source = MERGE.replace("return subject(row) + target", "TaskContext.current().hand_off(row)")
+
+    def interrupt(counts):
+        if counts[TaskStatus.RUNNING] == 2:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        run(edited.load(source).merge.bind(), store, progress=interrupt)
+    assert world.taken() == ["a", "b", "merge"]
+    with pytest.raises(KeyboardInterrupt):
+        run(edited.load(source.replace("staging", "live")).merge.bind(), store, progress=interrupt)
+    assert world.taken() == []
+
+
+def test_a_reopened_task_gets_the_retries_that_are_declared_now(start):
+    """S30.14: a call that was given a policy keeps it, and the option is no edit of the function."""
+    source = "from durable_queue import RetryPolicy\n" + MERGE.replace(
+        'for row in "ab"]',
+        'for row in "ab"] + [send.bind("c", "").options(retry_policy=OWN).output]\n'
+        "OWN = RetryPolicy.fixed(max_attempts=2, delay=0)",
+    )
+    assert start(source, "b", "c")[1] == ["a", "b", "c", "c", "merge"]
+    for retries in (3, 2, 0):
+        now = source.replace("@task\ndef send", f"@task(retries={retries})\ndef send")
+        assert start(now, "b", "c")[1:] == (["b"] * (retries + 1) + ["c", "c"], [])
+
+
+def test_only_the_root_of_an_unfinished_run_has_the_record(start, store):
+    """S30.7."""
+
+    def holders():
+        queue = BlockingQueue(store)
+        found = [one.type for one in queue.get_tasks() if "durable_queue.record" in one.metadata]
+        queue.close()
+        return found
+
+    start(MERGE, "b")
+    assert holders() == ["merge"]
+    start(MERGE)
+    assert holders() == []
