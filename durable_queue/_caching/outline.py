@@ -6,44 +6,55 @@ would call the root again, with all its effects. So fixing a child must be no ch
 - A task function counts by its name, unless the code calls it plainly.
 - A method or an attribute counts only if the code names it.
 
-Every script pays for these digests at each start, and so the contents of very large values are left out.
+Every script pays for these digests at each start. So a large value is read once for all functions, and one that would
+still take more than a second or two is compared only in part.
 """
 
 from __future__ import annotations
 
+import json
 from collections import deque
+from contextlib import suppress
 from functools import cached_property
-from itertools import pairwise
 from pathlib import Path
-from types import CodeType
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 from durable_queue._caching import names
 from durable_queue._caching.code import PYTHON_VERSION, digests_by_name
 from durable_queue._caching.code_definitions import Description
-from durable_queue._caching.code_instructions import (
-    LOADS_ATTRIBUTE,
-    LOADS_CELL,
-    LOADS_GLOBAL,
-    instructions_of,
-    nested_in,
-    unfused,
-)
+from durable_queue._caching.code_loads import Loads, Name
 from durable_queue._caching.code_objects import attributes_of, is_a, loaded
 from durable_queue._caching.files import paths_among
-from durable_queue._caching.parts import Kind, Parts
+from durable_queue._caching.parts import Kind, Part, Parts
 from durable_queue._caching.reach import REFLECTION
 from durable_queue._caching.variables import Variable
 from durable_queue._methods import BoundTaskMethod, TaskMethod
 from durable_queue.calls import Declaration
 
-MOST_ITEMS = 100_000
+MOST_ITEMS = 2_000_000
 """A collection, an array or a table with more items counts only by their number."""
 
 MOST_OBJECTS = 50_000
-"""How many objects of one variable are compared, nearest first."""
+"""How many objects of one variable are compared, nearest first. A collection of plain JSON counts as one."""
+
+_LONG = 50
+"""From how many items on the encoder of JSON is tried, which is a hundred times as fast as a walk."""
+
+_LARGE = 1_000
+"""The `Part.size` from which a digest is shared between functions."""
 
 _COLLECTIONS: tuple[Any, ...] = (list, tuple, dict, set, frozenset, deque)
+
+
+class _Large(NamedTuple):
+    """A large variable as another function has read it, with the functions and classes that it refers to."""
+
+    part: Part
+    definitions: list[object]
+
+
+LargeValues: TypeAlias = dict[int, _Large]
+"""By the id of their values."""
 
 
 class Outline(Parts):
@@ -52,13 +63,16 @@ class Outline(Parts):
     Args:
         handler: the function with its decorators.
         version: that of its declaration.
+        large: the large variables that other functions have read. This one adds its own.
 
     Attributes:
         digests: one for each name that the user knows.
     """
 
-    def __init__(self, handler: object, version: int) -> None:
-        self._loads = _Loads()
+    def __init__(self, handler: object, version: int, large: LargeValues) -> None:
+        self._large = large
+        self._referred: dict[int, object] = {}
+        self._loads = Loads()
         self._set_aside: list[tuple[Kind, Variable]] = []
         self._arrays = loaded("numpy.ndarray", "pandas.DataFrame", "pandas.Series")
         super().__init__(handler)
@@ -78,11 +92,32 @@ class Outline(Parts):
     def digest(self, root: object, limit: int = MOST_OBJECTS) -> bytes:
         return super().digest(root, limit)
 
+    def _take_apart(self, part: Part) -> None:
+        is_value = part.kind not in (Kind.DEFINITION, Kind.INSTANCE)
+        if is_value and (known := self._large.get(id(part.variable.value))):
+            self._part, part.digest, part.objects = part, known.part.digest, known.part.objects
+            for definition in known.definitions:
+                self._refer_to(definition)
+            return
+        self._referred.clear()
+        super()._take_apart(part)
+        if is_value and part.size > _LARGE:
+            self._large[id(part.variable.value)] = _Large(part, list(self._referred.values()))
+
+    def _refer_to(self, value: Any) -> None:
+        self._referred[id(value)] = value
+        super()._refer_to(value)
+
     def _describe(self, value: Any) -> Description:
         if declaration := self._other_task(value):
             return f"task {declaration}", ()
-        if (count := self._count_items(value)) > MOST_ITEMS:
+        count = self._count_items(value)
+        # The members of a set have to be sorted, and so cost as much as objects do.
+        if count > (MOST_OBJECTS if is_a(value, (set, frozenset)) else MOST_ITEMS):
             return f"{count} items", ()
+        if count > _LONG and type(value) in (list, tuple, dict):
+            with suppress(RecursionError, TypeError, ValueError):
+                return json.dumps(value), ()
         return super()._describe(value)
 
     def _count_items(self, value: Any) -> int:
@@ -110,63 +145,28 @@ class Outline(Parts):
         """Add those of the variables that were set aside which the code so far is seen to use."""
         for function in filter(self.scope.has_function, self.functions):
             self._loads.read(function.__code__)
-        tasks = [(one, self._other_task(one[1].value)) for one in self._set_aside]
-        task_names = {_words_for(variable, task)[-1] for (_, variable), task in tasks if task}
-        # After `stage.bind(...)` on a local variable, any task function that the code loads may be meant.
-        may_call_tasks = self._loads.bound <= task_names
-        self._set_aside = []
-        for (kind, variable), task in tasks:
-            if task is None and self._loads.may_read(variable.words[-1]):
+        left, self._set_aside = self._set_aside, []
+        tasks = [self._other_task(variable.value) for _, variable in left]
+        task_names = {_name_of(*one, task)[1] for one, task in zip(left, tasks, strict=True) if task}
+        for (kind, variable), task in zip(left, tasks, strict=True):
+            if task is None and self._may_read(kind, variable):
                 super()._add_variable(kind, variable)
-            elif task and may_call_tasks and self._loads.has(kind, _words_for(variable, task)):
+            elif task and self._loads.may_call(_name_of(kind, variable, task), task_names):
                 super()._add_variable(kind, variable._replace(value=task.function))
             else:
                 self._set_aside.append((kind, variable))
         return bool(self._waiting)
 
+    def _may_read(self, kind: Kind, variable: Variable) -> bool:
+        """Whether the code names a member, or can read an attribute of the instance without naming it."""
+        is_reflected = kind is Kind.ATTRIBUTE and not REFLECTION.isdisjoint(self.words)
+        return is_reflected or variable.words[-1] in self.words
 
-def _words_for(variable: Variable, task: Declaration) -> tuple[str, ...]:
-    """A function in a closure comes without the name of its variable, which is usually its own."""
-    return variable.words or (getattr(task.function, "__name__", ""),)
 
-
-class _Loads:
-    """The names that some code loads.
-
-    Attributes:
-        words: the variables and the attributes.
-        bound: what stands before ``.bind``, other than a global. It is the empty string for an expression.
-    """
-
-    def __init__(self) -> None:
-        self.words: set[str] = set()
-        self.bound: set[str] = set()
-        self._read: set[CodeType] = set()
-        # Pairs of what stands before the dot and the name. Those before ``.bind`` are left out.
-        self._plain: set[tuple[str | None, str]] = set()
-
-    def read(self, function: CodeType) -> None:
-        """Add the loads of a function."""
-        for code in set(nested_in(function)) - self._read:
-            self._read.add(code)
-            before = ""
-            for one, after in pairwise(instructions_of(code)):
-                name, is_attribute = str(unfused(one)[-1][1]), one.opname in LOADS_ATTRIBUTE
-                is_named = is_attribute or one.opname in LOADS_GLOBAL | LOADS_CELL
-                if is_named:
-                    self.words.add(name := one.argval)
-                if after.opname in LOADS_ATTRIBUTE and after.argval == "bind":
-                    if one.opname not in LOADS_GLOBAL:
-                        self.bound.add(name if is_named else "")
-                elif is_named:
-                    self._plain.add((before if is_attribute else None, name))
-                before = name
-
-    def may_read(self, attribute: str) -> bool:
-        """Whether the code names an attribute, or can read one without naming it."""
-        return attribute in self.words or not REFLECTION.isdisjoint(self.words)
-
-    def has(self, kind: Kind, words: tuple[str, ...]) -> bool:
-        """Whether the code loads a variable for anything other than its ``bind``."""
-        owner = "self" if kind is not Kind.VARIABLE else words[-2] if words[1:] else None
-        return (owner, words[-1]) in self._plain
+def _name_of(kind: Kind, variable: Variable, task: Declaration) -> Name:
+    """Return how the code would write a variable that holds a task function."""
+    # A function in a closure comes without the name of its variable, which is usually its own.
+    *owners, name = variable.words or (getattr(task.function, "__name__", ""),)
+    if kind is not Kind.VARIABLE:
+        return "self", name
+    return owners[-1] if owners else None, name

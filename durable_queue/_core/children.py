@@ -109,8 +109,10 @@ async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -
     id_of = await admit(
         tx, drafts, new.created_at, ids_may_repeat=new.ids_may_repeat, outputs=new.outputs, spawner=task
     )
+    spawned = [one.record.id for one in drafts if not (one.is_input or one.record.parent_id)]
+    if spawned and task.type not in tx.spawners:
+        tx.spawners += (task.type,)
     if task.held:
-        spawned = [one.record.id for one in drafts if not (one.is_input or one.record.parent_id)]
         task = changed(task, held_spawns=task.held_spawns | tx.new.intersection(spawned))
     if new.template is None:
         return task

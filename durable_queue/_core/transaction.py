@@ -77,6 +77,7 @@ class Transaction:
         requests: the requests that the transaction answers or advances, by id.
         entries: what the cache is to remember, by the id of the task that completes with it.
         forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
+        spawners: the types of the tasks that it stores together with tasks which they have spawned.
         stopping: pairs of a deduplication key that a cancel has freed, and a task that still runs for it.
     """
 
@@ -95,6 +96,7 @@ class Transaction:
         "now",
         "records",
         "requests",
+        "spawners",
         "stopping",
         "storage",
         "used_runs",
@@ -116,6 +118,7 @@ class Transaction:
         self.requests: dict[str, Request] = {}
         self.entries: dict[str, list[CacheEntry]] = {}
         self.forgotten: tuple[str, ...] = ()
+        self.spawners: tuple[str, ...] = ()
         self.stopping: list[tuple[str, str]] = []
         # Indexed, because a cascade asks at every level and would otherwise walk all its changes each time.
         self.by_dependency: dict[str, tuple[str] | list[str]] = {}
@@ -193,6 +196,7 @@ class Transaction:
         if len(self.journal) > mark:
             kept = self.only(self.journal[:mark])
             kept.requests, kept.forgotten, kept.stopping = self.requests, self.forgotten, self.stopping
+            kept.spawners = self.spawners
             kept._reads = self._reads  # noqa: SLF001 - the same class
             for name in self.__slots__:
                 setattr(self, name, getattr(kept, name))

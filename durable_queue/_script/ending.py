@@ -27,14 +27,12 @@ class Ending:
 
     Attributes:
         not_taken_up: the sentences about the changes that the run has ignored.
-        follows_other_run: whether this process has called `run` before.
     """
 
     run: StoredRun
     queue: BlockingQueue
     messages: Messages
     not_taken_up: Sequence[str]
-    follows_other_run: bool
 
     def report(self) -> None:
         """List the failures, and raise unless the root and all spawned tasks have completed."""
@@ -44,7 +42,7 @@ class Ending:
         if tolerated := run.tolerated_failures():
             heading = f"The run has gone on without {describe_count(len(tolerated), 'task')}:"
             listing = FailureList(heading, tolerated, run, self.messages)
-            say("\n".join([listing.text(with_data=with_data), *self._hints(listing)]))
+            say("\n".join([listing.text(with_data=with_data), *listing.hints()]))
         unfinished = [task for task in run.tops if task.status is not TaskStatus.COMPLETED]
         if not unfinished:
             return
@@ -59,14 +57,11 @@ class Ending:
             listing = FailureList(heading, failures, run, self.messages)
             if with_data:
                 say(listing.text(with_data=True))
-            for note in (listing.text(with_data=False), *self._hints(listing)):
+            for note in (listing.text(with_data=False), *listing.hints()):
                 error.add_note(note)
         if unsafe:
             error.add_note(self.messages.manual_retry(unsafe))
         raise error
-
-    def _hints(self, listing: FailureList) -> list[str]:
-        return listing.hints() if self.follows_other_run else []
 
     def _stuck(self, top: StoredTask) -> Exception:
         error = self.messages.stuck(explanation_of(top, self.queue))

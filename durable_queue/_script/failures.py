@@ -69,7 +69,7 @@ class FailureList:
         return "\n".join([*lines, f"To see the arguments and the traceback of one: {command}"])
 
     def hints(self) -> list[str]:
-        """Return what explains the failures of a later call of `run` in one process."""
+        """Return the sentences that explain these failures where their own errors would not."""
         texts = (f"{one.error} {one.stack_trace}" for task in self.tasks if (one := task.last_failure))
         is_about_loop = any(words in text for text in texts for words in _OF_ANOTHER_LOOP)
         return [_ABOUT_EVENT_LOOPS] if is_about_loop else []

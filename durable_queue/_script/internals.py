@@ -11,9 +11,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from durable_queue._caching.states import Reason
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.caching.cache import Comparison
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock
 from durable_queue.errors import QueueClosedError
@@ -71,8 +71,8 @@ class Internals:
 
         return self.write(look)
 
-    def compare_with_cache(self, tasks: Sequence[StoredTask]) -> dict[str, Reason | None]:
-        """See `Cache.compare`."""
+    def compare_with_cache(self, tasks: Sequence[StoredTask]) -> Comparison:
+        """Return which of some completed, cached tasks would not get the same result from the cache now."""
         engine = self._engine
         return self._queue.call(
             engine.services.cache.compare(tasks, partial(argument_results, engine.storage))

@@ -20,6 +20,7 @@ from durable_queue.errors import QueueStateError, StorageError
 from durable_queue.tasks import StoredTask, TaskStatus
 
 TO_BEGIN_ANEW = "To begin anew, pass fresh=True."
+TO_REPEAT_THEM = "To begin anew and repeat them, pass fresh=True."
 
 
 def say(text: str) -> None:
@@ -57,7 +58,8 @@ def calls_are_repeated(tasks: Sequence[StoredTask], adjective: str) -> str:
 def has_kept(*, plan: bool, results: bool) -> str | None:
     """Return the note for the error of a run that has gone on; None if it has kept nothing."""
     kept = [words for words, is_kept in [("the plan", plan), ("the results", results)] if is_kept]
-    return f"This run has kept {listed(kept)} of an earlier one. {TO_BEGIN_ANEW}" if kept else None
+    advice = "To begin anew and repeat the completed calls, pass fresh=True." if results else TO_BEGIN_ANEW
+    return f"This run has kept {listed(kept)} of an earlier one. {advice}" if kept else None
 
 
 def elsewhere(folder: str | None) -> str:

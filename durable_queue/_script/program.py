@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import cached_property
 
 from durable_queue._caching import names
 from durable_queue._caching.code_changes import Changes
-from durable_queue._caching.outline import Outline
+from durable_queue._caching.code_objects import inherited, is_a
+from durable_queue._caching.outline import LargeValues, Outline
+from durable_queue._caching.parts import Kind, Part
 from durable_queue._engine.registry import Registry
 from durable_queue._script.record import FunctionRecord, Record
 from durable_queue.retry import RetryPolicy
@@ -32,9 +35,12 @@ class Program:
 
     def __init__(self, registry: Registry) -> None:
         self._types = types = dict(registry.types)
-        self.outlines = {
-            name: Outline(one.handler, one.version) for name, one in types.items() if one.handler
-        }
+        self._large: LargeValues = {}
+        self.outlines: dict[str, Outline] = {}
+        for name, one in types.items():
+            # A script must run even if its code cannot be compared.
+            with suppress(Exception):
+                self.outlines[name] = Outline(one.handler, one.version, self._large)
         self.policies = {name: one.retry_policy for name, one in types.items() if one.retry_policy}
         self.process = f"{_IMPORT} {os.getpid()}"
 
@@ -61,33 +67,50 @@ class Program:
         outline, then = self.outlines.get(function), record.functions.get(function)
         if outline is None or then is None:
             return []
-        # A name comes or goes through an edit of the code that uses it, which is then found itself.
-        found = [name for name, digest in outline.digests.items() if then.digests.get(name, digest) != digest]
+        now = outline.digests
+        found = [name for name, digest in now.items() if then.digests.get(name, digest) != digest]
         if names.PYTHON in found:
             # All bytecode differs then.
             return [names.PYTHON]
+        # A name usually comes or goes through an edit of the code that uses it, which is then named instead.
+        found = found or sorted(now.keys() ^ then.digests.keys())
         if found and record.process == self.process:
             # As in a notebook, the variables still hold what the tasks have put into them.
-            filled = {part.name for part in outline.found if part.is_changed_by(self._changes)}
+            filled = {
+                part.name for part in outline.found if part.is_changed_by(self._changes) or _is_lazy(part)
+            }
             return [name for name in found if name not in filled]
         return found
 
     def assigned_by(self, function: str) -> dict[str, dict[str, str | None]]:
         """Return `FunctionRecord.assigned` for a function whose call has just returned."""
         changes, found = self.outlines[function].changes, {}
+        large = {key: one for key, one in self._large.items() if not changes.has(one.part.variable.words)}
         for reader in self.readers_of(function):
             before, task_type = self.outlines[reader], self._types[reader]
-            now = Outline(task_type.handler, task_type.version)
+            now = Outline(task_type.handler, task_type.version, large)
             # A reader that fills the variable itself, as with a lazy client, does not miss it.
             if assigned := {
                 part.name: before.digests.get(part.name)
                 for part in now.found
                 if now.digests[part.name] != before.digests.get(part.name)
                 and part.is_changed_by(changes)
-                and not part.is_changed_by(now.changes)
+                and not (part.is_changed_by(now.changes) or _is_lazy(part))
             }:
                 found[reader] = assigned
         return found
+
+    def with_functions_named_by(self, functions: Iterable[str]) -> set[str]:
+        """Return some functions, and those that their code names at any depth. They may make tasks of these."""
+        found = [name for name in functions if name in self.outlines]
+        for name in found:
+            words = self.outlines[name].words
+            found += [
+                other
+                for other in self.outlines
+                if other not in found and getattr(self._types[other].handler, "__name__", other) in words
+            ]
+        return set(found)
 
     def readers_of(self, function: str) -> list[str]:
         """Return the other functions that load a name to which this one assigns."""
@@ -97,3 +120,11 @@ class Program:
     @cached_property
     def _changes(self) -> Changes:
         return Changes(code for outline in self.outlines.values() for code in outline.own_code)
+
+
+def _is_lazy(part: Part) -> bool:
+    """Whether a part is the value of a `cached_property`, which the instance has only after its first use."""
+    variable = part.variable
+    return part.kind is Kind.ATTRIBUTE and is_a(
+        inherited(type(variable.owner), variable.words[-1]), cached_property
+    )

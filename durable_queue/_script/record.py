@@ -6,17 +6,22 @@ No other task inherits that entry.
 
 from __future__ import annotations
 
+import hashlib
 import json
+from contextlib import suppress
+from pathlib import Path
 
 import attrs
 
-from durable_queue._caching.files import FileState
 from durable_queue._options import OWN_METADATA
 from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
 from durable_queue.tasks import StoredTask
 
 MIXED = ""
 """Stands for the digest of a part that has differed between the finished calls of a function."""
+
+_LARGE_FILE = 8_000_000
+"""The size in bytes from which a file is compared by its size and its time, and is not read."""
 
 
 @attrs.define
@@ -26,12 +31,14 @@ class FunctionRecord:
     Attributes:
         digests: see `Outline`.
         was_cached: whether it was cached for all of these tasks.
+        has_spawned: whether any of them has spawned.
         assigned: the variables that it has set for other functions. By reader and variable, this has the digest from
             before that, or None if the variable did not exist.
     """
 
     digests: dict[str, str]
     was_cached: bool
+    has_spawned: bool = False
     assigned: dict[str, dict[str, str | None]] = attrs.Factory(dict)
 
 
@@ -44,14 +51,14 @@ class Record:
         process: tells the process that has last worked on it from any other.
         policies: the retry policies that the functions have declared in that process.
         functions: those that have finished tasks, by type name.
-        files: those that the root has got, as they were when it had finished.
+        files: by path, a digest of each file that only the root has got, from when the root had finished.
     """
 
     folder: str
     process: str
     policies: dict[str, RetryPolicy]
     functions: dict[str, FunctionRecord] = attrs.Factory(dict)
-    files: list[FileState] = attrs.Factory(list)
+    files: dict[str, str] = attrs.Factory(dict)
 
     def to_text(self) -> str:
         """Return the value of the entry."""
@@ -71,7 +78,17 @@ def record_in(root: StoredTask) -> Record | None:
             data["process"],
             {name: policy_from_json(policy) for name, policy in data["policies"].items()},
             {name: FunctionRecord(**function) for name, function in data["functions"].items()},
-            [FileState(*state) for state in data["files"]],
+            data["files"],
         )
     except (KeyError, TypeError, ValueError):
         return None
+
+
+def digest_of_file(path: str) -> str | None:
+    """Return a digest of a regular file; None for anything else. A script may well write its input at each start."""
+    with suppress(OSError, ValueError):
+        if (file := Path(path)).is_file():
+            if (found := file.stat()).st_size >= _LARGE_FILE:
+                return f"{found.st_size} {found.st_mtime_ns}"
+            return hashlib.sha256(file.read_bytes()).hexdigest()[:16]
+    return None

@@ -6,22 +6,22 @@ and a function whose calls have all failed is not in the record at all.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+import json
+from collections.abc import Collection
 from typing import Any
 
-from durable_queue._caching.files import paths_in, states_of
+from durable_queue._caching.files import paths_in
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._options import OWN_METADATA
 from durable_queue._script.program import Program
-from durable_queue._script.record import MIXED, Record
+from durable_queue._script.record import MIXED, Record, digest_of_file
 from durable_queue._script.stored_run import has_finished
 from durable_queue._util import json_text
 from durable_queue.calls import Call
 from durable_queue.tasks import StoredTask
 
-_MOST_FILES = 100
+_MOST_FILES = 20
 """How many files of the root are compared."""
 
 
@@ -40,54 +40,59 @@ class Recorder:
         self, record: Record, program: Program, call: Call[Any], root_id: str, finished: Collection[str]
     ) -> None:
         self._record, self._program = record, program
-        self._root_id, self._paths, self._finished = root_id, paths_in(call.arguments), finished
+        self._call, self._root_id, self._finished = call, root_id, finished
         self._differences = {name: program.differences(name, record) for name in record.functions}
         record.process, record.policies = program.process, program.policies
-        self._text = record.to_text()
-        # By function, the task with whose write it enters the record. That write may fail, and be made again.
-        self._first: dict[str, str] = {}
+        self._added: set[str] = set()
+        # A write may fail, so the record counts as stored only once it has been read back.
+        self._is_stored = False
 
     async def before_write(self, tx: Transaction) -> None:
-        """Add the record to a transaction if it has news, or if the transaction changes the root."""
-        is_due = self._root_id in tx.records
-        for task in tx.records.values():
-            if task is not None and self._is_first(task):
-                is_due = True
-        if is_due:
-            await self.store(tx)
+        """Add the record to a transaction if the storage lacks some of it, or if the transaction changes the root."""
+        for task in filter(None, tx.records.values()):
+            if task.type not in self._added and has_finished(task) and task.id not in self._finished:
+                self._add_function(task, tx)
+                self._added.add(task.type)
+                self._is_stored = False
+        for function in filter(None, map(self._record.functions.get, tx.spawners)):
+            self._is_stored &= function.has_spawned
+            function.has_spawned = True
+        # The worker may write the root from a copy that it has read before the record was stored.
+        is_changed = self._root_id in tx.records
+        if (is_changed or not self._is_stored) and (root := await tx.get(self._root_id)):
+            metadata, text = root.metadata, self._record.to_text()
+            if metadata.get(OWN_METADATA) == text:
+                self._is_stored |= not is_changed
+            else:
+                metadata[OWN_METADATA] = text
+                tx.put(changed(root, metadata_text=json_text.encode(metadata, sort_keys=True)))
 
-    async def store(self, tx: Transaction) -> None:
-        """Put the record into the metadata of the root, unless it is there already."""
-        root = await tx.get(self._root_id)
-        if root is not None and (metadata := root.metadata).get(OWN_METADATA) != self._text:
-            text = json_text.encode(metadata | {OWN_METADATA: self._text}, sort_keys=True)
-            tx.put(changed(root, metadata_text=text))
-
-    def _is_first(self, task: StoredTask) -> bool:
-        """Whether a task is the first of its function to finish. If so, the function is now in the record."""
-        if task.type in self._first:
-            return self._first[task.type] == task.id
-        if not has_finished(task) or task.id in self._finished or task.type not in self._program.outlines:
-            return False
-        self._first[task.type] = task.id
-        self._add_function(task.type)
-        if task.id == self._root_id:
-            self._add_files([*self._paths, *self._program.outlines[task.type].paths])
-        self._text = self._record.to_text()
-        return True
-
-    def _add_function(self, name: str) -> None:
+    def _add_function(self, task: StoredTask, tx: Transaction) -> None:
+        if (name := task.type) not in self._program.outlines:
+            return
         now = self._program.record_of(name)
         now.assigned = self._program.assigned_by(name)
         if then := self._record.functions.get(name):
             now.digests |= then.digests | dict.fromkeys(self._differences[name], MIXED)
             now.was_cached &= then.was_cached
+            now.has_spawned = then.has_spawned
             now.assigned = then.assigned | now.assigned
         self._record.functions[name] = now
+        if task.id == self._root_id:
+            paths = self._paths_of_root(task, tx)
+            self._record.files = {path: digest for path in paths if (digest := digest_of_file(path))}
 
-    def _add_files(self, paths: Sequence[str]) -> None:
-        self._record.files = []
-        for path in paths[:_MOST_FILES]:
-            # The time of a folder says nothing about its files.
-            with suppress(OSError, ValueError):
-                self._record.files += [state for state in states_of([path]) if state.size is not None]
+    def _paths_of_root(self, root: StoredTask, tx: Transaction) -> list[str]:
+        """Return the paths that only the root has. Any other task may write its file, as with a log or a report."""
+        outlines = dict(self._program.outlines)
+        paths = [
+            *outlines.pop(root.type).paths,
+            *(() if root.takes_outputs else paths_in(self._call.arguments)),
+        ]
+        shared = {path for outline in outlines.values() for path in outline.paths}
+        # A child may get a path as a str, so its stored arguments are searched, whatever their types.
+        payloads = [task.payload_text for id_ in tx.new if (task := tx.records[id_])]
+        texts = {
+            path: json.dumps(path, ensure_ascii=False) for path in paths[:_MOST_FILES] if path not in shared
+        }
+        return [path for path, text in texts.items() if not any(text in payload for payload in payloads)]

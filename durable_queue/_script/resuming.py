@@ -7,15 +7,15 @@ that this gains something: the run has cached calls, which make it cheap, or its
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 
 import attrs
 
-from durable_queue._caching.states import Reason
+from durable_queue._engine.caching.cache import Comparison
 from durable_queue._operator.display import describe_count
 from durable_queue._script import messages
-from durable_queue._script.changes import Changes
+from durable_queue._script.edits import Edits
 from durable_queue._script.internals import Internals
 from durable_queue._script.marks import Identity, identity_in
 from durable_queue._script.messages import Messages, say
@@ -60,17 +60,17 @@ class Resuming:
             self._check_can_be_replaced(is_elsewhere=stored.folder != identity.folder)
             return None
         harm = self._harm()
-        if self.run.lacks_outputs:
-            if harm or not self._are_all_children_cached():
+        if not self.run.awaited_outputs <= self.run.tasks.keys():
+            if harm or not self._has_only_cached_outputs():
                 raise self.messages.outputs_are_deleted(self.root)
             return None
         if harm is None and self.run.has_cached_calls:
             return None
-        changes = Changes(self.run, self.root, self.program, self._record, self.messages)
-        if harm is None and (reason := changes.reason_to_begin_anew()):
+        edits = Edits(self.run, self.root, self.program, self._record, self.messages)
+        if harm is None and (reason := edits.reason_to_begin_anew()):
             say(messages.beginning_anew(reason))
             return None
-        not_taken_up = changes.not_taken_up(harm, self._not_in_cache) if harm else ()
+        not_taken_up = edits.not_taken_up(harm, self._cache) if harm else ()
         return GoingOn(self.run, self.root, self._record, not_taken_up)
 
     def _check_can_be_replaced(self, *, is_elsewhere: bool) -> None:
@@ -80,7 +80,7 @@ class Resuming:
             where = messages.elsewhere(record.folder if record else None) if is_elsewhere else ""
             raise self.messages.other_run(self.root, loss, where)
 
-    def _are_all_children_cached(self) -> bool:
+    def _has_only_cached_outputs(self) -> bool:
         """Whether only cached functions and the root have finished tasks. The record also knows of deleted ones."""
         if (record := record_in(self.root)) is None:
             return False
@@ -109,7 +109,7 @@ class Resuming:
             return "that a task with rerun_interrupted=False was interrupted"
         if any(map(run.must_not_run_twice, run.parents)):
             return "that a task with rerun_interrupted=False has run"
-        return "its finished steps" if self.internals.have_steps(run.unfinished()) else None
+        return "its finished steps" if self.internals.have_steps(run.uncompleted()) else None
 
     def _was_cached(self, task: StoredTask) -> bool:
         """Whether the function of a task is cached, and was so when its tasks ran."""
@@ -120,15 +120,12 @@ class Resuming:
         """Whether a new beginning would repeat a completed call, although nothing has changed."""
         if not self._was_cached(task):
             return not task.skipped or not self.run.is_cached(task)
-        # The cache keeps no call that has spawned.
-        return self.run.has_spawned and self._lacks_entry(task)
-
-    def _lacks_entry(self, task: StoredTask) -> bool:
-        return task.id in self._not_in_cache and self._not_in_cache[task.id] is None
+        # The cache keeps no call that has spawned. It does keep the other calls of the same function.
+        then = self._record.functions.get(task.type)
+        return then is not None and then.has_spawned and task.id in self._cache.without_entry
 
     @cached_property
-    def _not_in_cache(self) -> Mapping[str, Reason | None]:
-        """See `Cache.compare`."""
+    def _cache(self) -> Comparison:
         return self.internals.compare_with_cache(list(filter(self.run.is_cached, self.run.completed())))
 
     @cached_property
@@ -147,6 +144,10 @@ class Resuming:
             name: self.program.record_of(name) for name in finished & set(self.program.outlines)
         }
         for task in self.run.completed():
-            if task.children is None and self._lacks_entry(task):
+            if (
+                task.children is None
+                and task.id in self._cache.without_entry
+                and task.type in record.functions
+            ):
                 record.functions[task.type].was_cached = False
         return record

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import count
 from types import ModuleType
 from typing import Any, TypeVar, cast
 
@@ -44,8 +43,6 @@ _REFUSED_OPTIONS = {
 
 _FIRST_TASKS = 20
 """How many tasks are looked at before the queue is started, which would recover the tasks of an application."""
-
-_calls_of_run = count()
 
 
 def run_to_end(
@@ -118,7 +115,6 @@ class Session:
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
         self._waiting = Waiting(queue, self._internals, self._messages, options.get("gates") or {})
         self._has_explained_wait = False
-        self._follows_other_run = next(_calls_of_run) > 0
 
     def run(self, call: Call[Any], *, finds_functions: bool, fresh: bool, progress: Progress) -> Any:
         """Return the result of a call."""
@@ -153,16 +149,16 @@ class Session:
 
     def _go_on(self, going_on: GoingOn, program: Program, call: Call[Any], progress: Progress) -> Any:
         last, root, not_taken_up = going_on.run, going_on.root, going_on.not_taken_up
-        to_retry = last.to_retry()
-        policies = program.new_policies([*to_retry, *last.waiting_to_start()], going_on.record)
+        to_retry = [task.id for task in last.to_retry()]
+        policies = program.new_policies(last.uncompleted(), going_on.record)
         finished = {task.id for task in last.tasks.values() if has_finished(task)}
         recorder = Recorder(going_on.record, program, call, root.id, finished)
 
         async def reopen(tx: Transaction) -> None:
             for task in (await tx.get_many(policies)).values():
                 tx.put(changed(task, retry_policy=policies[task.id]))
-            await reopen_together(tx, [task.id for task in to_retry])
-            await recorder.store(tx)
+            await reopen_together(tx, to_retry)
+            await recorder.before_write(tx)
 
         self._internals.write(reopen)
         self._internals.call_before_writes(recorder.before_write)
@@ -186,7 +182,7 @@ class Session:
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
             run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
-            Ending(run, self._queue, self._messages, not_taken_up, self._follows_other_run).report()
+            Ending(run, self._queue, self._messages, not_taken_up).report()
         result = self._queue.result(root_id)
         self._internals.call_before_writes(None)
         self._internals.write(partial(marks.mark_returned, root_id=root_id))

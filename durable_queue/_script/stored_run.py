@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import cached_property
 
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import needed_outputs
 from durable_queue._engine.registry import Registry
 from durable_queue._script.marks import RETURNED, ROOT_KEY, mark_of
-from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus, kind_of
+from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 
 class StoredRun:
@@ -58,9 +59,9 @@ class StoredRun:
         return len(self.tops) > 1
 
     @cached_property
-    def lacks_outputs(self) -> bool:
-        """Whether a task that is still to complete needs the output of one that is gone."""
-        return any(id_ not in self.tasks for task in self._needed for id_ in needed_outputs(task))
+    def awaited_outputs(self) -> set[str]:
+        """The ids of the tasks whose outputs are needed by a task that is still to complete."""
+        return {id_ for task in self._needed for id_ in needed_outputs(task)}
 
     def is_cached(self, task: StoredTask) -> bool:
         """Whether the function of a task is safe to call again."""
@@ -71,14 +72,9 @@ class StoredRun:
         """Return the tasks that have completed."""
         return [one for one in self.tasks.values() if one.status is TaskStatus.COMPLETED]
 
-    def unfinished(self) -> list[StoredTask]:
-        """Return the tasks that may have stored steps."""
+    def uncompleted(self) -> list[StoredTask]:
+        """Return the tasks that have not completed."""
         return [one for one in self.tasks.values() if one.status is not TaskStatus.COMPLETED]
-
-    def waiting_to_start(self) -> list[StoredTask]:
-        """Return the active tasks that are not running."""
-        statuses = ACTIVE_STATUSES - {TaskStatus.RUNNING}
-        return [one for one in self.tasks.values() if one.status in statuses]
 
     def needs_manual_retry(self, task: StoredTask) -> bool:
         """Whether a task was interrupted and is not safe to repeat, so that only `retry` may run it again."""
@@ -124,6 +120,12 @@ class StoredRun:
             return None
         order = found.signature.parameters if found.signature else given
         return {name: given[name] for name in order if name in given}
+
+    def result_of(self, task: StoredTask) -> object:
+        """Return the result of a completed task; None if it cannot be read."""
+        with suppress(Exception):
+            return self._registry.decode_result(task.type, task.result_text, task.result_facts)
+        return None
 
     @cached_property
     def _needed(self) -> list[StoredTask]:

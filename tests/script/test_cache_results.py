@@ -150,7 +150,7 @@ def last(result: object, _mail: int) -> object:
 
     lines = edited(with_model("a") + root, call).lines
 
-    assert any(line.startswith("MODEL has changed, but the finished calls of f keep") for line in lines)
+    assert any(line.startswith("MODEL has changed, but the finished calls of f are") for line in lines)
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """How `run` says what has failed."""
 
 import asyncio
+import contextlib
 import re
 import sys
 from pathlib import Path
@@ -76,11 +77,14 @@ def test_a_terminal_gets_the_arguments_and_the_first_line_of_each_error(
     )
 
 
-def test_a_terminal_gets_no_data_of_an_encrypted_run(on_terminal, capsys):
+@pytest.mark.parametrize("tolerates", [False, True])
+def test_a_terminal_gets_no_data_of_an_encrypted_run(on_terminal, capsys, tolerates):
     """S30.12."""
     on_terminal()
-    run(merge.bind(["ada@"], tolerates=True), "run.db", progress=False, encryption=Keys([new_key()]))
-    assert without_ids(capsys.readouterr().err)[2] == "    send(...)"
+    with contextlib.suppress(TaskFailedError):
+        run(merge.bind(["ada@"], tolerates=tolerates), "run.db", progress=False, encryption=Keys([new_key()]))
+    said = capsys.readouterr().err
+    assert ("ada@" in said, "letter" in said, "send(...)" in said) == (False, False, tolerates)
 
 
 def test_an_object_of_an_earlier_event_loop_is_explained():

@@ -5,9 +5,11 @@ from pathlib import Path
 import pytest
 
 from durable_queue import BlockingQueue, FakeQueueClock, TaskFailedError, TaskStatus, run
+from durable_queue._caching.outline import Outline
 from tests.script import world
 
 FRESH = " To begin anew, pass fresh=True."
+REPEAT = " To begin anew and repeat them, pass fresh=True."
 
 MERGE = """
 TARGET = "staging"
@@ -113,9 +115,19 @@ def test_fixing_a_child_is_no_change_of_its_parent(start, binding, edit):
     assert start(source.replace(*edit))[1:] == (first, [])
 
 
-def test_a_task_function_that_the_root_calls_plainly_is_its_code(start):
+PLAIN_CALLS = {
+    "called": "send.bind(row, sign(0))",
+    "passed on": "send.bind(row, *map(sign, [0]))",
+    "beside an unnamed bind": "[send][0].bind(row, sign(0))",
+    "through its module": "[send][0].bind(row, script.sign(0))",
+}
+
+
+@pytest.mark.parametrize("binding", PLAIN_CALLS.values(), ids=PLAIN_CALLS)
+def test_a_task_function_that_the_root_calls_plainly_is_its_code(start, binding):
     """S30.13."""
-    source = MERGE.replace("row, TARGET)", "row, sign())") + "@task\ndef sign() -> str:\n    return '1'\n"
+    source = MERGE.replace("send.bind(row, TARGET)", binding)
+    source += "import script\n@task\ndef sign(_: int) -> str:\n    return '1'\n"
     start(source, "a", "b")
     result, _, lines = start(source.replace("'1'", "'2'"))
     assert (result, lines) == (["a2", "b2"], ["Beginning anew, because sign has changed."])
@@ -123,7 +135,7 @@ def test_a_task_function_that_the_root_calls_plainly_is_its_code(start):
 
 def test_an_edited_child_is_named_as_long_as_it_has_results_of_other_code(start):
     """S30.13: going back to the first code leaves the result of the second."""
-    kept = f"send has been edited, but the finished calls of send keep their results.{FRESH}"
+    kept = f"send has been edited, but the finished calls of send are not repeated.{REPEAT}"
     source = EDITED_ROOT
     start(source, "b", "c")
     assert start(source.replace("+ target", "+ '!'"), "c")[2] == [kept]
@@ -143,8 +155,9 @@ def test_a_root_that_was_called_again_by_hand_counts_as_it_is_then(start, store)
     queue = BlockingQueue(store)
     queue.retry(error.task.id, fresh=True)
     queue.close()
-    lines = start(EDITED_ROOT, "c")[2] + start(EDITED_ROOT)[2]
-    assert "edited" not in " ".join(lines)
+    assert start(EDITED_ROOT, "c")[1] == ["a", "b", "c", "merge"]
+    _, calls, lines = start(EDITED_ROOT)
+    assert (calls, lines[0]) == (["c"], "The run has gone on without 1 task:")
 
 
 SETTINGS = {
@@ -158,10 +171,18 @@ SETTINGS = {
 def test_a_global_that_the_root_has_set_is_missed(start, definition, assignment, name):
     """S30.3, S30.13: the root is called again if that is safe."""
     source = definition + MERGE.replace('world.enter("merge")', assignment).replace("+ target", f"+ {name}")
-    clause = f"{name} has changed: merge had set it, and it is unset now"
+    clause = f"{name} was set by merge and is unset now"
     start(source, "a", "b")
     assert start(source, "b")[2] == [f"Beginning anew, because {clause}."]
-    assert start(source, "b")[2] == [f"{clause}, because finished calls are not repeated.{FRESH}"]
+    assert start(source, "b")[2] == [f"{clause}, because finished calls are not repeated.{REPEAT}"]
+
+
+def test_a_global_that_only_an_unused_function_reads_is_not_missed(start):
+    """S30.13."""
+    source = "COUNT = 0" + MERGE.replace('world.enter("merge")', "global COUNT; COUNT = 2")
+    source += "@task\ndef report() -> int:\n    return COUNT\n"
+    start(source, "b")
+    assert start(source)[2] == []
 
 
 FILLED = """
@@ -218,8 +239,16 @@ def test_a_method_is_compared_with_what_it_uses_of_its_instance(start):
     assert start(fixed, call="Tool('2', '3').merge.bind()") == (
         ["A22", "B23"],
         ["b"],
-        [f"self.host has changed, but the finished calls of send keep their results.{FRESH}"],
+        [f"self.host has changed, but the finished calls of send are not repeated.{REPEAT}"],
     )
+
+
+def test_an_attribute_that_appears_is_a_change(start):
+    """S30.13."""
+    source = TOOL.replace("row, self.target)", "row, getattr(self, 'place', 'staging'))")
+    start(source, "a", "b", call="Tool('', '').merge.bind()")
+    source += "tool = Tool('', '')\ntool.place = 'live'"
+    assert start(source, call="tool.merge.bind()")[0] == ["alive", "blive"]
 
 
 def test_an_attribute_that_the_root_has_set_is_missed(start):
@@ -227,7 +256,7 @@ def test_an_attribute_that_the_root_has_set_is_missed(start):
     source = TOOL.replace('world.enter("merge")', "self.host = 'found'")
     start(source, "b", call="Tool('1', '').merge.bind()")
     [line] = start(source, call="Tool('1', '').merge.bind()")[2]
-    assert line.startswith("self.host has changed: merge had set it, and it is unset now")
+    assert line.startswith("self.host was set by merge and is unset now")
 
 
 FROM_FILE = """
@@ -249,6 +278,7 @@ def test_the_file_that_the_root_has_read_is_compared_and_a_log_is_not(start):
     call = "merge.bind(Path('rows'), Path('log'))"
     Path("rows").write_text("a")
     start(FROM_FILE, "a", call=call)
+    Path("rows").write_text("a")
     assert start(FROM_FILE, "a", call=call)[2] == []
     Path("rows").write_text("bc")
     assert start(FROM_FILE, "c", call=call)[1:] == (["b", "c"], ["Beginning anew, because rows has changed."])
@@ -257,12 +287,61 @@ def test_the_file_that_the_root_has_read_is_compared_and_a_log_is_not(start):
     assert line.startswith("rows has changed, but merge is not called again")
 
 
-def test_a_large_value_counts_by_its_size(start):
+TABLES = {
+    "plain": "[{'id': n, 'to': 'x'} for n in range(20_000)] + [{'to': LAST}]",
+    "objects": "[{'id': Path(str(n))} for n in range(500)] + [{'to': LAST}]",
+}
+
+
+@pytest.mark.parametrize("table", TABLES.values(), ids=TABLES)
+def test_the_last_row_of_a_table_counts_and_the_table_is_read_once(start, monkeypatch, table):
     """S30.13: every start pays for the digest."""
+    source = MERGE.replace("row, TARGET)", "row, ROWS[-1]['to'])").replace(
+        "return row", "return row * bool(ROWS)"
+    )
+    source += f"ROWS = {table}"
+    start(source.replace("LAST", "'staging'"), "a", "b")
+    lengths, digest = [], Outline.digest
+
+    def counting(outline, value):
+        lengths.extend([len(value)] if type(value) is list else [])
+        return digest(outline, value)
+
+    monkeypatch.setattr(Outline, "digest", counting)
+    assert start(source.replace("LAST", "'live'"))[0] == ["alive", "blive"]
+    assert len(lengths) == 1
+
+
+def test_a_huge_value_counts_by_its_length(start):
+    """S30.13."""
     source = MERGE.replace("row, TARGET)", "row, str(ROWS[0]))")
-    start(source + "ROWS = [1] * 100_001", "a", "b")
-    assert start(source + "ROWS = [2] * 100_001", "a", "b")[2] == []
-    assert start(source + "ROWS = [2] * 100_002")[2] == ["Beginning anew, because ROWS has changed."]
+    start(source + "ROWS = [1] * 2_000_001", "a", "b")
+    assert start(source + "ROWS = [2] * 2_000_001", "a", "b")[2] == []
+    assert start(source + "ROWS = [2] * 2_000_002")[2] == ["Beginning anew, because ROWS has changed."]
+
+
+def test_a_returned_file_that_is_gone_is_named(start):
+    """S30.13: the run is about to return its path."""
+    source = MERGE.replace("-> str", "-> Path").replace("list[str]", "list[Path]")
+    source = source.replace("return subject(row) + target", "Path(row).touch(); return Path(row)")
+    start(source, "b")
+    assert start(source, "b")[2] == []
+    Path("a").unlink()
+    [line] = start(source)[2]
+    assert line.startswith("A file in the result of send(..., ...) does not exist, but the finished calls")
+
+
+@pytest.mark.medium
+def test_the_record_is_kept_for_a_function_in_another_process(start):
+    """S30.13."""
+    source = MERGE.replace("@task\ndef send", "@task(run_in='process')\ndef send").replace(
+        "world.enter(row)", ""
+    )
+    source += "@task\ndef last(sent: list[str]) -> None:\n    world.enter('last')\n"
+    call = "last.bind(merge.bind().output)"
+    start(source, "last", call=call)
+    [line] = start(source.replace("return row", "return row * 2"), call=call)[2]
+    assert line.startswith("subject has changed, but the finished calls of send are not repeated.")
 
 
 CACHED = MERGE.replace("@task\ndef send", "@task(cache=True)\ndef send")
@@ -300,6 +379,14 @@ def test_cached_calls_that_have_spawned_are_not_repeated(start):
     _, calls, lines = start(CRAWL.replace("< 3", "< 2"), call="visit.bind(0)")
     assert calls == ["3"]
     assert lines[0].startswith("visit has been edited, but is not called again, because 2 completed calls")
+
+
+def test_cached_calls_of_a_root_that_has_spawned_are_safe_to_repeat(start):
+    """S30.4: also if they no longer fit their function."""
+    source = CACHED.replace('world.enter("merge")', "TaskContext.current().spawn(send.bind('c', ''))")
+    start(source, "b")
+    wider = source.replace("target: str", "target: str, end: str").replace("TARGET)", "TARGET, '')")
+    assert start(wider.replace("'c', ''", "'c', '', ''"))[1] == ["a", "b", "c"]
 
 
 def test_an_uncached_parent_is_not_repeated_for_an_edited_root(start):

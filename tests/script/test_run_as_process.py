@@ -255,9 +255,7 @@ def test_an_edit_after_a_kill_is_named():
         pass
     Path("edited.py").write_text(Path(TOOL[1]).read_text().replace('"bad input"', '"other input"'))
     done = subprocess.run([sys.executable, "edited.py", "a", "b"], capture_output=True, text=True, check=True)
-    assert done.stderr.startswith(
-        "plain has been edited, but the finished calls of plain keep their results."
-    )
+    assert done.stderr.startswith("plain has been edited, but the finished calls of plain are not repeated.")
 
 
 class Terminal:

@@ -308,14 +308,14 @@ class Attempt:
 
         self._phase = "calling"
         # Ctrl+C does not reach the subprocesses of a pool or a cluster.
-        is_exposed = task_type.cache or (task_type.signature is not None and self._runner is None)
-        subprocesses = ended_subprocesses() if is_exposed else None
+        may_be_spoiled = task_type.cache or (task_type.signature is not None and self._runner is None)
+        subprocesses = ended_subprocesses() if may_be_spoiled else None
         value = await self._call_handler(task_type, task_type.handler, instance, miss)
         self._backend.has_returned = True
         self._raise_if_given_up(value)
 
         self._phase = "returned"
-        if is_exposed and self._is_spoiled(task_type, value, subprocesses):
+        if may_be_spoiled and self._is_spoiled(task_type, value, subprocesses):
             return Requeued()
         if miss is None and self._is_simple_result(value):
             return task_type.completed(value, self._elapsed())

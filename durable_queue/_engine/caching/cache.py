@@ -41,6 +41,7 @@ from durable_queue._util.json_text import JsonText
 from durable_queue._util.templates import Results
 from durable_queue.capabilities import CacheEntry
 from durable_queue.clock import QueueClock
+from durable_queue.errors import TaskNotFoundError
 from durable_queue.outcomes import Completed, Outcome
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
@@ -58,6 +59,18 @@ class Miss:
     call: CachedCall
     watch: Watch
     drift: Degree
+
+
+class Comparison(NamedTuple):
+    """How some completed tasks compare with the cache.
+
+    Attributes:
+        outdated: by id, what has changed since a task got its result.
+        without_entry: the ids of the tasks that the cache knows nothing about.
+    """
+
+    outdated: dict[str, Reason]
+    without_entry: set[str]
 
 
 class _Hit(NamedTuple):
@@ -288,30 +301,30 @@ class Cache:
 
     async def compare(
         self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]
-    ) -> dict[str, Reason | None]:
-        """Return, by id, the completed tasks whose result the cache would not give now.
-
-        The value says what has changed. It is None for a task that has no entry.
-        """
+    ) -> Comparison:
+        """Return which of some completed, cached tasks would not get the same result from the cache now."""
         # Not those of this start: the tasks that run first may yet set a global.
-        functions, calls = CachedFunctions(), []
+        functions, calls, found = CachedFunctions(), [], Comparison({}, set())
         for task in tasks:
             task_type = self._registry.types[task.type]
-            # The function may not take these arguments any more, and then no entry is that of the task.
-            with suppress(Exception):
+            try:
                 results = await results_of(task) if task.takes_outputs else None
                 calls.append(functions.call_of(task, task_type, task_type.decode(task, results), results))
+            except TaskNotFoundError:
+                # Its inputs were purged, so its entry cannot be found.
+                found.without_entry.add(task.id)
+            except Exception:  # noqa: BLE001 - the function does not take these arguments any more
+                found.outdated[task.id] = Reason([names.OWN_CODE])
         await self._read_entries(calls)
+        found.without_entry.update(call.task.id for call in calls if not call.results)
         calls = [call for call in calls if call.results]
-        found: dict[str, Reason | None] = dict.fromkeys(task.id for task in tasks)
         verdicts = await self._threads.run(lambda: list(map(_result_or_reason, calls)))
         for call, verdict in zip(calls, verdicts, strict=True):
             self._reports.looked_up(call)
             if isinstance(verdict, Reason):
-                found[call.task.id] = verdict
+                found.outdated[call.task.id] = verdict
             else:
                 self._reports.used(call, verdict)
-                del found[call.task.id]
         return found
 
     # Shared by all of them
