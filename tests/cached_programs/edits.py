@@ -54,17 +54,19 @@ class Editor:
     def __init__(self, chance, program, folders):
         self._chance, self._program, self._folders = chance, program, folders
         self._history = []
+        self._editable = [*program.pieces, *program.functions, program.root]
         self.option = 0
         # Some users try one thing again and again, which fills the entries of its calls.
         first = next((one for one in program.functions if one.cache), program.last)
         self._favourite, self._zeal = chance.choice([first, *first.uses]), chance.choice([0, 10, 60])
 
-    def edit_some(self):
-        program = self._program
-        self._history.append([(one, one.number) for one in (*program.pieces, *program.functions)])
+    def edit_some(self, *, is_unfinished):
+        self._history.append([(one, one.number) for one in self._editable])
         weights = {
             self._change_favourite: self._zeal,
             self._change_number: 12,
+            self._change_root: 15 if is_unfinished else 2,
+            self._switch_cache: 12 if is_unfinished else 0,
             self._undo: 6,
             self._change_file: 5,
             self._change_cache: 4,
@@ -85,6 +87,10 @@ class Editor:
         used = [piece for function in program.functions for piece in function.uses]
         return self._change(self._chance.choice([*program.pieces, *used, *program.functions]))
 
+    def _change_root(self):
+        root = self._program.root
+        return self._change(self._chance.choice([root, *root.uses]))
+
     def _change_favourite(self):
         return self._change(self._favourite)
 
@@ -99,7 +105,7 @@ class Editor:
         return f"the numbers are those of {steps} runs ago"
 
     def _add_comment(self):
-        one = self._chance.choice(self._program.pieces + self._program.functions)
+        one = self._chance.choice(self._editable)
         one.comments += 1
         return f"a comment above {one.name}"
 
@@ -108,6 +114,15 @@ class Editor:
         for function in cached:
             function.cache = self._program.draw_cache()
         return f"the values of cache are {[one.cache for one in cached]}"
+
+    def _switch_cache(self):
+        program = self._program
+        # After a failure, some users add the cache wherever it is missing.
+        uncached = [one for one in program.functions if not one.cache]
+        for function in uncached if self._chance.random() < 0.3 else [self._chance.choice(program.functions)]:
+            if not function.reads_flag:
+                function.cache = False if function.cache else program.draw_cache()
+        return f"the values of cache are {[one.cache for one in program.functions]}"
 
     def _change_version(self):
         function = self._chance.choice(self._program.functions)

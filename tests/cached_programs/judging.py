@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 from durable_queue import TaskStatus
 from tests.cached_programs.differences import expect, require
-from tests.cached_programs.model import Reason, Value
+from tests.cached_programs.model import Reason, Result, Value, outline_of
 from tests.cached_programs.output import GOES_BACK, RUNS_AGAIN
 from tests.cached_programs.pieces import SET_IN_MAIN_BLOCK, UNCOMPARED, reached_from
 from tests.cached_programs.programs import TWIN
@@ -26,8 +26,11 @@ class Done(NamedTuple):
 
     arguments: tuple
     value: Value
-    numbers: dict[str, int]
-    """Those of the pieces that its value was computed from."""
+    was_cached: bool
+    outline: dict[str, int]
+    """That of its function when it completed."""
+    result: Result | None
+    """What it has taken from the cache or has put there."""
 
 
 def uncompared_pieces(function):
@@ -78,12 +81,14 @@ class Judge:
             call = self._look_up(function, arguments) if function.cache else None
             if task.skipped:
                 require(call, "an uncached call is skipped", label)
-                done = self._judge_hit(call, task, plain_function, arguments)
+                value, result = self._judge_hit(call, task, plain_function, arguments)
                 self._counts["equal calls that ran once"] += position and not completed[0].skipped
             else:
-                done = self._judge_miss(call, function, plain_function, arguments, is_twin=position > 0)
-            story.done[task.name] = done
-            self._compare(task, done.value)
+                value, result = self._judge_miss(
+                    call, function, plain_function, arguments, is_twin=position > 0
+                )
+            story.done[task.name] = Done(arguments, value, bool(function.cache), outline_of(function), result)
+            self._compare(task, value)
         if function.cache and len(completed) < len(tasks):
             self._judge_unfinished(self._look_up(function, arguments), label, has_begun=unfinished_calls > 0)
 
@@ -110,7 +115,7 @@ class Judge:
         call.take(result)
         if result.value.content is not None:
             result.value.returned.write_text(result.value.content)
-        return Done(arguments, result.value, result.numbers)
+        return result.value, result
 
     def _judge_miss(self, call, function, plain_function, arguments, *, is_twin):
         lost = _lost_in_pool(function)
@@ -118,7 +123,7 @@ class Judge:
             value = _value_of(plain_function, arguments)
         self._counts.update({"calls": 1, "calls in a pool": function.runs_in_process})
         if call is None:
-            return Done(arguments, value, {})
+            return value, None
         kind = "equal calls have both run" if is_twin else "a call is repeated although its result is kept"
         require(not call.fitting(), kind, arguments)
         self._output.allow_line(RUNS_AGAIN, function, call.true_reasons(), is_needed=call.needs_reason())
@@ -126,9 +131,9 @@ class Judge:
         if lost and function.cache is True:
             self._require_names(call, call.numbers | lost, arguments[0])
             self._output.allow_warning(function, set(lost), is_needed=True)
-        else:
-            call.keep(value, call.numbers | lost, self._after)
-        return Done(arguments, value, call.numbers | lost)
+            return value, None
+        call.keep(value, call.numbers | lost, self._after)
+        return value, call.results[0]
 
     def _judge_unfinished(self, call, label, *, has_begun):
         """Allow for a task that may have been looked up, and has not completed."""

@@ -10,7 +10,18 @@ from tests.cached_programs.programs import Function
 
 KEPT = 3
 OWN_CODE, DEFAULT, VERSION = "its code", "the default of option", "version="
-UNKNOWN_CODE = "its code or globals"
+UNKNOWN_CODE, OWN_FILES = "its code or globals", "its files"
+
+
+def outline_of(function):
+    """Return the numbers of a function's code and globals that can be compared, by name. No file is among them."""
+    pieces = [one for one in reached_from(function) if one.kind not in (FILE_IN_GLOBAL, *UNCOMPARED)]
+    own = {OWN_CODE: function.number, DEFAULT: function.default, VERSION: function.version or 1}
+    return own | {one.name: one.number for one in pieces}
+
+
+def changes_since(outline, function):
+    return {name for name, number in outline_of(function).items() if number != outline[name]}
 
 
 class Value(NamedTuple):
@@ -49,13 +60,12 @@ class Call:
         self.function, self.results = function, results
         self._pieces = {one.name: one for one in reached_from(function)}
         self.numbers = {name: one.number for name, one in self._pieces.items()}
-        self._state = {OWN_CODE: function.number, DEFAULT: function.default, VERSION: function.version or 1}
-        self._global_files = {}
-        for name, piece in self._pieces.items():
-            if piece.kind is FILE_IN_GLOBAL:
-                self._global_files[name] = files[Path(*piece.files())]
-            elif piece.kind not in UNCOMPARED:
-                self._state[name] = piece.number
+        self._state = outline_of(function)
+        self._global_files = {
+            name: files[Path(*one.files())]
+            for name, one in self._pieces.items()
+            if one.kind is FILE_IN_GLOBAL
+        }
         self._inputs = {VERSION} if function.takes_option else {VERSION, DEFAULT}
         values = arguments[1]["all"] if isinstance(arguments[1], dict) else arguments
         self._own_files = {one: files.get(one) for one in values if isinstance(one, Path)}
@@ -92,6 +102,10 @@ class Call:
         usable = [one for one in self.results if one.own_files == self._own_files]
         nearest = [one for some in (self.results, usable) for one in self._nearest(some, self._obstacles)]
         return {Reason(names, not names & self._inputs) for names in map(self._obstacles, nearest) if names}
+
+    def reasons_against(self, result):
+        """Return what keeps the call from taking a result, its own files included."""
+        return self._obstacles(result) | ({OWN_FILES} if result.own_files != self._own_files else set())
 
     def changes_since_last_use(self):
         return self._differences_of_code(self.results[0])

@@ -2,6 +2,7 @@
 
 A run has to say a thing once the call that it is about has got far enough. Before that it only may, because a kill or a
 failure can come between the look-up of a call and its end. A line that nothing calls for is a difference.
+The lines about the changes since an unfinished run come before any call, and so no fault excuses their absence.
 """
 
 import re
@@ -9,15 +10,25 @@ from collections import defaultdict
 
 from tests.cached_programs import probe
 from tests.cached_programs.differences import require
-from tests.cached_programs.model import Reason
+from tests.cached_programs.model import OWN_CODE, OWN_FILES, Reason
 
 RUNS_AGAIN, GOES_BACK = "runs again", "goes back"
+BEGINS_ANEW, IS_KEPT = "begins anew", "is kept"
 
 _LINES = {
     RUNS_AGAIN: r'(\w+) runs again, because (.+) ha(?:s|ve) changed\.( To keep its results, use cache="arguments"\.)?',
     GOES_BACK: r"(\w+) takes its results from before the change of (.+)\.()",
 }
-_ABOUT_THE_LAST_RUN = ("Continuing the run of ", "Beginning anew, because ", "Warning: ")
+_UNSET = " was set by root and is unset now"
+_CHANGES = [
+    (BEGINS_ANEW, rf"Beginning anew, because (.+?)(?:{_UNSET})?\.()"),
+    (IS_KEPT, r"(.+), but(?: root)? is not called again, because .+ would be repeated\.()"),
+    (IS_KEPT, rf"(.+){_UNSET}, because finished calls are not repeated\.()"),
+    (IS_KEPT, r"(.+), but the finished calls of (.+) are not repeated\."),
+]
+"""The groups are what has changed, and the functions other than the root that this is said of."""
+_TO_BEGIN_ANEW = r" To begin anew( and repeat them)?, pass fresh=True\.$"
+_MORE = r" and \d+ more"
 _PIECE = re.compile(r"PIECE_\d+")
 
 
@@ -32,17 +43,21 @@ class Output:
     Attributes:
         lines: by topic and function, the reason that is given, and whether its list of names is shortened.
         named: by function, the pieces that its warnings name.
+        changes: by topic and function, what is said to have changed since the unfinished run.
     """
 
     def __init__(self, stderr, *, follows_unfinished, has_fault):
         self.lines, self.named = {}, defaultdict(set)
         self._allowed, self._needed = defaultdict(set), set()
         self._may_name, self._must_name = defaultdict(set), defaultdict(set)
+        self.changes, self._has_shortened_changes = defaultdict(set), False
         self._others = []
         for line in stderr.splitlines():
-            is_expected = follows_unfinished and line.startswith(_ABOUT_THE_LAST_RUN)
+            is_expected = follows_unfinished and line.startswith("Continuing the run of ")
             is_expected |= has_fault and line.startswith(probe.LOGGED_OF_TASK)
-            if not (is_expected or self._read_warning(line) or self._read_line(line)):
+            if not (
+                is_expected or self._read_warning(line) or self._read_line(line) or self._read_changes(line)
+            ):
                 self._others.append(line)
 
     def _read_warning(self, line):
@@ -57,13 +72,33 @@ class Output:
         """Return whether it is the first line on one topic for one function."""
         for topic, pattern in _LINES.items():
             if (match := re.fullmatch(pattern, line)) and (topic, match[1]) not in self.lines:
-                names = re.split(", | and ", match[2])
-                is_shortened = bool(re.fullmatch(r"\d+ more", names[-1]))
-                names = names[:-1] if is_shortened else names
-                pieces = frozenset((_PIECE.findall(name) or [name])[0] for name in names)
-                self.lines[topic, match[1]] = Reason(pieces, bool(match[3])), is_shortened
+                self.lines[topic, match[1]] = Reason(_names_in(match[2]), bool(match[3])), _is_shortened(line)
                 return True
         return False
+
+    def _read_changes(self, line):
+        """Return whether it says what has changed since the unfinished run."""
+        for topic, pattern in _CHANGES:
+            if match := re.fullmatch(pattern, re.sub(_TO_BEGIN_ANEW, "", line)):
+                clause = re.sub(r"^(The files|A file in the result) of .+", OWN_FILES, match[1])
+                clause = re.sub(r" ha(s|ve) changed$", "", clause)
+                self._has_shortened_changes |= _is_shortened(line)
+                for function in _names_in(match[2] or "root"):
+                    self.changes[topic, function] |= _names_in(
+                        clause.replace(f"{function} has been edited", OWN_CODE)
+                    )
+                return True
+        return False
+
+    def check_changes(self, needed, allowed):
+        """Compare `changes` with what the run had to name, and with what it might name."""
+        for key, names in needed.items():
+            said = self.changes.get(key, set())
+            is_named = names <= said or self._has_shortened_changes
+            require(is_named, "a change is not named", f"{key} {sorted(names - said)}")
+        for key, said in self.changes.items():
+            wrong = sorted(said - allowed.get(key, set()))
+            require(not wrong, "something is named that has not changed", f"{key} {wrong}")
 
     def allow_line(self, topic, function, reasons, *, is_needed):
         self._allowed[topic, function.name] |= reasons
@@ -92,3 +127,13 @@ class Output:
         for function, pieces in self.named.items():
             require(pieces <= self._may_name[function], "a warning that nothing calls for", function)
         require(not self._others, "other output", self._others)
+
+
+def _is_shortened(line):
+    return bool(re.search(_MORE, line))
+
+
+def _names_in(text):
+    """Return the names of a list in a sentence, with each piece under one name."""
+    names = re.split(", | and ", re.sub(_MORE, "", text))
+    return frozenset((_PIECE.findall(name) or [name])[0] for name in names)

@@ -17,6 +17,7 @@ from unittest.mock import patch
 from tests.unseen import unseen
 
 KILLED = 9
+EVERY_CHILD = "every child"
 ORDERS = "CACHED_PROGRAM_ORDERS"
 STORAGE = "run.db"
 TRACES = Path("traces")
@@ -46,6 +47,13 @@ def text(path):
     return path.read_text() if path.exists() else "absent"
 
 
+def is_due(fault, moment, label):
+    """Whether a fault, which is a kind, a moment and a label, strikes a call at a moment."""
+    if not fault or fault[1] != moment:
+        return False
+    return label != "root" if fault[2] == EVERY_CHILD else label == fault[2]
+
+
 def _orders():
     return json.loads(os.environ[ORDERS])
 
@@ -71,9 +79,9 @@ def _note(moment, label):
     with _lock:
         with (TRACES / str(os.getpid())).open("a") as trace:
             print(moment, label, file=trace)
-        if orders["fault"] == ["kill", moment, label]:
+        if is_due(orders["fault"], moment, label) and orders["fault"][0] == "kill":
             os._exit(KILLED)
-    if orders["fault"] == ["failure", moment, label]:
+    if is_due(orders["fault"], moment, label):
         raise PlannedError
 
 

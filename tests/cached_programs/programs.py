@@ -2,6 +2,7 @@
 
 The task functions form a pipeline for each input file, and one of them joins the pipelines. The first argument of each
 call is a label. Only equal calls share a label. Each task has a name that is unique in its run.
+The root adds its own number to the option that it passes on, and shows the pieces that it uses in its result.
 """
 
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from tests.cached_programs.pieces import (
     SETTINGS,
     UNCOMPARED,
     Piece,
+    reached_from,
 )
 
 SCRIPT = MODULES[-1]
@@ -42,6 +44,9 @@ FUNCTIONS = {
 TWIN = " again"
 """Ends the name of the second of two equal calls."""
 
+FLAG = "FLAG"
+"""A global that the root sets to 1 for one of its children. It is 0 in a run that does not call the root."""
+
 MOST_UNCOMPARED = 3
 """A warning would shorten a longer list of names."""
 
@@ -56,14 +61,19 @@ class Function:
     """Whether its calls give the parameter `option`, or leave it to the default."""
     is_called_twice: bool = False
     runs_in_process: bool = False
+    reads_flag: bool = False
     version: int | None = None
     default: int = 0
     number: int = 0
     comments: int = 0
 
+    def dependencies(self):
+        """Return an expression for a text of all that the function depends on."""
+        used = [one.expression_in(SCRIPT) for one in self.uses] + [FLAG] * self.reads_flag
+        return f"repr([{self.number}, option, {', '.join(used)}])"
+
     def source(self, *, is_plain):
         parameters, result, body = FUNCTIONS[self.kind]
-        used = ", ".join(one.expression_in(SCRIPT) for one in self.uses)
         options = f"cache={self.cache!r}"
         options += f", version={self.version}" if self.version else ""
         options += ", run_in='process'" if self.runs_in_process else ""
@@ -72,7 +82,7 @@ class Function:
             + ("" if is_plain else f"@task({options})\n")
             + f"def {self.name}(label: str, {parameters}, option: int = {self.default}) -> {result}:\n"
             + "    with probe().watched(label):\n"
-            + f"        {body.replace('$', f'repr([{self.number}, option, {used}])')}"
+            + f"        {body.replace('$', self.dependencies())}"
         )
 
     def calls(self, label, source, *, is_plain):
@@ -99,6 +109,9 @@ class Program:
         chance: draws it.
         has_pool: whether some of its functions have `run_in="process"`.
         share_of_arguments: how likely a cached function is to have `cache="arguments"`.
+
+    Attributes:
+        functions: the task functions other than the root.
     """
 
     def __init__(self, chance: Random, *, has_pool, share_of_arguments):
@@ -108,7 +121,7 @@ class Program:
             kind = self._draw_kind()
             uses = self._some_pieces() if "$" in kind.definition else []
             self.pieces.append(Piece(f"PIECE_{number}", kind, MODULES[module], uses, chance.random() < 0.3))
-        self._share_of_cached = chance.choice([0.5, 0.8, 1, 1])
+        self._share_of_cached = chance.choice([0, 0.5, 0.5, 0.8, 1, 1])
         self.stages, has_path = [], True
         for number in range(chance.randint(1, 3)):
             kind = chance.choice(["read", "measure", "copy"] if has_path else ["extend", "save"])
@@ -117,6 +130,9 @@ class Program:
         self.checks = [self._draw_function("check", 0)] if chance.random() < 0.4 else []
         self.last = self._draw_function("gather" if has_path else "join", 0)
         self.functions = [*self.checks, *self.stages, self.last]
+        # The specification leaves open whether an edit of a file is a change of the root.
+        uses = [one for one in self._some_pieces() if not _reads_file_in_global(one)]
+        self.root = Function("root", "root", uses)
         if has_pool:
             name = f"PIECE_{len(self.pieces)}"
             self.pieces.append(Piece(name, SET_IN_MAIN_BLOCK, SCRIPT, number=chance.randint(0, 1)))
@@ -125,6 +141,8 @@ class Program:
                 function.runs_in_process = function is in_pool or chance.random() < 0.2
                 if chance.random() < 0.7:
                     function.uses.append(self.pieces[-1])
+        reader = chance.choice(self.functions)
+        reader.reads_flag = not (reader.cache or reader.runs_in_process) and chance.random() < 0.4
 
     def draw_cache(self):
         return "arguments" if self._chance.random() < self._share_of_arguments else True
@@ -170,28 +188,36 @@ class Program:
         return PRELUDE + "".join(sorted(imports)) + "".join(f"{one.source()}\n" for one in pieces)
 
     def script(self, *, is_plain):
-        """Return the script. The plain one makes each call through a global `plain(name, function, *arguments)`."""
+        """Return the script.
+
+        The plain one makes each call through a global `plain(name, function, *arguments)`. Its root passes what it has
+        found through a global `planned(*values)`, which may return those of an earlier run.
+        """
 
         def calls(function, source):
             return function.calls(f"'{function.name}-' + file.name", source, is_plain=is_plain)
 
         for_file = [line for one in self.checks for line in (*calls(one, "file"), "others.append(value)")]
         for_file += ["value = file", *(line for one in self.stages for line in calls(one, "value"))]
+        found = f"inputs(), option + {self.root.number}, {self.root.dependencies()}"
         root = [
+            f"global {FLAG}",
+            f"{FLAG}, files, option, own = " + (f"planned({found})" if is_plain else f"1, {found}"),
             "ends, others = [], []",
-            "for file in inputs():",
+            "for file in files:",
             *(f"    {line}" for line in (*for_file, "ends.append(value)")),
             *self.last.calls(repr(self.last.name), "ends", is_plain=is_plain),
-            "return [value, *others]",
+            "return [value, own, *others]",
         ]
         main = [f"{one.name} = {one.number}" for one in self.pieces if one.kind is SET_IN_MAIN_BLOCK]
         return "\n".join(
             [
                 "from tests.cached_programs.probe import inputs, probe, text",
                 "" if is_plain else "from durable_queue import task",
-                self._module(SCRIPT, self.functions),
+                self._module(SCRIPT, [*self.functions, self.root]),
+                f"{FLAG} = 0",
                 *(one.source(is_plain=is_plain) for one in self.functions),
-                "" if is_plain else "@task",
+                "# A comment.\n" * self.root.comments + ("" if is_plain else "@task"),
                 "def root(label: str, option: int) -> list[str | None]:",
                 "    with probe().watched(label):",
                 *(f"        {line}" for line in root),
@@ -199,3 +225,7 @@ class Program:
                 *(f"    {line}" for line in (*main, "pass" if is_plain else "probe().main(root)")),
             ]
         )
+
+
+def _reads_file_in_global(piece):
+    return any(one.kind is FILE_IN_GLOBAL for one in (piece, *reached_from(piece)))

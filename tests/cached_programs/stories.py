@@ -1,13 +1,8 @@
 """A story is a program with a row of runs, and edits between them. The plain program works in a folder beside it.
 
-This module decides what each run starts from, and `judging` then checks its calls:
+`resuming` decides what each run starts from and what it has to name, and `judging` then checks its calls.
 
-- A run that begins anew sees the program and the files as they are at that time.
-- A run that goes on keeps its list of input files, and the results of the tasks that have completed. It does not call
-  those again, even if their code or their files have changed. All other calls see the present code and files.
-  If a completed cached call is out of date, the run warns; or it begins anew, if no uncached task has completed.
-
-The storage is asked which tasks have started or completed, because that depends on the moment of a kill. The results
+The storage is asked which tasks have completed, because that depends on the moment of a kill. The results
 that it has for them are checked, and its cache entries are never read.
 """
 
@@ -22,11 +17,12 @@ from typing import NamedTuple
 from tests.cached_programs import probe
 from tests.cached_programs.differences import DifferenceError, expect
 from tests.cached_programs.edits import Editor, Folders
-from tests.cached_programs.judging import Judge, uncompared_pieces
+from tests.cached_programs.judging import Judge
 from tests.cached_programs.launching import importing_from, launch, stored_tasks
-from tests.cached_programs.model import Cache
+from tests.cached_programs.model import Cache, outline_of
 from tests.cached_programs.output import Output
 from tests.cached_programs.programs import SCRIPT, Program
+from tests.cached_programs.resuming import Resuming
 
 
 class Mix(NamedTuple):
@@ -71,6 +67,7 @@ class Story:
         told: the edits, the runs and what those have said, for a report.
         tasks: those of the last run by their names, while that run is judged or unfinished.
         done: what the completed ones among them have got.
+        root_outline: that of the root when it was last called.
     """
 
     def __init__(self, seed, folder, counts, mix):
@@ -79,9 +76,9 @@ class Story:
         self.program = Program(chance, has_pool=chance.random() < mix.pools, share_of_arguments=mix.arguments)
         self.folders, self.cache, self.counts = Folders(folder), Cache(), counts
         self._editor = Editor(chance, self.program, self.folders)
-        self.told, self.tasks, self.done = [], {}, {}
+        self.told, self.tasks, self.done, self.root_outline = [], {}, {}, {}
         self._is_unfinished = False
-        self._last_option, self._last_versions, self._inputs = None, None, []
+        self._last_option, self._last_versions, self._inputs, self._plan = None, None, [], None
 
     def play(self):
         for name in "ab":
@@ -89,37 +86,35 @@ class Story:
         for number in range(self._mix.runs):
             self.folders.save(self.program)
             self._run(may_go_wrong=number < self._mix.runs - 1)
-            self.told += self._editor.edit_some()
+            self.told += self._editor.edit_some(is_unfinished=self._is_unfinished)
 
     def _run(self, *, may_go_wrong):
         is_process = self._chance.random() < self._mix.processes
         before, orders = self.folders.states(), self._draw_orders()
-        if self._is_refused() and not orders["fresh"]:
+        is_same_call = orders["option"] == self._last_option
+        if not (is_same_call or orders["fresh"]) and self._has_completed_uncached_task():
             expect("the run of another call", self._launch(orders).ending, "QueueStateError")
             self.counts["refusals"] += 1
             orders["fresh"] = True
-        is_outdated = any(self._is_outdated(name, before) for name in self.done)
-        goes_on = self._goes_on(is_outdated=is_outdated) and not orders["fresh"]
-        earlier = [self.program.function_of(name) for name in self.done]
+        if orders["fresh"] or not is_same_call:
+            self.tasks, self.done = {}, {}
+        resuming = Resuming(self, before)
+        goes_on = resuming.goes_on
         if not goes_on:
-            self._inputs, self.done = self.folders.inputs(), {}
+            self._inputs, self._plan, self.done = self.folders.inputs(), None, {}
+            self.root_outline = outline_of(self.program.root)
         if may_go_wrong:
             orders["fault"] = self._draw_fault(is_process=is_process)
         self.told.append(f"{'going on' if goes_on else 'run'}{' as a process' * is_process}: {orders}")
 
         run = self._launch(orders, is_process=is_process)
         self.told += [f"    {line}" for line in run.stderr.splitlines()]
-        has_fault = bool(orders["fault"]) and orders["fault"][1:] in run.trace
-        expect("the ending", run.ending, orders["fault"][0] if has_fault else "returned")
-        expect(
-            "the warning of a run that keeps old results", "Warning:" in run.stderr, goes_on and is_outdated
-        )
+        has_fault = any(probe.is_due(orders["fault"], *one) for one in run.trace)
         output = Output(
             run.stderr, follows_unfinished=self._is_unfinished, has_fault=has_fault or self._is_unfinished
         )
-        # The completed calls of an unfinished run are compared, and a run that goes on takes their results.
-        for function in earlier:
-            output.allow_warning(function, uncompared_pieces(function), is_needed=goes_on and not is_outdated)
+        resuming.check(run, output)
+        expect("the ending", run.ending, orders["fault"][0] if has_fault else "returned")
         self.tasks = stored_tasks(self.folders.real)
         judge = Judge(self, run, output, before)
         expected = self._run_plain(orders, judge)
@@ -148,40 +143,19 @@ class Story:
 
     def _draw_fault(self, *, is_process):
         chance = self._chance
-        if chance.random() >= (0.7 if is_process else 0.25):
+        # Only a run with an uncached task can go on.
+        share = 0.25 if all(one.cache for one in self.program.functions) else 0.45
+        if chance.random() >= (0.7 if is_process else share):
             return None
+        if chance.random() < 0.25:
+            return ["failure", "began", probe.EVERY_CHILD]
         label = chance.choice([*self.program.labels(self._inputs), "root"])
         may_kill = is_process and (label == "root" or not self.program.function_of(label).runs_in_process)
         kind = "kill" if may_kill and chance.random() < 0.8 else "failure"
         return [kind, chance.choice(["began", "ended"]), label]
 
-    # Whether a run goes on
-
-    def _uncached_tasks(self):
-        return {name for name in self.tasks if not self.program.function_of(name).cache}
-
-    def _is_refused(self):
-        return self._editor.option != self._last_option and bool(self._uncached_tasks() & self.done.keys())
-
-    def _goes_on(self, *, is_outdated):
-        """Whether the run keeps a plan. A root that has not made one yet does the same as in a new run."""
-        uncached = self._uncached_tasks()
-        return (
-            self._editor.option == self._last_option
-            and bool(uncached)
-            and (any(self.tasks[name].started_at for name in uncached) or uncached == self.tasks.keys())
-            and (bool(uncached & self.done.keys()) or not is_outdated)
-        )
-
-    def _is_outdated(self, name, files):
-        """Whether the cache would no longer give a completed task its result. Without an entry, nobody can tell."""
-        function, done = self.program.function_of(name), self.done[name]
-        if not function.cache:
-            return False
-        call = self.cache.call(function, done.arguments, files)
-        return bool(call.results) and done.value.returned not in [
-            one.value.returned for one in call.fitting()
-        ]
+    def _has_completed_uncached_task(self):
+        return any(not self.program.function_of(name).cache for name in self.done)
 
     # Running
 
@@ -195,9 +169,14 @@ class Story:
         return launch(self.folders.real / f"{SCRIPT}.py", self._environment(orders), is_process=is_process)
 
     def _run_plain(self, orders, judge):
-        names = {"__name__": "__main__", "plain": judge.call}
+        names = {"__name__": "__main__", "plain": judge.call, "planned": self._planned}
         environment = self._environment(orders | {"is_plain": True})
         with chdir(self.folders.plain), importing_from(self.folders.plain, environment):
             exec(self.program.script(is_plain=True), names)
-            names["inputs"] = lambda: self._inputs
             return names["root"]("root", orders["option"])
+
+    def _planned(self, *found):
+        """Return the flag and the values that the plain root works with: those of the root's last real call."""
+        is_called = self._plan is None
+        self._plan = self._plan or found
+        return int(is_called), *self._plan

@@ -18,7 +18,7 @@ def play(seed, mix):
 
 def test_an_undone_edit_costs_nothing_and_each_repeated_call_has_its_reason():
     """S29.3, S29.4, S29.5, S29.8, S29.11: three results are kept, and each line names what has really changed."""
-    assert play(20, Mix(runs=6)) >= {
+    assert play(13, Mix(runs=4)) >= {
         "hits on a third result",
         "lines that a function runs again",
         "lines that a function goes back",
@@ -27,58 +27,91 @@ def test_an_undone_edit_costs_nothing_and_each_repeated_call_has_its_reason():
 
 def test_equal_calls_run_once_and_arguments_keep_old_results():
     """S29.1, S29.12, S29.13: with ``cache="arguments"``, a call takes the result that differs in the fewest names."""
-    assert play(36, Mix(runs=5)) >= {"equal calls that ran once", "old results for arguments", "silent runs"}
+    assert play(36, Mix(runs=4)) >= {"equal calls that ran once", "old results for arguments", "silent runs"}
 
 
 def test_a_run_with_an_old_result_names_what_it_could_not_compare():
     """S29.7, S29.14: the warning names the cause, and comes in the very run that takes the old result."""
-    assert play(22, Mix(runs=3)) >= {"named causes of wrong results"}
+    assert play(35, Mix(runs=4)) >= {"named causes of wrong results"}
+
+
+@pytest.mark.slow
+def test_a_run_that_goes_on_names_each_change():
+    """S30.3, S30.4, S30.13: an uncached call has completed, so no finished call is repeated after an edit."""
+    assert play(42, Mix(runs=4)) >= {
+        "edited roots that were named",
+        "edited uncached functions that were named",
+        "outdated cached functions that were named",
+        "unset globals that were named",
+    }
+
+
+@pytest.mark.slow
+def test_an_edited_root_begins_anew_if_that_is_safe():
+    """S30.3, S30.4: the uncached calls have only failed."""
+    assert "edited roots that began anew and said why" in play(80, Mix(runs=4))
 
 
 @pytest.mark.slow
 def test_the_law_holds_after_a_kill():
     """S29.7, S30.2, S30.3, S30.4, S30.13: a real process is killed, and later runs go on with its plan."""
-    assert play(536, Mix(runs=7, processes=0.05)) >= {"kills", "failures", "continued runs", "hits"}
+    assert play(504, Mix(runs=4, processes=0.15)) >= {"kills", "failures", "continued runs", "hits"}
 
 
 @pytest.mark.slow
 def test_a_run_of_another_call_is_refused():
     """S30.5: the unfinished run has a completed uncached task."""
-    assert "refusals" in play(47, Mix(runs=7))
+    assert "refusals" in play(94, Mix(runs=4))
 
 
 @pytest.mark.slow
 def test_the_law_holds_in_a_pool():
     """S29.13, S29.17: a pool process lacks a global that the main block has set, and the log names that global."""
-    assert play(2045, Mix(runs=3, pools=1)) >= {"calls in a pool", "named causes of wrong results", "hits"}
+    assert play(506, Mix(runs=2, pools=1)) >= {"calls in a pool", "named causes of wrong results", "hits"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "replacement", "seed", "kind"),
     [
-        ("_caching.states.are_unchanged", lambda _states: True, 0, "a result that is out of date is taken"),
-        ("_caching.entries.MOST_RESULTS", 2, 20, "a call is repeated although its result is kept"),
-        ("_caching.states._different", lambda now, _then: list(now)[1:], 20, "a line with a wrong reason"),
+        ("_caching.states.are_unchanged", lambda _states: True, 13, "a result that is out of date is taken"),
+        ("_caching.entries.MOST_RESULTS", 2, 13, "a call is repeated although its result is kept"),
+        ("_caching.states._different", lambda now, _then: list(now)[1:], 13, "a line with a wrong reason"),
         (
             "_engine.caching.reports.Reports.missed",
             lambda *_: None,
-            20,
+            13,
             "no line says that a function runs again",
         ),
         (
             "_engine.caching.reports.Reports.looked_up",
             lambda _reports, _call: None,
-            0,
+            7,
             "a warning is missing",
         ),
         ("_engine.caching.turns.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
+        ("_script.program.Program.differences", lambda *_: [], 42, "a change is not named"),
+        (
+            "_script.resuming.Resuming._is_uncached",
+            lambda *_: False,
+            3,
+            "a completed uncached call is repeated",
+        ),
     ],
-    ids=["files", "two results", "wrong names", "no reason", "no warning", "no turns"],
+    ids=[
+        "files",
+        "two results",
+        "wrong names",
+        "no reason",
+        "no warning",
+        "no turns",
+        "no changes",
+        "all safe",
+    ],
 )
-def test_a_sabotaged_cache_is_found(monkeypatch, name, replacement, seed, kind):
+def test_a_sabotaged_library_is_found(monkeypatch, name, replacement, seed, kind):
     monkeypatch.setattr(f"durable_queue.{name}", replacement)
 
-    reports, _counts = find_differences([seed], Mix(runs=7))
+    reports, _counts = find_differences([seed], Mix(runs=4))
 
     assert [one.kind for one in reports] == [kind]
