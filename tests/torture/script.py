@@ -27,7 +27,7 @@ def root(name: str) -> str:
     note(name)
     loud = {one.stem: shout.bind(f"shout {one.stem}", one, one.with_suffix(".out")) for one in sources()}
     texts = [read.bind(f"read {stem}", call.output).output for stem, call in loud.items()]
-    # Whether this has started decides whether a failed run goes on or begins anew.
+    # Whether this has completed decides whether a failed run goes on or begins anew.
     first = announce.bind("announce", texts[0]).output
     return publish.bind("publish", first, join.bind("join", texts).output).output
 

@@ -121,8 +121,8 @@ def calls_left(act: Act, start: Stored, killed: Stored) -> set[str]:
     if any(mark_of(one) == RETURNED for one in changed):
         return UNCACHED
     done = {one.payload["name"] for one in changed if one.status is TaskStatus.COMPLETED}
-    goes_on = any(one.payload["name"] == "announce" and one.started_at for one in changed)
-    return act.calls - done - ({"root"} if goes_on else set())
+    # A run with cached calls begins anew, unless an uncached task has completed.
+    return act.calls - done - ({"root"} if done & UNCACHED else set())
 
 
 def kills_of(place: Workplace, act: Act, following: Act | None, every: int) -> Iterator[Kill]:
