@@ -142,4 +142,8 @@ def _annotations_of(owner: Any, module: Mapping[str, Any], scope: Scope) -> tupl
         )
     items = annotations.items() if is_a(annotations, dict) else ()
     modules = list(scope.homes.values()) if scope.as_in_0_4_0 else [module]
-    return tuple((name, annotation, named_in(annotation, modules)) for name, annotation in items)
+    return tuple(
+        (name, annotation, named_in(annotation, modules))
+        for name, annotation in items
+        if scope.with_results or name != "return"
+    )

@@ -28,10 +28,12 @@ class Loads:
 
     Attributes:
         words: the variables and the attributes.
+        attributes: only the attributes.
     """
 
     def __init__(self) -> None:
         self.words: set[str] = set()
+        self.attributes: set[str] = set()
         self._read: set[CodeType] = set()
         self._called: set[Name] = set()
         self._values: set[Name] = set()
@@ -72,4 +74,6 @@ class Loads:
                 has_null = one.opname == "PUSH_NULL" and _IS_NULL_FIRST
             if is_named:
                 self.words.add(word)
+            if is_attribute:
+                self.attributes.add(word)
             before = word

@@ -91,6 +91,7 @@ class Parts(Walk):
         root: the function with its decorators, or the class.
         defaults: those of the function's parameters.
         stand_ins: for some variables, the values that are to count in place of theirs.
+        scope: that of the root, if it is not the usual one.
 
     Attributes:
         found: the parts, nearest first.
@@ -99,9 +100,13 @@ class Parts(Walk):
     """
 
     def __init__(
-        self, root: Any, defaults: Iterable[Variable] = (), stand_ins: Mapping[Place, object] | None = None
+        self,
+        root: Any,
+        defaults: Iterable[Variable] = (),
+        stand_ins: Mapping[Place, object] | None = None,
+        scope: Scope | None = None,
     ) -> None:
-        super().__init__(Scope(root))
+        super().__init__(scope or Scope(root))
         self.found: list[Part] = []
         self.replaced: list[Part] = []
         self._stand_ins = stand_ins or {}

@@ -35,6 +35,7 @@ class Scope:
     Args:
         root: the function with its decorators, or the class.
         as_in_0_4_0: whether to see only what release 0.4.0 saw, for comparing with the digests that it has stored.
+        with_results: whether the return annotations of functions count.
 
     Attributes:
         homes: the globals of the function's module and of the module of a method's instance, by the module's name.
@@ -43,8 +44,8 @@ class Scope:
         has_bytecode: False if the function was compiled to machine code.
     """
 
-    def __init__(self, root: object, *, as_in_0_4_0: bool = False) -> None:
-        self.as_in_0_4_0 = as_in_0_4_0
+    def __init__(self, root: object, *, as_in_0_4_0: bool = False, with_results: bool = True) -> None:
+        self.as_in_0_4_0, self.with_results = as_in_0_4_0, with_results
         self.homes: dict[str, Mapping[str, Any]] = {}
         self.layers: list[FunctionType] = []
         self.instance: object = None

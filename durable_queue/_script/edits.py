@@ -108,8 +108,8 @@ class Edits:
         for function, then in self.record.functions.items():
             unset = {
                 name: None
-                for reader in self.program.readers_of(function)
-                for name, digest in then.assigned.get(reader, {}).items()
+                for reader, assigned in then.assigned.items()
+                for name, digest in assigned.items()
                 if reader in to_come and self.program.outlines[reader].digests.get(name) == digest
             }
             if unset:

@@ -56,10 +56,10 @@ def mark_for(identity: Identity) -> str:
     return " ".join(identity)
 
 
-def identity_in(root: StoredTask) -> Identity:
-    """Return the identity of the unfinished run that has this root."""
+def identity_in(task: StoredTask) -> Identity:
+    """Return the identity of the unfinished run that has this task."""
     # Release 0.4.0 has put the digests of an instance behind these two.
-    call, folder, *_ = f"{mark_of(root) or ''} ".split(" ")
+    call, folder, *_ = f"{mark_of(task) or ''} ".split(" ")
     return Identity(call, folder)
 
 

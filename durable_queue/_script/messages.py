@@ -147,10 +147,10 @@ class Messages:
             f"To see its arguments: durable-queue show --payload {self.file} {ROOT_KEY}"
         )
 
-    def outputs_are_deleted(self, root: StoredTask) -> QueueStateError:
-        """Return the error for a run that needs the outputs of tasks that are gone."""
+    def outputs_are_deleted(self, task: StoredTask) -> QueueStateError:
+        """Return the error for the run of a task, if tasks that this run needs are gone."""
         return QueueStateError(
-            f"the run of {_began(root)} in {self.file} cannot go on, because outputs that it needs were deleted, as by "
+            f"the run of {_began(task)} in {self.file} cannot go on, because outputs that it needs were deleted, as by "
             f"a purge. {TO_BEGIN_ANEW} That repeats the calls that are not in the cache"
         )
 

@@ -13,7 +13,8 @@ from functools import cached_property
 from durable_queue._caching import names
 from durable_queue._caching.code_changes import Changes
 from durable_queue._caching.code_objects import inherited, is_a
-from durable_queue._caching.outline import LargeValues, Outline
+from durable_queue._caching.large_values import LargeValues
+from durable_queue._caching.outline import Outline
 from durable_queue._caching.parts import Kind, Part
 from durable_queue._engine.registry import Registry
 from durable_queue._script.record import FunctionRecord, Record
@@ -82,19 +83,21 @@ class Program:
             return [name for name in found if name not in filled]
         return found
 
-    def assigned_by(self, function: str) -> dict[str, dict[str, str | None]]:
+    def assigned_by(self, function: str, *, is_root: bool) -> dict[str, dict[str, str | None]]:
         """Return `FunctionRecord.assigned` for a function whose call has just returned."""
         changes, found = self.outlines[function].changes, {}
         large = {key: one for key, one in self._large.items() if not changes.has(one.part.variable.words)}
-        for reader in self.readers_of(function):
-            before, task_type = self.outlines[reader], self._types[reader]
+        for reader, before in self.outlines.items():
+            # Bytecode does not show every change. Looking for the others is worth its time only after the root.
+            if reader == function or not (is_root or changes.attributes & before.words):
+                continue
+            task_type = self._types[reader]
             now = Outline(task_type.handler, task_type.version, large)
             # A reader that fills the variable itself, as with a lazy client, does not miss it.
             if assigned := {
                 part.name: before.digests.get(part.name)
                 for part in now.found
                 if now.digests[part.name] != before.digests.get(part.name)
-                and part.is_changed_by(changes)
                 and not (part.is_changed_by(now.changes) or _is_lazy(part))
             }:
                 found[reader] = assigned
@@ -111,11 +114,6 @@ class Program:
                 if other not in found and getattr(self._types[other].handler, "__name__", other) in words
             ]
         return set(found)
-
-    def readers_of(self, function: str) -> list[str]:
-        """Return the other functions that load a name to which this one assigns."""
-        assigned = self.outlines[function].changes.attributes if function in self.outlines else set()
-        return [name for name, one in self.outlines.items() if name != function and assigned & one.words]
 
     @cached_property
     def _changes(self) -> Changes:

@@ -51,7 +51,7 @@ class Record:
         process: tells the process that has last worked on it from any other.
         policies: the retry policies that the functions have declared in that process.
         functions: those that have finished tasks, by type name.
-        files: by path, a digest of each file that only the root has got, from when the root had finished.
+        files: by path, a digest of the files among the root's arguments, and of the modules that it imports itself.
     """
 
     folder: str

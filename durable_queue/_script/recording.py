@@ -6,11 +6,12 @@ and a function whose calls have all failed is not in the record at all.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Collection
+import sys
+from collections.abc import Collection, Iterable
+from pathlib import Path
 from typing import Any
 
-from durable_queue._caching.files import paths_in
+from durable_queue._caching.outline import declaration_in
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._options import OWN_METADATA
@@ -20,9 +21,6 @@ from durable_queue._script.stored_run import has_finished
 from durable_queue._util import json_text
 from durable_queue.calls import Call
 from durable_queue.tasks import StoredTask
-
-_MOST_FILES = 20
-"""How many files of the root are compared."""
 
 
 class Recorder:
@@ -71,7 +69,7 @@ class Recorder:
         if (name := task.type) not in self._program.outlines:
             return
         now = self._program.record_of(name)
-        now.assigned = self._program.assigned_by(name)
+        now.assigned = self._program.assigned_by(name, is_root=task.id == self._root_id)
         if then := self._record.functions.get(name):
             now.digests |= then.digests | dict.fromkeys(self._differences[name], MIXED)
             now.was_cached &= then.was_cached
@@ -79,20 +77,19 @@ class Recorder:
             now.assigned = then.assigned | now.assigned
         self._record.functions[name] = now
         if task.id == self._root_id:
-            paths = self._paths_of_root(task, tx)
+            paths = [*self._own_arguments(tx), *_files_of(self._program.outlines[name].modules)]
             self._record.files = {path: digest for path in paths if (digest := digest_of_file(path))}
 
-    def _paths_of_root(self, root: StoredTask, tx: Transaction) -> list[str]:
-        """Return the paths that only the root has. Any other task may write its file, as with a log or a report."""
-        outlines = dict(self._program.outlines)
-        paths = [
-            *outlines.pop(root.type).paths,
-            *(() if root.takes_outputs else paths_in(self._call.arguments)),
-        ]
-        shared = {path for outline in outlines.values() for path in outline.paths}
-        # A child may get a path as a str, so its stored arguments are searched, whatever their types.
+    def _own_arguments(self, tx: Transaction) -> list[str]:
+        """Return the arguments of the root that are paths and that no new task gets. Such a task may write the file."""
+        # A child may get the path resolved or as a str, so its stored arguments are searched for the name.
         payloads = [task.payload_text for id_ in tx.new if (task := tx.records[id_])]
-        texts = {
-            path: json.dumps(path, ensure_ascii=False) for path in paths[:_MOST_FILES] if path not in shared
-        }
-        return [path for path, text in texts.items() if not any(text in payload for payload in payloads)]
+        paths = [value for value in self._call.arguments.values() if isinstance(value, Path)]
+        return [str(path) for path in paths if not any(path.name in payload for payload in payloads)]
+
+
+def _files_of(modules: Iterable[str]) -> list[str]:
+    """Return the files of those modules that have no task function, because fixing a child is no change of the root."""
+    found = [vars(sys.modules[name]) for name in sorted(modules)]
+    has_no_task = [names for names in found if not any(map(declaration_in, names.values()))]
+    return [names["__file__"] for names in has_no_task if names.get("__file__")]

@@ -13,6 +13,7 @@ from functools import cached_property
 import attrs
 
 from durable_queue._engine.caching.cache import Comparison
+from durable_queue._engine.caching.sentences import listed
 from durable_queue._operator.display import describe_count
 from durable_queue._script import messages
 from durable_queue._script.edits import Edits
@@ -61,7 +62,8 @@ class Resuming:
             return None
         harm = self._harm()
         if not self.run.awaited_outputs <= self.run.tasks.keys():
-            if harm or not self._has_only_cached_outputs():
+            # Without a record, nothing says whether the deleted calls were cached.
+            if harm or record_in(self.root) is None:
                 raise self.messages.outputs_are_deleted(self.root)
             return None
         if harm is None and self.run.has_cached_calls:
@@ -80,13 +82,6 @@ class Resuming:
             where = messages.elsewhere(record.folder if record else None) if is_elsewhere else ""
             raise self.messages.other_run(self.root, loss, where)
 
-    def _has_only_cached_outputs(self) -> bool:
-        """Whether only cached functions and the root have finished tasks. The record also knows of deleted ones."""
-        if (record := record_in(self.root)) is None:
-            return False
-        others = (one for name, one in record.functions.items() if name != self.root.type)
-        return all(one.was_cached for one in others)
-
     # What beginning anew would do
 
     def _harm(self) -> str | None:
@@ -101,6 +96,13 @@ class Resuming:
             return messages.calls_are_repeated(parents, "finished")
         if any(one.status is TaskStatus.RUNNING and not run.is_cached(one) for one in run.tasks.values()):
             return "that would forget work that a task has handed off"
+        # An uncached function that is in the record and has no finished task left has lost them to a purge.
+        if purged := [
+            name
+            for name, one in self._record.functions.items()
+            if name != self.root.type and not one.was_cached
+        ]:
+            return f"deleted calls of {listed(purged)} would be repeated"
         return "that would forget a hold" if run.is_held else None
 
     def _other_loss(self) -> str | None:
@@ -133,8 +135,9 @@ class Resuming:
         finished = {one.type for one in self.run.tasks.values() if has_finished(one)}
         if (record := record_in(self.root)) is None:
             return self._assumed_record(finished)
-        # A fresh retry by hand makes the calls of a function unfinished again.
-        record.functions = {name: one for name, one in record.functions.items() if name in finished}
+        if self.root.type not in finished:
+            # A fresh retry by hand has taken the root's plan away.
+            record.functions.pop(self.root.type, None)
         return record
 
     def _assumed_record(self, finished: set[str]) -> Record:

@@ -129,6 +129,8 @@ class Session:
         queue.start(paused=True)
         last = StoredRun(queue.get_tasks(), self._registry)
         self._refuse_foreign(last.tasks.values())
+        if not fresh and (orphan := last.orphan_of(identity)):
+            raise self._messages.outputs_are_deleted(orphan)
         program, root = Program(self._registry), last.unfinished_root
         if root is not None and not fresh:
             resuming = Resuming(last, root, program, self._messages, self._internals)

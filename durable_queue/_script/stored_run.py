@@ -9,7 +9,7 @@ from functools import cached_property
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import needed_outputs
 from durable_queue._engine.registry import Registry
-from durable_queue._script.marks import RETURNED, ROOT_KEY, mark_of
+from durable_queue._script.marks import RETURNED, ROOT_KEY, Identity, identity_in, mark_of
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 
@@ -36,6 +36,11 @@ class StoredRun:
     def unfinished_root(self) -> StoredTask | None:
         """The root, unless its run has returned."""
         return None if self.root is None or mark_of(self.root) == RETURNED else self.root
+
+    def orphan_of(self, identity: Identity) -> StoredTask | None:
+        """Return a spawned task of this call that has not completed, if the root has been deleted."""
+        tops = (task for task in self.tops if self.root is None and task.status is not TaskStatus.COMPLETED)
+        return next((task for task in tops if identity_in(task) == identity), None)
 
     @property
     def is_held(self) -> bool:

@@ -1,5 +1,6 @@
 """What `run` does with an unfinished run after its script has been edited."""
 
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -80,14 +81,14 @@ def test_a_changed_root_is_named_if_calls_would_be_repeated(start):
 
 
 def test_a_changed_global_of_the_root_is_named_and_its_value_is_not(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     start(MERGE, "b")
     [line] = start(MERGE.replace("staging", "live"))[2]
     assert line.startswith("TARGET has changed, but merge is not called again, because 1 completed call")
 
 
 def test_an_undone_edit_and_a_comment_are_no_changes(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     start(MERGE, "b")
     start(EDITED_ROOT, "b")
     assert start(MERGE.replace("@task", "# A comment.\n@task"))[2] == []
@@ -115,6 +116,49 @@ def test_fixing_a_child_is_no_change_of_its_parent(start, binding, edit):
     assert start(source.replace(*edit))[1:] == (first, [])
 
 
+def test_functions_in_a_closure_are_compared_one_by_one(start):
+    """S30.16: as in a function that builds a command."""
+    source = f"def build():{textwrap.indent(MERGE, '    ')}    return merge, send\nmerge, send = build()"
+    start(source, "a", "b")
+    assert start(source.replace("+ target", "+ target * 1"))[1:] == (["a", "b"], [])
+
+
+def test_what_only_the_child_uses_of_a_class_is_no_change_of_the_root(start):
+    """S30.16: a method with the child's name, and the class of the result."""
+    source = """
+@dataclasses.dataclass
+class Receipt:
+    row: str
+class Post:
+    def rows(self): return "ab"
+    def send(self, row): return row
+post = Post()
+@task
+def send(row: str) -> Receipt:
+    world.enter(row)
+    return Receipt(post.send(row))
+@task
+def merge() -> list[Receipt]:
+    return [send.bind(row).output for row in post.rows()]
+"""
+    start(source, "a", "b")
+    assert (
+        start(source.replace("    row: str", "    row: str | None").replace("return row", "return None"))[2]
+        == []
+    )
+
+
+def test_a_module_that_the_root_imports_itself_is_compared(start, edited):
+    """S30.16."""
+    source = MERGE.replace('world.enter("merge")', "from settings import TARGET")
+    edited.load("", settings="TARGET = 'staging'")
+    start(source, "a", "b")
+    edited.load("", settings="TARGET = 'live'")
+    result, _, [line] = start(source)
+    assert result == ["alive", "blive"]
+    assert line.endswith("settings.py has changed.")
+
+
 PLAIN_CALLS = {
     "called": "send.bind(row, sign(0))",
     "passed on": "send.bind(row, *map(sign, [0]))",
@@ -125,7 +169,7 @@ PLAIN_CALLS = {
 
 @pytest.mark.parametrize("binding", PLAIN_CALLS.values(), ids=PLAIN_CALLS)
 def test_a_task_function_that_the_root_calls_plainly_is_its_code(start, binding):
-    """S30.13."""
+    """S30.13, S30.16."""
     source = MERGE.replace("send.bind(row, TARGET)", binding)
     source += "import script\n@task\ndef sign(_: int) -> str:\n    return '1'\n"
     start(source, "a", "b")
@@ -134,7 +178,7 @@ def test_a_task_function_that_the_root_calls_plainly_is_its_code(start, binding)
 
 
 def test_an_edited_child_is_named_as_long_as_it_has_results_of_other_code(start):
-    """S30.13: going back to the first code leaves the result of the second."""
+    """S30.13, S30.16: going back to the first code leaves the result of the second."""
     kept = f"send has been edited, but the finished calls of send are not repeated.{REPEAT}"
     source = EDITED_ROOT
     start(source, "b", "c")
@@ -143,14 +187,14 @@ def test_an_edited_child_is_named_as_long_as_it_has_results_of_other_code(start)
 
 
 def test_code_whose_calls_have_only_failed_leaves_no_trace(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     start(MERGE, "a", "b")
     assert start(EDITED_CHILD, "b")[2] == []
     assert start(EDITED_CHILD) == (["aSTAGING", "bSTAGING"], ["b"], [])
 
 
 def test_a_root_that_was_called_again_by_hand_counts_as_it_is_then(start, store):
-    """S30.13."""
+    """S30.13, S30.16."""
     error = start(MERGE, "b")[0]
     queue = BlockingQueue(store)
     queue.retry(error.task.id, fresh=True)
@@ -163,6 +207,7 @@ def test_a_root_that_was_called_again_by_hand_counts_as_it_is_then(start, store)
 SETTINGS = {
     "None": ("SIGN = None", "global SIGN; SIGN = '!'", "SIGN"),
     "undefined": ("", "global SIGN; SIGN = '!'", "SIGN"),
+    "by a helper": ("SIGN = {}\ndef fill(given): given['end'] = '!'", "fill(SIGN)", "SIGN['end']"),
     "in a dict": ("SIGN = {}", "SIGN.update(end='!')", "SIGN['end']"),
 }
 
@@ -178,7 +223,7 @@ def test_a_global_that_the_root_has_set_is_missed(start, definition, assignment,
 
 
 def test_a_global_that_only_an_unused_function_reads_is_not_missed(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     source = "COUNT = 0" + MERGE.replace('world.enter("merge")', "global COUNT; COUNT = 2")
     source += "@task\ndef report() -> int:\n    return COUNT\n"
     start(source, "b")
@@ -198,7 +243,7 @@ def subject(row):
 
 
 def test_what_the_tasks_fill_themselves_is_no_change(start, edited, store, capsys):
-    """S30.13: neither in a new process, nor in one that still has those values."""
+    """S30.13, S30.16: neither in a new process, nor in one that still has those values."""
     source = MERGE.replace('world.enter("merge")', "subject('')") + FILLED
     start(source, "b")
     assert start(source, "b")[2] == []
@@ -213,9 +258,10 @@ def test_what_the_tasks_fill_themselves_is_no_change(start, edited, store, capsy
 
 
 TOOL = """
+@dataclasses.dataclass
 class Tool:
-    def __init__(self, target, host):
-        self.target, self.host, self.lock = target, host, threading.Lock()
+    target: str
+    host: str
     def subject(self, row):
         return row
     @task
@@ -244,7 +290,7 @@ def test_a_method_is_compared_with_what_it_uses_of_its_instance(start):
 
 
 def test_an_attribute_that_appears_is_a_change(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     source = TOOL.replace("row, self.target)", "row, getattr(self, 'place', 'staging'))")
     start(source, "a", "b", call="Tool('', '').merge.bind()")
     source += "tool = Tool('', '')\ntool.place = 'live'"
@@ -252,7 +298,7 @@ def test_an_attribute_that_appears_is_a_change(start):
 
 
 def test_an_attribute_that_the_root_has_set_is_missed(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     source = TOOL.replace('world.enter("merge")', "self.host = 'found'")
     start(source, "b", call="Tool('1', '').merge.bind()")
     [line] = start(source, call="Tool('1', '').merge.bind()")[2]
@@ -289,13 +335,14 @@ def test_the_file_that_the_root_has_read_is_compared_and_a_log_is_not(start):
 
 TABLES = {
     "plain": "[{'id': n, 'to': 'x'} for n in range(20_000)] + [{'to': LAST}]",
-    "objects": "[{'id': Path(str(n))} for n in range(500)] + [{'to': LAST}]",
+    "paths": "[{'id': {Path(str(n))}} for n in range(20_000)] + [{'to': LAST}]",
+    "objects": "[{'id': range(n)} for n in range(500)] + [{'to': LAST}]",
 }
 
 
 @pytest.mark.parametrize("table", TABLES.values(), ids=TABLES)
 def test_the_last_row_of_a_table_counts_and_the_table_is_read_once(start, monkeypatch, table):
-    """S30.13: every start pays for the digest."""
+    """S30.13, S30.16: every start pays for the digest."""
     source = MERGE.replace("row, TARGET)", "row, ROWS[-1]['to'])").replace(
         "return row", "return row * bool(ROWS)"
     )
@@ -313,15 +360,15 @@ def test_the_last_row_of_a_table_counts_and_the_table_is_read_once(start, monkey
 
 
 def test_a_huge_value_counts_by_its_length(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     source = MERGE.replace("row, TARGET)", "row, str(ROWS[0]))")
-    start(source + "ROWS = [1] * 2_000_001", "a", "b")
-    assert start(source + "ROWS = [2] * 2_000_001", "a", "b")[2] == []
-    assert start(source + "ROWS = [2] * 2_000_002")[2] == ["Beginning anew, because ROWS has changed."]
+    start(source + "ROWS = [1] * 1_000_001", "a", "b")
+    assert start(source + "ROWS = [2] * 1_000_001", "a", "b")[2] == []
+    assert start(source + "ROWS = [2] * 1_000_002")[2] == ["Beginning anew, because ROWS has changed."]
 
 
 def test_a_returned_file_that_is_gone_is_named(start):
-    """S30.13: the run is about to return its path."""
+    """S30.13, S30.16: the run is about to return its path."""
     source = MERGE.replace("-> str", "-> Path").replace("list[str]", "list[Path]")
     source = source.replace("return subject(row) + target", "Path(row).touch(); return Path(row)")
     start(source, "b")
@@ -333,7 +380,7 @@ def test_a_returned_file_that_is_gone_is_named(start):
 
 @pytest.mark.medium
 def test_the_record_is_kept_for_a_function_in_another_process(start):
-    """S30.13."""
+    """S30.13, S30.16."""
     source = MERGE.replace("@task\ndef send", "@task(run_in='process')\ndef send").replace(
         "world.enter(row)", ""
     )

@@ -133,6 +133,29 @@ def test_a_run_whose_outputs_were_purged_says_so(store):
     assert run(each.bind(["a", "b"]), store, fresh=True) == ["A", "B"]
 
 
+def test_a_run_whose_root_was_purged_does_not_repeat_its_spawned_calls(store):
+    """S30.15."""
+    fail(spawner.bind(["a", "b"]), store, "b")
+    purge(store)
+    with pytest.raises(QueueStateError, match="were deleted"):
+        run(spawner.bind(["a", "b"]), store)
+    assert world.taken() == []
+
+
+@task
+def announced_sizes(folder: Path) -> list[int]:
+    TaskContext.current().spawn(upper.bind("announcement"))
+    return [size.bind(folder / "bb").output]
+
+
+def test_a_purged_uncached_call_is_not_repeated(store, folder):
+    """S30.4: only the record still knows of it."""
+    fail(announced_sizes.bind(folder), store, "bb")
+    purge(store)
+    assert run(announced_sizes.bind(folder), store) == [2]
+    assert world.taken() == ["bb"]
+
+
 def test_a_run_whose_cached_outputs_were_purged_begins_anew(store, folder):
     """S30.15."""
     fail(total_size.bind(folder), store, "add")

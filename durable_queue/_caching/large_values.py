@@ -1,0 +1,120 @@
+"""Bounds the time that the digest of a large global takes.
+
+Every script pays for the digests of `run` at each start, whether it caches anything or not. So a large value is read
+once for all functions, and one that would still take more than about a second is compared only in part.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeAlias
+
+from durable_queue._caching.code_definitions import Description
+from durable_queue._caching.code_objects import is_a, loaded, module_of
+from durable_queue._caching.parts import Kind, Part, Parts
+from durable_queue._caching.scope import Scope
+from durable_queue._util.json_text import SCALARS
+
+MOST_ITEMS = 1_000_000
+"""A collection, an array or a table with more items, at all depths together, counts only by their number."""
+
+MOST_OBJECTS = 10_000
+"""How many objects of one variable are compared, nearest first. A collection of plain data counts as one."""
+
+_MOST_MEMBERS = 1_000
+"""A larger set of objects counts only by its length, because each member would have to be walked to sort it."""
+
+_LONG = 50
+"""From how many items on the encoder of JSON is tried, which is far faster than a walk."""
+
+_LARGE = 1_000
+"""The `Part.size` from which a digest is shared between functions."""
+
+_SETS = (set, frozenset)
+_COLLECTIONS: tuple[Any, ...] = (list, tuple, dict, deque, *_SETS)
+_MODULES_OF_PLAIN_DATA = {"datetime", "decimal", "pathlib", "uuid"}
+
+
+class _Large(NamedTuple):
+    """A large variable as another function has read it, with the functions and classes that it refers to."""
+
+    part: Part
+    definitions: list[object]
+
+
+LargeValues: TypeAlias = dict[int, _Large]
+"""By the id of their values."""
+
+
+class BoundedParts(Parts):
+    """The parts of a function, within those bounds.
+
+    Args:
+        root: the function with its decorators.
+        scope: that of the function.
+        large: the large variables that other functions have read. This one adds its own.
+    """
+
+    def __init__(self, root: object, scope: Scope, large: LargeValues) -> None:
+        self._large = large
+        self._referred: dict[int, object] = {}
+        self._arrays = loaded("numpy.ndarray", "pandas.DataFrame", "pandas.Series")
+        super().__init__(root, scope=scope)
+
+    def digest(self, root: object, limit: int = MOST_OBJECTS) -> bytes:
+        return super().digest(root, limit)
+
+    def _take_apart(self, part: Part) -> None:
+        is_value = part.kind not in (Kind.DEFINITION, Kind.INSTANCE)
+        if is_value and (known := self._large.get(id(part.variable.value))):
+            self._part, part.digest, part.objects = part, known.part.digest, known.part.objects
+            for definition in known.definitions:
+                self._refer_to(definition)
+            return
+        self._referred.clear()
+        super()._take_apart(part)
+        if is_value and part.size > _LARGE:
+            self._large[id(part.variable.value)] = _Large(part, list(self._referred.values()))
+
+    def _refer_to(self, value: Any) -> None:
+        self._referred[id(value)] = value
+        super()._refer_to(value)
+
+    def _describe(self, value: Any) -> Description:
+        if (count := self._count_items(value)) > MOST_ITEMS:
+            return f"{count} items", ()
+        if count > _LONG and type(value) in (list, tuple, dict, *_SETS):
+            with suppress(RecursionError, TypeError, ValueError):
+                return json.dumps(value, default=_as_json), ()
+            if type(value) in _SETS and count > _MOST_MEMBERS:
+                return f"{count} items", ()
+        return super()._describe(value)
+
+    def _count_items(self, value: Any, depth: int = 3) -> int:
+        """Estimate the items of a value at all depths. The first item of a collection stands for the others."""
+        if not is_a(value, _COLLECTIONS):
+            return int(value.size) if is_a(value, self._arrays) else 0
+        base = next(one for one in _COLLECTIONS if is_a(value, one))
+        length = int(base.__len__(value))
+        # The first member of a set differs from process to process.
+        if base in _SETS or not (length and depth):
+            return length
+        first = next(iter(dict.values(value)) if base is dict else base.__iter__(value))
+        return length * max(1, self._count_items(first, depth - 1))
+
+
+def _as_json(value: Any) -> object:
+    """Let the encoder take sets, and values such as paths and dates; raise TypeError for all others."""
+    if type(value) in _SETS:
+        return sorted(one if type(one) is str else repr(_as_member(one)) for one in value)
+    if module_of(type(value)).partition(".")[0] in _MODULES_OF_PLAIN_DATA:
+        return str(value)
+    raise TypeError
+
+
+def _as_member(value: Any) -> object:
+    if type(value) is tuple:
+        return list(map(_as_member, value))
+    return value if type(value) in SCALARS else _as_json(value)
