@@ -75,13 +75,13 @@ class Edits:
     def _of_calls(self, function: str, tasks: Sequence[StoredTask], cache: Comparison) -> Iterator[str]:
         """Yield clauses about the finished calls of a function. The cache judges those that it has an entry for."""
         outdated = [task for task in tasks if task.id in cache.outdated]
-        uncached = [
-            task
-            for task in tasks
-            if task.id in cache.without_entry
-            or not (task.status is TaskStatus.COMPLETED and self.run.is_cached(task))
-        ]
-        changed = [name for task in outdated for name in cache.outdated[task.id].names]
+        if (then := self.record.functions.get(function)) and not then.was_cached:
+            # An entry may be older than the task, and so says nothing about the code that the task has run with.
+            uncached, changed = list(tasks), []
+        else:
+            uncached = [task for task in tasks if self._lacks_entry(task, cache)]
+            changed = [name for task in outdated for name in cache.outdated[task.id].names]
+            changed = self._without_assigned(function, changed)
         if uncached:
             changed += self.program.differences(function, self.record)
         if clause := _clause(function, list(dict.fromkeys(changed))):
@@ -90,6 +90,20 @@ class Edits:
             yield f"The files of {self._name_calls(calls)} have changed"
         if calls := list(filter(self._has_lost_file, uncached)):
             yield f"A file in the result of {self._name_calls(calls)} does not exist"
+
+    def _lacks_entry(self, task: StoredTask, cache: Comparison) -> bool:
+        is_compared = task.status is TaskStatus.COMPLETED and self.run.is_cached(task)
+        return not is_compared or task.id in cache.without_entry
+
+    def _without_assigned(self, function: str, changed: Sequence[str]) -> list[str]:
+        """Leave out the variables that a task had set for a function. The cache sees them unset."""
+        assigned = [name for one in self.record.functions.values() for name in one.assigned.get(function, ())]
+        # The code reads `OPTIONS.size` of an object, but all of `OPTIONS` while that is None.
+        return [
+            name
+            for name in changed
+            if not any(f"{one}.".startswith((f"{name}.", f"{name}[")) for one in assigned)
+        ]
 
     def _has_lost_file(self, task: StoredTask) -> bool:
         """Whether a task has returned a path that leads nowhere, and another task is still to get that path."""

@@ -127,8 +127,10 @@ class Judge:
         kind = "equal calls have both run" if is_twin else "a call is repeated although its result is kept"
         require(not call.fitting(), kind, arguments)
         self._output.allow_line(RUNS_AGAIN, function, call.true_reasons(), is_needed=call.needs_reason())
-        self._output.allow_warning(function, uncompared_pieces(function), is_needed=True)
-        if lost and function.cache is True:
+        # A result that is not stored cannot go out of date.
+        is_stored = not (lost and function.cache is True)
+        self._output.allow_warning(function, uncompared_pieces(function), is_needed=is_stored)
+        if not is_stored:
             self._require_names(call, call.numbers | lost, arguments[0])
             self._output.allow_warning(function, set(lost), is_needed=True)
             return value, None

@@ -92,8 +92,8 @@ def test_the_law_holds_in_a_pool():
         ("_engine.caching.turns.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
         ("_script.program.Program.differences", lambda *_: [], 42, "a change is not named"),
         (
-            "_script.resuming.Resuming._is_uncached",
-            lambda *_: False,
+            "_script.resuming.Resuming._harm",
+            lambda *_: None,
             3,
             "a completed uncached call is repeated",
         ),

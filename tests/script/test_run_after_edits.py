@@ -402,6 +402,33 @@ def test_a_function_that_has_become_cached_keeps_its_completed_calls(start):
     assert start(more[CACHED]) == (["astaging", "bstaging", "cstaging"], ["c"], [])
 
 
+@pytest.mark.parametrize(("last", "lines"), [("row * 2", 0), ("row", 1)])
+def test_an_older_entry_does_not_judge_a_call_that_ran_uncached(start, last, lines):
+    """S30.13."""
+    start(CACHED)
+    start(MERGE.replace("return row", "return row * 2"), "b")
+    said = start(CACHED.replace("return row", f"return {last}"))[2]
+    assert sum(line.startswith("subject has changed, but") for line in said) == lines
+    assert "its code" not in " ".join(said)
+
+
+@pytest.mark.parametrize(("blank", "read"), [("0", "SIGN"), ("None", "SIGN['end']")])
+def test_a_global_that_the_root_has_set_for_completed_cached_calls_is_no_change(start, blank, read):
+    """S30.13."""
+    source = f"SIGN = {blank}" + CACHED.replace("+ target", f"+ str({read})").replace(
+        'world.enter("merge")', "global SIGN; SIGN = {'end': 1}"
+    )
+    source = source.replace("return [send", "return last.bind([send").replace(
+        '"ab"]', '"ab"], mail.bind().output).output'
+    )
+    source += "@task\ndef mail() -> None: pass\n"
+    source += (
+        "@task\ndef last(rows: list[str], _: None) -> list[str]:\n    world.enter('last')\n    return rows\n"
+    )
+    start(source, "last")
+    assert start(source)[1:] == (["last"], [])
+
+
 def test_an_outdated_call_runs_again_and_the_cache_says_why(start):
     """S30.3, S29.11."""
     start(CACHED, "b")
