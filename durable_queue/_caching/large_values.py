@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections import deque
 from contextlib import suppress
+from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
 from durable_queue._caching.code_definitions import Description
@@ -83,26 +84,33 @@ class BoundedParts(Parts):
         super()._refer_to(value)
 
     def _describe(self, value: Any) -> Description:
-        if (count := self._count_items(value)) > MOST_ITEMS:
+        # The items of a short collection are judged one by one, because they may be of very different sizes.
+        is_long = self._count_items(value, depth=0) > _LONG
+        if is_long and (count := self._count_items(value)) > MOST_ITEMS:
             return f"{count} items", ()
-        if count > _LONG and type(value) in (list, tuple, dict, *_SETS):
+        if is_long and type(value) in (list, tuple, dict, *_SETS):
             with suppress(RecursionError, TypeError, ValueError):
-                return json.dumps(value, default=_as_json), ()
-            if type(value) in _SETS and count > _MOST_MEMBERS:
-                return f"{count} items", ()
+                # JSON does not show the class of a named tuple or an enum, so the first item is walked too.
+                return json.dumps(value, default=_as_json), _first_of(value)
+            if type(value) in _SETS and len(value) > _MOST_MEMBERS:
+                return f"{len(value)} items", ()
         return super()._describe(value)
 
     def _count_items(self, value: Any, depth: int = 3) -> int:
         """Estimate the items of a value at all depths. The first item of a collection stands for the others."""
         if not is_a(value, _COLLECTIONS):
             return int(value.size) if is_a(value, self._arrays) else 0
-        base = next(one for one in _COLLECTIONS if is_a(value, one))
-        length = int(base.__len__(value))
-        # The first member of a set differs from process to process.
-        if base in _SETS or not (length and depth):
-            return length
-        first = next(iter(dict.values(value)) if base is dict else base.__iter__(value))
-        return length * max(1, self._count_items(first, depth - 1))
+        length = next(int(base.__len__(value)) for base in _COLLECTIONS if is_a(value, base))
+        first = _first_of(value) if depth else ()
+        return length * max([1, *(self._count_items(one, depth - 1) for one in first)])
+
+
+def _first_of(collection: Any) -> tuple[object, ...]:
+    """Return the first item alone. Return none of a set, where it would differ from process to process."""
+    if is_a(collection, dict):
+        return tuple(islice(dict.values(collection), 1))
+    bases = [base for base in _COLLECTIONS if base not in _SETS and is_a(collection, base)]
+    return tuple(islice(bases[0].__iter__(collection), 1)) if bases else ()
 
 
 def _as_json(value: Any) -> object:

@@ -10,7 +10,11 @@ would call the root again, with all its effects. So fixing a child must be no ch
 
 from __future__ import annotations
 
+import re
 import sys
+from contextlib import suppress
+from importlib.util import resolve_name
+from pathlib import Path
 from types import MethodType
 from typing import Any
 
@@ -19,7 +23,7 @@ from durable_queue._caching.code import PYTHON_VERSION, digests_by_name
 from durable_queue._caching.code_definitions import Description
 from durable_queue._caching.code_instructions import imports_of
 from durable_queue._caching.code_loads import Loads, Name
-from durable_queue._caching.code_objects import attributes_of, is_a, lineage_of, name_of
+from durable_queue._caching.code_objects import attributes_of, body_of, is_a, lineage_of, module_of, name_of
 from durable_queue._caching.large_values import BoundedParts, LargeValues
 from durable_queue._caching.parts import Kind
 from durable_queue._caching.reach import REFLECTION
@@ -27,6 +31,10 @@ from durable_queue._caching.scope import Scope
 from durable_queue._caching.variables import Variable
 from durable_queue._methods import BoundTaskMethod, TaskMethod
 from durable_queue.calls import Declaration
+
+_SPECIAL = re.compile(r"[^_].*_|__(call|contains|enter|exit|getattr|getitem|iter|len)__")
+"""The members of an instance's class that always count. Its constructor has run already, and the other special methods
+of a dataclass would name every field."""
 
 
 class Outline(BoundedParts):
@@ -57,17 +65,28 @@ class Outline(BoundedParts):
         return self._loads.words
 
     @property
+    def paths(self) -> set[str]:
+        """Each `Path` in its variables, apart from those in long collections."""
+        return {str(one) for part in self.found for one in part.objects if is_a(one, Path)}
+
+    @property
     def modules(self) -> set[str]:
-        """The user's modules that its code imports inside a function."""
-        found = (name for code in self.own_code for name in imports_of(code))
+        """The user's modules that its code imports inside a function, as far as they are loaded."""
+        found = set()
+        for function in filter(self.scope.has_function, self.functions):
+            for imported in imports_of(function.__code__):
+                with suppress(ImportError):
+                    module = resolve_name(imported, function.__globals__.get("__package__"))
+                    # In `from package import name`, the name may be a module too.
+                    found |= {module, *(f"{module}.{name}" for name in function.__code__.co_names)}
         return {name for name in found if name in sys.modules and name in self.scope}
 
     def _describe(self, value: Any) -> Description:
         if declaration := self._other_task(value):
             return f"task {declaration}", ()
         if self._is_class_of_instance(value):
-            # Its special methods are left out. The constructor has run, and those of a dataclass name every field.
-            return f"class {name_of(value)}", lineage_of(value)[1:]
+            special = [member for name, member in sorted(body_of(value).items()) if _SPECIAL.fullmatch(name)]
+            return f"class {name_of(value)}", (*lineage_of(value)[1:], *special)
         return super()._describe(value)
 
     def _is_class_of_instance(self, value: object) -> bool:
@@ -81,10 +100,18 @@ class Outline(BoundedParts):
         return found if found and _without_instance(found.function) is not self._own else None
 
     def _add_variable(self, kind: Kind, variable: Variable) -> None:
-        if kind is not Kind.VARIABLE or self._other_task(variable.value):
+        is_counted = kind is Kind.VARIABLE or (
+            kind is Kind.MEMBER and self._overrides_library(variable.words[-1])
+        )
+        if not is_counted or self._other_task(variable.value):
             self._set_aside.append((kind, variable))
-        if kind is Kind.VARIABLE:
+        if is_counted:
             super()._add_variable(kind, variable)
+
+    def _overrides_library(self, member: str) -> bool:
+        """Whether a library may call a member of the class that is being taken apart, as `HTMLParser` does."""
+        bases = lineage_of(self._part.variable.value)
+        return any(member in body_of(base) for base in bases if module_of(base) not in self.scope)
 
     def _find_more(self) -> bool:
         """Add those of the variables that were set aside which the code so far is seen to use."""

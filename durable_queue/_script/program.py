@@ -93,12 +93,10 @@ class Program:
                 continue
             task_type = self._types[reader]
             now = Outline(task_type.handler, task_type.version, large)
-            # A reader that fills the variable itself, as with a lazy client, does not miss it.
             if assigned := {
                 part.name: before.digests.get(part.name)
                 for part in now.found
-                if now.digests[part.name] != before.digests.get(part.name)
-                and not (part.is_changed_by(now.changes) or _is_lazy(part))
+                if now.digests[part.name] != before.digests.get(part.name) and _would_miss(now, part, changes)
             }:
                 found[reader] = assigned
         return found
@@ -118,6 +116,19 @@ class Program:
     @cached_property
     def _changes(self) -> Changes:
         return Changes(code for outline in self.outlines.values() for code in outline.own_code)
+
+
+def _would_miss(reader: Outline, part: Part, changes: Changes) -> bool:
+    """Whether a function would miss what the code of another has put into one of its parts."""
+    # A function that fills the variable itself, as with a lazy client or a counter, does not depend on the other.
+    if (
+        part.is_changed_by(reader.changes)
+        or reader.changes.may_have(part.variable.words or ("",))
+        or _is_lazy(part)
+    ):
+        return False
+    # In an object, the other function may only have changed an attribute that this one never reads.
+    return not part.objects or bool(changes.attributes & reader.words)
 
 
 def _is_lazy(part: Part) -> bool:

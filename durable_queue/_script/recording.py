@@ -7,10 +7,12 @@ and a function whose calls have all failed is not in the record at all.
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from durable_queue._caching.code_objects import attributes_of
 from durable_queue._caching.outline import declaration_in
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
@@ -69,27 +71,35 @@ class Recorder:
         if (name := task.type) not in self._program.outlines:
             return
         now = self._program.record_of(name)
-        now.assigned = self._program.assigned_by(name, is_root=task.id == self._root_id)
+        # An error must not fail the write, which would be tried again for ever. A global can be anything.
+        with suppress(Exception):
+            now.assigned = self._program.assigned_by(name, is_root=task.id == self._root_id)
+            if task.id == self._root_id:
+                paths = self._files_of_root(name, tx)
+                self._record.files = {path: digest for path in paths if (digest := digest_of_file(path))}
         if then := self._record.functions.get(name):
             now.digests |= then.digests | dict.fromkeys(self._differences[name], MIXED)
             now.was_cached &= then.was_cached
             now.has_spawned = then.has_spawned
             now.assigned = then.assigned | now.assigned
         self._record.functions[name] = now
-        if task.id == self._root_id:
-            paths = [*self._own_arguments(tx), *_files_of(self._program.outlines[name].modules)]
-            self._record.files = {path: digest for path in paths if (digest := digest_of_file(path))}
 
-    def _own_arguments(self, tx: Transaction) -> list[str]:
-        """Return the arguments of the root that are paths and that no new task gets. Such a task may write the file."""
-        # A child may get the path resolved or as a str, so its stored arguments are searched for the name.
+    def _files_of_root(self, name: str, tx: Transaction) -> list[str]:
+        """Return the files among the root's arguments and imports that no other function uses.
+
+        Another task may write such a file, and fixing a child's helper is no change of the root.
+        """
+        others = dict(self._program.outlines)
+        modules = others.pop(name).modules.difference(*(one.modules for one in others.values()))
+        namespaces = [attributes_of(sys.modules[module]) for module in sorted(modules)]
+        sources = [one.get("__file__") for one in namespaces if not any(map(declaration_in, one.values()))]
+        in_globals = {Path(path).name for one in others.values() for path in one.paths}
+        paths = [
+            one
+            for one in self._call.arguments.values()
+            if isinstance(one, Path) and one.name not in in_globals
+        ]
+        # A child may get the path resolved or as a str, so its stored arguments are searched for a text with that end.
         payloads = [task.payload_text for id_ in tx.new if (task := tx.records[id_])]
-        paths = [value for value in self._call.arguments.values() if isinstance(value, Path)]
-        return [str(path) for path in paths if not any(path.name in payload for payload in payloads)]
-
-
-def _files_of(modules: Iterable[str]) -> list[str]:
-    """Return the files of those modules that have no task function, because fixing a child is no change of the root."""
-    found = [vars(sys.modules[name]) for name in sorted(modules)]
-    has_no_task = [names for names in found if not any(map(declaration_in, names.values()))]
-    return [names["__file__"] for names in has_no_task if names.get("__file__")]
+        own = [str(path) for path in paths if not any(f'{path.name}"' in payload for payload in payloads)]
+        return [*own, *filter(None, sources)]

@@ -148,6 +148,35 @@ def merge() -> list[Receipt]:
     )
 
 
+IN_CLASSES = {
+    "a long table": (
+        "class Row(typing.NamedTuple):\n    n: int\n    def to(self): return 'staging'\nROWS = [Row(0)] * 99",
+        "ROWS[0].to()",
+    ),
+    "called by a library": (
+        "class Encoder(json.JSONEncoder):\n    def default(self, _): return 'staging'",
+        "json.loads(json.dumps(..., cls=Encoder))",
+    ),
+}
+
+
+@pytest.mark.parametrize(("definition", "target"), IN_CLASSES.values(), ids=IN_CLASSES)
+def test_a_method_that_the_root_runs_is_its_code(start, definition, target):
+    """S30.16."""
+    source = f"import json, typing\n{definition}" + MERGE.replace("row, TARGET)", f"row, {target})")
+    start(source, "a", "b")
+    assert start(source.replace("'staging'", "'live'"))[0] == ["alive", "blive"]
+
+
+def test_a_module_that_a_child_imports_too_is_no_change_of_the_root(start, edited):
+    """S30.16."""
+    source = MERGE.replace("    world.enter(", "    import helpers; world.enter(")
+    edited.load("", helpers="")
+    start(source, "a", "b")
+    edited.load("", helpers="FIXED = True")
+    assert start(source)[1:] == (["a", "b"], [])
+
+
 def test_a_module_that_the_root_imports_itself_is_compared(start, edited):
     """S30.16."""
     source = MERGE.replace('world.enter("merge")', "from settings import TARGET")
@@ -235,8 +264,13 @@ client, known, stats = None, {}, {"calls": 0}
 def connect():
     global client
     client = client or threading.Lock()
+class Api:
+    calls = 0
+    def count(self): self.calls += 1
+api = Api()
 def subject(row):
     connect()
+    assert api
     stats["calls"] += 1
     return known.setdefault(row, row)
 """
@@ -244,7 +278,7 @@ def subject(row):
 
 def test_what_the_tasks_fill_themselves_is_no_change(start, edited, store, capsys):
     """S30.13, S30.16: neither in a new process, nor in one that still has those values."""
-    source = MERGE.replace('world.enter("merge")', "subject('')") + FILLED
+    source = MERGE.replace('world.enter("merge")', "subject(''); api.count()") + FILLED
     start(source, "b")
     assert start(source, "b")[2] == []
 
