@@ -34,11 +34,12 @@ def start(edited, store, capsys, monkeypatch):
     """Return a function that runs a script as a new process would, and returns its result, its calls and its lines."""
 
     def start(source, *broken, call="merge.bind()", **options):
-        monkeypatch.setattr("durable_queue._script.program._IMPORT", str(next(starts)))
+        clock.advance(1)
+        monkeypatch.setattr("durable_queue._script.program._IMPORT", str(clock.now()))
         script = edited.load(source)
         world.broken.update(broken)
         try:
-            result = run(eval(call, vars(script)), store, clock=FakeQueueClock(), **options)
+            result = run(eval(call, vars(script)), store, clock=clock, **options)
         except TaskFailedError as error:
             result = error
         assert isinstance(result, TaskFailedError) == bool(broken), result
@@ -46,7 +47,7 @@ def start(edited, store, capsys, monkeypatch):
         lines = capsys.readouterr().err.splitlines()
         return result, world.taken(), [line for line in lines if not line.startswith("Continuing the run")]
 
-    starts = iter(range(100))
+    clock = FakeQueueClock()
     return start
 
 
@@ -444,6 +445,17 @@ def test_an_older_entry_does_not_judge_a_call_that_ran_uncached(start, last, lin
     said = start(CACHED.replace("return row", f"return {last}"))[2]
     assert sum(line.startswith("subject has changed, but") for line in said) == lines
     assert "its code" not in " ".join(said)
+
+
+def test_an_older_entry_does_not_judge_the_file_of_a_call_that_ran_uncached(start):
+    """S30.13: that call has written the file anew."""
+    uncached = MERGE.replace("-> str", "-> Path").replace("list[str]", "list[Path]")
+    append = "with open(row, 'a') as file: file.write(row)\n    return Path(row)"
+    uncached = uncached.replace("return subject(row) + target", append)
+    cached = uncached.replace("@task\ndef send", "@task(cache=True)\ndef send")
+    start(cached)
+    start(uncached, "b")
+    assert start(cached)[2] == []
 
 
 @pytest.mark.parametrize(("blank", "read"), [("0", "SIGN"), ("None", "SIGN['end']")])

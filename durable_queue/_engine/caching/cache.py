@@ -316,8 +316,8 @@ class Cache:
             except Exception:  # noqa: BLE001 - the function does not take these arguments any more
                 found.outdated[task.id] = Reason([names.OWN_CODE])
         await self._read_entries(calls)
-        found.without_entry.update(call.task.id for call in calls if not call.results)
-        calls = [call for call in calls if call.results]
+        found.without_entry.update(call.task.id for call in calls if not _has_own_entry(call))
+        calls = list(filter(_has_own_entry, calls))
         verdicts = await self._threads.run(lambda: list(map(_result_or_reason, calls)))
         for call, verdict in zip(calls, verdicts, strict=True):
             self._reports.looked_up(call)
@@ -338,7 +338,8 @@ class Cache:
         if folders.ENTRY in wanted:
             self._folders.read(entries.get(folders.ENTRY))
         for call in calls:
-            results = results_in(entries[call.name].text) if call.name in entries else ()
+            entry = entries.get(call.name)
+            results, call.stored_at = (results_in(entry.text), entry.stored_at) if entry else ((), None)
             call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
             call.has_missed = not any(map(call.state.accepts, call.results)) or _refusal_of(call) is not None
 
@@ -394,6 +395,13 @@ class Cache:
 
     async def _with_retries(self, operation: str, read: Callable[[], Awaitable[T]]) -> T:
         return await self._faults.retry(operation, read, while_=self._is_started)
+
+
+def _has_own_entry(call: CachedCall) -> bool:
+    """Whether a completed task has taken or written its entry. One that ran uncached may find an older entry."""
+    task, stored_at = call.task, call.stored_at
+    is_older = stored_at is not None and task.started_at is not None and stored_at < task.started_at
+    return bool(call.results) and (task.skipped or not is_older)
 
 
 def _result_or_reason(call: CachedCall) -> Result | Reason:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 import attrs
@@ -32,6 +33,7 @@ class CachedCall:
         name: that of its entry.
         paths: those among its arguments.
         results: those of its entry, once that has been read.
+        stored_at: when that entry was last written; None without one.
         has_missed: whether it is known that none of them fits.
     """
 
@@ -43,6 +45,7 @@ class CachedCall:
     state: State
     paths: Sequence[str]
     results: Sequence[Result] = ()
+    stored_at: datetime | None = None
     has_missed: bool = False
 
     def __attrs_post_init__(self) -> None:
