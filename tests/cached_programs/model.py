@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.cached_programs.pieces import FILE_IN_GLOBAL, UNCOMPARED, reached_from
+from tests.cached_programs.pieces import FILE_IN_GLOBAL, IMPORT, UNCOMPARED, reached_from
 from tests.cached_programs.programs import Function
 
 KEPT = 3
@@ -18,6 +18,13 @@ def outline_of(function):
     pieces = [one for one in reached_from(function) if one.kind not in (FILE_IN_GLOBAL, *UNCOMPARED)]
     own = {OWN_CODE: function.number, DEFAULT: function.default, VERSION: function.version or 1}
     return own | {one.name: one.number for one in pieces}
+
+
+def outline_of_root(program):
+    """The root also depends on the modules that it imports inside its code, unless another function does so too."""
+    shared = {piece for function in program.functions for piece in reached_from(function)}
+    modules = [one for one in reached_from(program.root) if one.kind is IMPORT and one not in shared]
+    return outline_of(program.root) | {one.name: one.number for one in modules}
 
 
 def changes_since(outline, function):

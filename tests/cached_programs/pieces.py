@@ -56,7 +56,7 @@ FILE_IN_GLOBAL = Kind("@ = Path('@.txt')", "@.read_text()", ("@.txt", "#"))
 UNCOMPARED = [
     # A `struct.Struct` would not do, because Python 3.15 shows its size as an attribute.
     Kind("@ = hashlib.sha256(b'#')", "@.hexdigest()[:4]"),
-    Kind(
+    IMPORT := Kind(
         "def @():\n    import @_module\n    return @_module.get()",
         "@()",
         ("@_module.py", "def get():\n    return #\n"),

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from tests.cached_programs.differences import require
 from tests.cached_programs.judging import uncompared_pieces
-from tests.cached_programs.model import OWN_FILES, changes_since
+from tests.cached_programs.model import OWN_FILES, changes_since, outline_of_root
 from tests.cached_programs.output import BEGINS_ANEW, IS_KEPT
 from tests.cached_programs.programs import FLAG, TWIN
 
@@ -39,7 +39,8 @@ class Resuming:
         self._unsafe = [
             name for name, one in self._done.items() if not (one.was_cached and functions[name].cache)
         ]
-        self._root_edits = changes_since(story.root_outline, story.program.root) if story.tasks else set()
+        now = outline_of_root(story.program) if story.tasks else {}
+        self._root_edits = {name for name, number in now.items() if number != story.root_outline[name]}
         self._unset = {FLAG for name in self._left if functions[name].reads_flag}
         self._has_cached_calls = any(one.cache for one in functions.values())
         gains = self._has_cached_calls or self._root_edits or self._unset

@@ -19,7 +19,7 @@ from tests.cached_programs.differences import DifferenceError, expect
 from tests.cached_programs.edits import Editor, Folders
 from tests.cached_programs.judging import Judge
 from tests.cached_programs.launching import importing_from, launch, stored_tasks
-from tests.cached_programs.model import Cache, outline_of
+from tests.cached_programs.model import Cache, outline_of_root
 from tests.cached_programs.output import Output
 from tests.cached_programs.programs import SCRIPT, Program
 from tests.cached_programs.resuming import Resuming
@@ -102,7 +102,7 @@ class Story:
         goes_on = resuming.goes_on
         if not goes_on:
             self._inputs, self._plan, self.done = self.folders.inputs(), None, {}
-            self.root_outline = outline_of(self.program.root)
+            self.root_outline = outline_of_root(self.program)
         if may_go_wrong:
             orders["fault"] = self._draw_fault(is_process=is_process)
         self.told.append(f"{'going on' if goes_on else 'run'}{' as a process' * is_process}: {orders}")
