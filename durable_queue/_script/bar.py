@@ -30,6 +30,9 @@ class _Meter(tqdm):  # type: ignore[misc]
     # The thread of tqdm would draw without our lock, and outlive the run.
     monitor_interval = 0
 
+    def __del__(self) -> None:
+        """Do nothing. tqdm would draw a bar that has been given up once more."""
+
 
 class _NoLock(nullcontext[None]):
     """Stands in for the lock of tqdm, because we draw under our own.
@@ -88,9 +91,6 @@ class Bar:
                 yield
             except Exception:
                 logging.getLogger("durable_queue").debug("the progress bar cannot be drawn", exc_info=True)
-                if self._meter is not None:
-                    # Otherwise tqdm would draw it once more when it is collected.
-                    self._meter.disable = True
                 self._meter, self._is_drawn, self._is_broken = None, False, True
 
     def _width(self) -> int:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
@@ -26,6 +26,9 @@ T = TypeVar("T")
 _LOOK_EVERY = 0.02
 """The seconds between two looks at a queue that is draining or stopping."""
 
+_ANSWER_WITHIN = 1.0
+"""The seconds that an attempt waits for the thread which has called `run`."""
+
 
 class Internals:
     """The private side of a queue.
@@ -38,6 +41,9 @@ class Internals:
     def __init__(self, queue: BlockingQueue) -> None:
         self._queue, self._engine = queue, engine_of(queue.asynchronous)
         self.registry, self.clock = self._engine.registry, self._engine.clock
+        # An attempt sets the first to wake the caller's thread. That thread's next visit to the loop sets the second.
+        self._is_asked, self._has_answered = asyncio.Event(), asyncio.Event()
+        self._engine.interruptions.ask_main_thread = self._ask_caller
 
     def write_cache_lines_with(self, say: Callable[[str], None]) -> None:
         """Have the cache write why calls run again with this function, instead of to the log."""
@@ -83,20 +89,44 @@ class Internals:
         """Whether the queue is waiting out a failure of its storage."""
         return bool(self._engine.faults.consecutive or self._engine.failed.by_task)
 
-    def drain_with_fake_clock(self) -> DrainResult:
-        """Drain the queue, or raise TimeoutError while its storage fails. A fake clock would end no timeout."""
+    def drain(self, *, within: float, timeout: float) -> DrainResult:
+        """Drain the queue; raise TimeoutError sooner if an attempt asks whether the caller has seen Ctrl+C.
+
+        With a fake clock the two times do not count. The wait then ends with TimeoutError while the storage fails.
+        """
+        queue, is_fake = self._queue.asynchronous, isinstance(self.clock, FakeQueueClock)
 
         async def drain() -> DrainResult:
-            draining = asyncio.ensure_future(self._queue.asynchronous.drain())
+            self._answer()
+            draining = asyncio.ensure_future(
+                queue.drain() if is_fake else queue.drain(within=within, timeout=timeout)
+            )
+            asked = asyncio.ensure_future(self._is_asked.wait())
             try:
-                while not await self._ends_soon(draining):
-                    if self.is_storage_failing:
+                while not await self._ends_soon(draining, asked):
+                    if is_fake and self.is_storage_failing:
                         raise TimeoutError
+                if not draining.done():
+                    raise TimeoutError
                 return await draining
             finally:
                 draining.cancel()
+                asked.cancel()
 
         return self._queue.call(drain())
+
+    async def _ask_caller(self) -> None:
+        """Wake the caller's thread, and wait for its next visit. A pending Ctrl+C raises there before that."""
+        answer = self._has_answered
+        self._is_asked.set()
+        # The thread may be busy in a function that shows the progress.
+        with suppress(TimeoutError):
+            await asyncio.wait_for(answer.wait(), _ANSWER_WITHIN)
+
+    def _answer(self) -> None:
+        self._is_asked.clear()
+        self._has_answered.set()
+        self._has_answered = asyncio.Event()
 
     def stop(self, grace: Duration | None, on_wait: Callable[[int], object]) -> None:
         """Stop the queue once its handlers have ended, without waiting for a storage that fails.
@@ -110,6 +140,7 @@ class Internals:
             self._queue.call(self._stop(grace, on_wait))
 
     async def _stop(self, grace: Duration | None, on_wait: Callable[[int], object]) -> None:
+        self._answer()
         queue, has_told = self._queue.asynchronous, False
         stops = [asyncio.ensure_future(queue.stop(grace=grace))]
         try:
@@ -125,9 +156,9 @@ class Internals:
             for stop in stops:
                 stop.cancel()
 
-    async def _ends_soon(self, work: asyncio.Future[T]) -> bool:
-        """Wait a moment for some work. A fake clock has to pass the delays that follow a failure of the storage."""
-        done, _ = await asyncio.wait([work], timeout=_LOOK_EVERY)
+    async def _ends_soon(self, *work: asyncio.Future[Any]) -> bool:
+        """Return whether one of these ends in a moment. A fake clock has to pass the delay after a failed write."""
+        done, _ = await asyncio.wait(work, timeout=_LOOK_EVERY, return_when=asyncio.FIRST_COMPLETED)
         if not done and self.is_storage_failing and isinstance(self.clock, FakeQueueClock):
             self.clock.advance(self._engine.faults.delay)
         return bool(done)

@@ -85,10 +85,7 @@ class Waiting:
     def _wait_a_moment(self, on_long_wait: Callable[[StoredTask], object]) -> bool:
         """Return whether the wait is over."""
         try:
-            if isinstance(self._clock, FakeQueueClock):
-                left = self._internals.drain_with_fake_clock()
-            else:
-                left = self._queue.drain(within=HORIZON, timeout=TICK)
+            left = self._internals.drain(within=HORIZON, timeout=TICK)
         except TimeoutError:
             return False
         if not (left.scheduled or left.handed_off):

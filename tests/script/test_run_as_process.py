@@ -7,11 +7,13 @@ import shlex
 import signal
 import subprocess
 import sys
+import threading
+import time
 from pathlib import Path
 
 import pytest
 
-from durable_queue import BlockingQueue
+from durable_queue import BlockingQueue, TaskStatus, run, task
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import not_on_windows
 from tests.waiting import until
@@ -211,6 +213,32 @@ def test_a_call_that_returns_a_path_after_ctrl_c_has_ended_its_subprocess_runs_a
         assert process.wait() == -signal.SIGINT
     subprocess.run([sys.executable, "convert.py"], check=True)
     assert Path("out").read_text() == left
+
+
+@not_on_windows("it cannot tell that a subprocess has ended")
+def test_such_a_call_runs_again_even_if_the_main_thread_sees_ctrl_c_late(monkeypatch):
+    """S30.8: on a busy machine, the function may return before that thread wakes."""
+    monkeypatch.setattr("durable_queue._script.internals._ANSWER_WITHIN", 100)
+    is_late, returns = threading.Event(), []
+
+    @task
+    def convert() -> Path:
+        is_late.wait()
+        subprocess.run([sys.executable, "-S", "-c", ""], check=True)
+        returns.append("returned")
+        return Path("out")
+
+    def be_late(counts):
+        if counts[TaskStatus.RUNNING] and not is_late.is_set():
+            is_late.set()
+            until(lambda: returns)
+            time.sleep(0.2)
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        run(convert.bind(), "run.db", progress=be_late)
+    run(convert.bind(), "run.db")
+    assert len(returns) == 2
 
 
 @not_on_windows("a console is needed for Ctrl+C")

@@ -315,17 +315,17 @@ class Attempt:
         self._raise_if_given_up(value)
 
         self._phase = "returned"
-        if may_be_spoiled and self._is_spoiled(task_type, value, subprocesses):
+        if may_be_spoiled and await self._is_spoiled(task_type, value, subprocesses):
             return Requeued()
         if miss is None and self._is_simple_result(value):
             return task_type.completed(value, self._elapsed())
         return await self._outcome_of_value(task, task_type, value, miss)
 
-    def _is_spoiled(self, task_type: TaskType, value: object, subprocesses: object) -> bool:
+    async def _is_spoiled(self, task_type: TaskType, value: object, subprocesses: object) -> bool:
         # The paths that a parent passes on to its children are not its result.
         result = None if self._backend.taken else value
         interruptions = self._owner.interruptions
-        return interruptions.may_have_spoiled(
+        return await interruptions.may_have_spoiled(
             self.task, result, subprocesses, is_cached=bool(task_type.cache)
         )
 

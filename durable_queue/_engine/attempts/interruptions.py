@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from subprocess import CalledProcessError
 from typing import Any
 
@@ -32,11 +32,14 @@ class Interruptions:
         rule_for: how an interruption counts for a task.
         is_signalled: whether a signal or KeyboardInterrupt stops the queue; any thread may set it.
         is_ctrl_c: whether that is SIGINT or KeyboardInterrupt.
+        ask_main_thread: returns once the main thread has had the chance to report a Ctrl+C; None if nobody can ask it.
+            Only that thread sees the signal, and a handler whose subprocess has died may return before it wakes.
     """
 
     rule_for: Callable[[StoredTask], Interrupted]
     is_signalled: bool = False
     is_ctrl_c: bool = False
+    ask_main_thread: Callable[[], Awaitable[None]] | None = None
 
     def notice_signal(self, *, is_ctrl_c: bool) -> None:
         """Note that a signal is about to stop the queue."""
@@ -56,7 +59,7 @@ class Interruptions:
         if count or any(isinstance(error, KeyboardInterrupt) for error in handled):
             self.notice_signal(is_ctrl_c=True)
 
-    def may_have_spoiled(
+    async def may_have_spoiled(
         self, task: StoredTask, value: object, subprocesses: object, *, is_cached: bool
     ) -> bool:
         """Whether a signal may have ended a subprocess of a call that has returned, and the call is to be repeated.
@@ -70,12 +73,13 @@ class Interruptions:
             subprocesses: what `ended_subprocesses` has returned before the call.
             is_cached: whether its function is cached.
         """
-        return (
-            self.is_signalled
-            and subprocesses != ended_subprocesses()
-            and not self.rule_for(task).uses_attempt
-            and (is_cached or (self.is_ctrl_c and bool(paths_in(value))))
-        )
+        if subprocesses == ended_subprocesses() or self.rule_for(task).uses_attempt:
+            return False
+        if not (is_cached or paths_in(value)):
+            return False
+        if self.ask_main_thread is not None and not self.is_signalled:
+            await self.ask_main_thread()
+        return self.is_signalled if is_cached else self.is_ctrl_c
 
     def judge(self, task: StoredTask, outcome: Outcome, error: BaseException) -> Outcome:
         """Return the outcome of a handler's error, marked as an interruption if a signal may be behind it."""
