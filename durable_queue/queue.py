@@ -578,6 +578,7 @@ class DurableQueue:
         rule.next_after(self._engine.clock.now())
         options = {"retry_policy": retry_policy} | ({} if priority == 0 else {"priority": priority})
         factory = run_factory(self._engine.drafter, task, options)
+        self._engine.undeclared.note_declared(name)
         if isinstance(factory, StoredTask):
             return _schedule_of(await self._call(operations.SetSchedule(rule, factory, expires_in)), rule)
         try:

@@ -18,6 +18,7 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.limits.keyed import KeyedReady
 from durable_queue._engine.loop.timers import HOUSEKEEPING_BATCH, Timers
+from durable_queue._engine.loop.undeclared import UndeclaredSchedules
 from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.run_status import RunStatus
@@ -50,6 +51,7 @@ class Housekeeping:
         *,
         ready: ReadyCache,
         keyed: KeyedReady,
+        undeclared: UndeclaredSchedules,
     ) -> None:
         self._status = status
         self._registry = registry
@@ -57,6 +59,7 @@ class Housekeeping:
         self._timers = timers
         self._ready = ready
         self._keyed = keyed
+        self._undeclared = undeclared
         self._factories: dict[str, TaskFactory] = {}
         self._to_review: list[str] = []
         self._taken: _Taken | None = None
@@ -100,9 +103,13 @@ class Housekeeping:
     def drop_factory(self, name: str) -> None:
         """Forget that function, if the schedule has one."""
         self._factories.pop(name, None)
+        self._undeclared.note_stored(name)
 
     async def plan_next_runs(self, tx: Transaction) -> None:
         """Replace the runs of schedules that a transaction starts or ends."""
+        if self._status.is_started:
+            for rule, _ in tx.used_runs:
+                self._undeclared.note_run(rule.name)
         await plan_next_runs(tx, self._factories)
 
     def check_clock(self, clock: QueueClock) -> None:

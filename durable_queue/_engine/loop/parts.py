@@ -37,6 +37,7 @@ from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.outages import Outages
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.loop.undeclared import UndeclaredSchedules
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.registry import Registry
@@ -132,7 +133,10 @@ class Parts(ABC):
         # What the worker has yet to write
         self.ready = ready = ReadyCache(storage, slots.most, slots.attempts)
         self.keyed = keyed = KeyedReady(registry, limiter.keyed_types)
-        self.housekeeping = Housekeeping(status, registry, settings, timers, ready=ready, keyed=keyed)
+        self.undeclared = UndeclaredSchedules(clock)
+        self.housekeeping = Housekeeping(
+            status, registry, settings, timers, ready=ready, keyed=keyed, undeclared=self.undeclared
+        )
         self.failed = FailedWrites(
             storage,
             clock,

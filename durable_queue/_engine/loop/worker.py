@@ -53,6 +53,7 @@ class Worker:
         parts.timers.stop()
         parts.limiter.stop()
         parts.outages.clear()
+        parts.undeclared.stop()
         parts.runners.stop()
         parts.slots.stop()
         if parts.hooks.observer is not None:
