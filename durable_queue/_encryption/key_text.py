@@ -83,15 +83,17 @@ def _without_other_variables(text: str) -> str:
         if other := next((one for one in assignments if one["value"].strip("= ")), None):
             raise ValueError(f"line {_line_of(other)} sets another variable, and no line sets {VARIABLE}")
         return text
+    if own == assignments:
+        return text
     first = own[0]
     for later in own[1:]:
-        # A shell takes the last, and a list of keys begins with the newest.
+        # Other programs read this file too. A shell takes the last, and a list of keys begins with the newest.
         if later["value"] != first["value"]:
             raise ValueError(
                 f"lines {_line_of(first)} and {_line_of(later)} both set {VARIABLE}; keep one, with all keys, "
                 "newest first"
             )
-    return text if own == assignments else "\n" * (_line_of(first) - 1) + first["value"]
+    return "\n" * (_line_of(first) - 1) + first["value"]
 
 
 def _line_of(assignment: re.Match[str]) -> int:

@@ -68,6 +68,12 @@ def test_of_a_dotenv_file_only_the_variable_is_read(text, encoding):
     assert Keys([text.encode(encoding)]).ids == both.ids
 
 
+@pytest.mark.parametrize("start", ["DURABLE_QUEUE_KEY=", "export DURABLE_QUEUE_KEY="])
+def test_each_line_of_a_key_file_may_begin_with_the_name_of_the_variable(start):
+    """S27.1."""
+    assert Keys([f"{start}{NEW}\n# before March\n{start}{OLD}\n".encode()]).ids == both.ids
+
+
 @pytest.mark.parametrize(
     ("keys", "error", "message"),
     [
@@ -81,7 +87,7 @@ def test_of_a_dotenv_file_only_the_variable_is_read(text, encoding):
         (["", OLD], ValueError, "key 1 is empty"),
         ([f"A=1\n\nDURABLE_QUEUE_KEY={OLD},$horse"], ValueError, r"key 2 is not .* \(line 3\)"),
         ([f"# keys\nhorse={OLD}"], ValueError, "line 2 sets another variable, and no line sets DURABLE"),
-        ([f"DURABLE_QUEUE_KEY={OLD}\nDURABLE_QUEUE_KEY={NEW}"], ValueError, "lines 1 and 2 both set"),
+        ([f"DURABLE_QUEUE_KEY={OLD}\nDURABLE_QUEUE_KEY={NEW}\nA=1"], ValueError, "lines 1 and 2 both set"),
     ],
 )
 def test_what_is_no_key_is_refused_without_being_repeated(keys, error, message):
