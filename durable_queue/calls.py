@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property
 from types import MethodType
@@ -17,6 +18,7 @@ from durable_queue._util.signatures import (
     BY_POSITION,
     CallForm,
     Forms,
+    Unwrapped,
     signature_of,
     wrappers_of,
 )
@@ -210,10 +212,20 @@ class Declaration:
         try:
             given = self.signature.bind(*args, **kwargs).arguments
         except TypeError as error:
+            if (call := self.second_reading(args, kwargs)) is not None:
+                return call
             with without_our_frames:
                 raise TypeError(f"{self}: {error}{self._other_cause()}") from None
         arguments = {name: snapshot(value) for name, value in given.items()}
         return Call(self, arguments, _NO_OPTIONS, self._forms.of(args, kwargs))
+
+    def second_reading(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call[Any] | None:
+        """Return the call for arguments that `signature` refuses; None if they fit in no other way."""
+        bound = Unwrapped(self.function).bind(args, kwargs)
+        if bound is None:
+            return None
+        given, form = bound
+        return Call(self, {name: snapshot(value) for name, value in given.items()}, _NO_OPTIONS, form)
 
     @cached_property
     def without_self(self) -> Declaration:
@@ -230,7 +242,7 @@ class Declaration:
         if hiding:
             return (
                 f". If the decorator {' or '.join(hiding)} supplies an argument, let its wrapper name the parameters "
-                "that a caller gives, in place of *args. If it does not, give the wrapper the function's own names"
+                "that a caller gives, in place of *args"
             )
         if next(iter(self.signature.parameters), None) in ("self", "cls"):
             return (
@@ -248,6 +260,14 @@ class MethodDeclaration(Declaration):
     def __init__(self, unbound: Declaration, instance: object, decorated: Callable[..., Any]) -> None:
         method = MethodType(unbound.function, instance)
         vars(self).update(vars(unbound.without_self), function=method, decorated=decorated)
+        self._unbound, self._owner = unbound, type(instance)
+
+    def second_reading(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call[Any] | None:
+        """Also read ``shop.price.bind(shop, 2)`` as ``Shop.price.bind(shop, 2)``, which stores the instance."""
+        if isinstance(args[0] if args else kwargs.get("self"), self._owner):
+            with suppress(TypeError):
+                return self._unbound(*args, **kwargs)
+        return super().second_reading(args, kwargs)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, MethodDeclaration) and self.function == other.function

@@ -302,7 +302,8 @@ class StoredTask:
             it has inherited.
         metadata_text: the metadata as canonical JSON text; None without any.
         call_form: how the arguments of a task function were passed, in order: an empty string for a positional
-            parameter, the name for a keyword, and ``**name`` for a keyword that went to that parameter. None for a task
+            parameter, the name for a keyword, and ``**name`` for a keyword that went to that parameter. A last ``@``
+            says that the payload has the parameters of the function itself, not those of its decorator. None for a task
             class. A storage may drop it. Not compared.
         payload_facts: an opaque text with what JSON cannot say about the payload, such as the unset fields of a
             pydantic model; usually None. A storage may drop it. Not compared.

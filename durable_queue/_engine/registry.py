@@ -13,6 +13,7 @@ import cattrs
 
 from durable_queue._core.failures import no_handler
 from durable_queue._engine.notices import Notices, has_several_forms
+from durable_queue._engine.readings import WrappedType, type_of_function
 from durable_queue._engine.task_type import TaskType, returns_of_maker
 from durable_queue._engine.unknown import why_unknown
 from durable_queue._util import json_text
@@ -118,7 +119,8 @@ class Registry:
             raise TypeError("a task function is its own handler; give the options by name")
         else:
             options |= self._function_fields(task_class, declaration, options)
-        task_type = TaskType(name=name, codecs=self.codecs, all_types=self.types, **options)
+        options |= {"name": name, "codecs": self.codecs, "all_types": self.types}
+        task_type = TaskType(**options) if declaration is None else type_of_function(declaration, options)
         if accept is not None:
             accept(task_type)
         # A replaced class or function stays known: a handler that still runs may enqueue it.
@@ -144,7 +146,7 @@ class Registry:
             "rerun_interrupted": options.get("rerun_interrupted") is not False,
         }
 
-    def of(self, task: object) -> TaskType:
+    def of(self, task: Any) -> TaskType:
         """Return the type of a call or an instance that is to be enqueued.
 
         Raises:
@@ -161,7 +163,7 @@ class Registry:
             raise self.refusals.get(str(source)) or UnknownTaskTypeError(
                 why_unknown(task, self._by_source, self.types)
             )
-        return found
+        return found.for_form(task.form) if type(found) is WrappedType else found
 
     def result_of(self, task: StoredTask, as_type: Any) -> Any:
         """Return the result of a completed task as a type; with None, as its function says, or as JSON."""

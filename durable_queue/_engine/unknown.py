@@ -50,9 +50,11 @@ def _about_call(function: Declaration | str, registered: list[Declaration]) -> s
             return _about_second_import(name)
         return f"{name} is not registered; add it to tasks=[...], or pass it to queue.register"
     if isinstance(function, MethodDeclaration) != isinstance(namesake, MethodDeclaration):
+        of_class = ".".join(namesake.function.__qualname__.split(".")[-2:])
         return (
             f"the method {name} is not registered in the form that was bound; take it from the same instance in both "
-            "places, as in tasks=[app.method] and app.method.bind(...)"
+            "places, as in tasks=[app.method] and app.method.bind(...). To store the instance with each task, write "
+            f"tasks=[{of_class}] and {of_class}.bind(instance, ...)"
         )
     if isinstance(namesake, MethodDeclaration):
         return (

@@ -124,7 +124,7 @@ class StoredRun:
         except Exception:  # noqa: BLE001 - the hooks of the application can raise anything
             return None
         order = found.signature.parameters if found.signature else given
-        return {name: given[name] for name in order if name in given}
+        return {name: given[name] for name in (*order, *given) if name in given}
 
     def result_of(self, task: StoredTask) -> object:
         """Return the result of a completed task; None if it cannot be read."""

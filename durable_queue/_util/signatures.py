@@ -16,6 +16,9 @@ POSITIONAL = ""
 VAR_KEYWORD = "**"
 """In a `CallForm`, what stands before the name of the parameter that has taken a further keyword."""
 
+UNWRAPPED = "@"
+"""At the end of a `CallForm`: the arguments are stored under the parameters of `Unwrapped`."""
+
 MAY_BE_SUPPLIED: Any = object()
 """The default of a required parameter that a decorator may supply. It is never passed."""
 
@@ -39,6 +42,49 @@ class Forms:
         return (
             (*form, *[name if name in self._names else self._further for name in kwargs]) if kwargs else form
         )
+
+
+class Unwrapped:
+    """The second way to read a call of a decorated function: by the parameters of the function below its wrappers.
+
+    `signature_of` concludes from the names of a wrapper's parameters what it supplies. That is wrong for a wrapper
+    that only passes its arguments on under other names.
+    """
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self.signature = inspect.signature(function)
+        self._wrapper = inspect.signature(function, follow_wrapped=False)
+        self._forms = Forms(self.signature)
+
+    def bind(
+        self, args: Sequence[object], kwargs: Mapping[str, object]
+    ) -> tuple[dict[str, Any], CallForm] | None:
+        """Return the arguments of a call by parameter, and its form; None if the function or its wrapper refuses it."""
+        try:
+            given = self.signature.bind(*args, **kwargs).arguments
+        except TypeError:
+            return None
+        if _takes(self._wrapper, args, kwargs) or self.takes(given):
+            return given, (*self._forms.of(args, kwargs), UNWRAPPED)
+        return None
+
+    def takes(self, given: Mapping[str, Any]) -> bool:
+        """Whether the function and its wrapper take some arguments by position, with or without the defaults."""
+        bound = inspect.BoundArguments(self.signature, dict(given))
+        if not _takes(self.signature, bound.args, bound.kwargs):
+            return False
+        if _takes(self._wrapper, bound.args, bound.kwargs):
+            return True
+        bound.apply_defaults()
+        return _takes(self._wrapper, bound.args, bound.kwargs)
+
+
+def _takes(signature: Signature, args: Sequence[object], kwargs: Mapping[str, object]) -> bool:
+    try:
+        signature.bind(*args, **kwargs)
+    except TypeError:
+        return False
+    return True
 
 
 def stored_var_keyword(form: CallForm | None) -> str | None:
