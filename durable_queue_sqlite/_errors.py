@@ -49,10 +49,17 @@ def error_for(path: str, name: str, error: BaseException) -> BaseException:
         wrapped.__suppress_context__ = True
         return wrapped
     if isinstance(error, (sqlite3.Error, sqlite3.Warning, OSError, OverflowError)):
-        wrapped = StorageError(f"{path}: {name} failed: {error}", kind=kind_of(error, path))
+        kind = kind_of(error, path)
+        wrapped = StorageError(f"{path}: {name} failed: {text_of(error, kind)}", kind=kind)
         wrapped.__cause__ = error
         return wrapped
     return error
+
+
+def text_of(error: BaseException, kind: StorageErrorKind) -> str:
+    """Return what an error says, and that the disk is full where SQLite reports only an I/O error."""
+    is_unsaid = kind == "full" and getattr(error, "sqlite_errorcode", None) not in (None, sqlite3.SQLITE_FULL)
+    return f"{error}; the disk is full, so make room on it" if is_unsaid else str(error)
 
 
 def kind_of(error: BaseException, path: str) -> StorageErrorKind:

@@ -18,7 +18,8 @@ from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import quote
 
 from durable_queue.errors import StorageError
-from durable_queue_sqlite._errors import kind_of
+from durable_queue_sqlite._errors import kind_of, text_of
+from durable_queue_sqlite._file.network import warn_if_on_network
 from durable_queue_sqlite._sql.schema import (
     HAS_ALL_TABLES,
     MIGRATIONS,
@@ -224,6 +225,7 @@ def _check_place(path: str) -> None:
             f"{path}: the whole path is longer than {MAX_PATH_BYTES} bytes, which SQLite cannot open; "
             "choose a folder with a shorter path"
         )
+    mounts = _mounted(_MOUNTS)
     if file.exists():
         if not file.is_file():
             raise StorageError(f"{path}: this is not a regular file")
@@ -231,7 +233,7 @@ def _check_place(path: str) -> None:
             raise StorageError(
                 f"{path}: the file cannot be read and written; change its permissions", kind="denied"
             )
-        if path in _mounted(_MOUNTS):
+        if path in mounts:
             raise StorageError(
                 f"{path}: the file alone is mounted here, for example into a container, so what SQLite writes beside "
                 "it would be lost, and two queues could consume it at once; mount its folder, not the file"
@@ -241,16 +243,22 @@ def _check_place(path: str) -> None:
             f"{path}: the folder cannot be written to; SQLite keeps its journal beside the file",
             kind="denied",
         )
+    warn_if_on_network(path, mounts)
 
 
-def _mounted(mounts: Path) -> set[str]:
-    """Return this process's mount points, if the system lists them."""
+def _mounted(mounts: Path) -> dict[str, str]:
+    """Return this process's mount points with the types of their file systems, if the system lists them."""
     try:
         lines = mounts.read_bytes().splitlines()
     except OSError:
-        return set()
+        return {}
     # Blanks, among others, are written as a backslash and three octal digits.
-    return {os.fsdecode(_OCTAL.sub(lambda code: bytes([int(code[1], 8)]), line.split()[4])) for line in lines}
+    return {
+        os.fsdecode(_OCTAL.sub(lambda code: bytes([int(code[1], 8)]), line.split()[4])): os.fsdecode(
+            line.partition(b" - ")[2].partition(b" ")[0]
+        )
+        for line in lines
+    }
 
 
 def _create(path: str) -> None:
@@ -290,9 +298,9 @@ def _inspect(path: str, shared: bool | None) -> None:
                 continue
             if isinstance(error, StorageError):
                 raise
-            raise StorageError(
-                f"{path}: this is not a database that can be opened: {error}", kind=kind_of(error, path)
-            ) from error
+            kind = kind_of(error, path)
+            problem = "open failed" if kind == "full" else "this is not a database that can be opened"
+            raise StorageError(f"{path}: {problem}: {text_of(error, kind)}", kind=kind) from error
         else:
             return
 

@@ -294,7 +294,8 @@ def _marks(database: sqlite3.Connection) -> _Marks:
             return _Marks(prefixed.execute(_GET_MIGRATION).fetchall()[0][0], is_shared=True)
         return _Marks(None, is_empty=(application, version, tables) == (0, 0, 0))
     finally:
-        if is_alone:
+        # After some errors SQLite has rolled back already, and a second error would hide the first.
+        if is_alone and database.in_transaction:
             database.execute("ROLLBACK")
 
 

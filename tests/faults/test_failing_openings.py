@@ -135,7 +135,7 @@ OPEN_AGAIN = """
         try:
             await SqliteQueueStorage.open("queue.db")
         except StorageError as error:
-            print(error.kind)
+            print(error.kind, "the disk is full" in str(error))
 
     asyncio.run(main())
 """
@@ -146,13 +146,28 @@ def test_a_file_on_a_full_disk_says_so_when_it_is_opened(tmp_path, limit):
     """S2.1: SQLite tells of an I/O error, or that it cannot open the file."""
     small = with_mount(f'mount -t tmpfs -o {limit} small "$0"', tmp_path)
 
-    assert run_python(OPEN_AGAIN, tmp_path, "disk", within=small) == "full\n"
+    assert run_python(OPEN_AGAIN, tmp_path, "disk", within=small) == "full True\n"
+
+
+def test_a_command_on_a_full_disk_says_so(tmp_path):
+    """S2.1: SQLite has ended the transaction of the first read itself, so a rollback would fail."""
+    small = with_mount('mount -t tmpfs -o size=1m small "$0"', tmp_path)
+    check = """
+    from durable_queue.__main__ import main as command
+
+    sys.stderr = sys.stdout
+    command(["check", "queue.db"])
+    """
+
+    said = run_python(OPEN_AGAIN + check, tmp_path, "disk", within=small)
+
+    assert "the disk is full" in said.splitlines()[-1]
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such limit")
 def test_too_many_open_files_are_no_missing_rights(tmp_path):
     """S2.1: the error does not blame permissions."""
-    assert run_python(OPEN_AGAIN, tmp_path, "descriptors") == "other\n"
+    assert run_python(OPEN_AGAIN, tmp_path, "descriptors") == "other False\n"
 
 
 OPEN = """
