@@ -285,8 +285,9 @@ class QueueHealth:
         durations: how long attempts take, by type name.
         storage_failures: how often in a row a storage operation of the worker has failed; normally 0.
         storage_fault: what is wrong with the storage, or None: the `StorageError.kind` of that failure, of the question
-            to the consumer, or of the count. It is ``"record_locked"`` for a `RecordLockedError`, and ``"other"`` for
-            an error of another class. Later releases may add values.
+            to the consumer, or of the count. It is ``"record_locked"`` for a `RecordLockedError`, ``"certificate"``
+            for a TLS certificate that is refused or missing, and ``"other"`` for an error of another class.
+            Later releases may add values.
         recovery: what the last start has recovered; None before the first.
         file_bytes: the size of the storage's file; None where there is none.
         log_bytes: the size of the write-ahead log beside it.

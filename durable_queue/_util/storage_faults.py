@@ -1,7 +1,7 @@
 """The fault behind a failure of the storage, and its words for the log, health, explanations and commands.
 
-A fault is a `StorageError.kind`, or ``"record_locked"``. The words stand in place of the error's own text, which in
-another adapter may hold data. A later release may send a fault that has no words here.
+A fault is a `StorageError.kind`, ``"record_locked"`` or ``"certificate"``. The words stand in place of the error's own
+text, which in another adapter may hold data. A later release may send a fault that has no words here.
 """
 
 from __future__ import annotations
@@ -9,6 +9,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from durable_queue.errors import RecordLockedError, StorageError
+
+
+class CertificateError(StorageError):
+    """A TLS certificate is refused or missing. Its `kind` is ``"other"``, which programs may rely on."""
 
 
 class _Words(NamedTuple):
@@ -39,6 +43,10 @@ _WORDS = {
     "login_refused": _Words(
         "its server refuses the user or the password", "Connect with a user and a password that it accepts."
     ),
+    "certificate": _Words(
+        "a TLS certificate for the connection to its server is refused or missing",
+        "Check the server's certificate, and sslrootcert and sslmode in the address.",
+    ),
     "too_many_connections": _Words(
         "its server or pool has no connection to spare",
         "Close other connections or allow more, and check that the pool reaches its server.",
@@ -50,6 +58,8 @@ def fault_of(error: BaseException) -> str:
     """Return the fault behind any error of a storage."""
     if isinstance(error, RecordLockedError):
         return "record_locked"
+    if isinstance(error, CertificateError):
+        return "certificate"
     return error.kind if isinstance(error, StorageError) else "other"
 
 

@@ -18,6 +18,7 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import PGconn
 
+from durable_queue._util.storage_faults import CertificateError
 from durable_queue.errors import StorageError, StorageErrorKind
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._errors import first_line
@@ -120,8 +121,9 @@ def _refusal(address: Address, error: Exception) -> StorageError:
     # There is a line for each host that was tried.
     for words, kind, advice in _REFUSALS:
         for line in str(error).splitlines():
-            if re.search(words, _QUOTED.sub('""', line)):
-                return StorageError(message(line, advice), kind=kind)
+            if re.search(words, said := _QUOTED.sub('""', line)):
+                error_class = CertificateError if kind == "other" and "certificate" in said else StorageError
+                return error_class(message(line, advice), kind=kind)
     text = message(first_line(error), "check the address, and that the server runs")
     if isinstance(error, psycopg.errors.ConnectionTimeout):
         return ConnectTimeoutError(text)

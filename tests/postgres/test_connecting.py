@@ -11,6 +11,7 @@ from sqlalchemy import URL, create_engine
 
 from contract_tests import make_task
 from durable_queue import StorageError
+from durable_queue._util.storage_faults import fault_of, name_with_cause
 from durable_queue.postgres import PostgresQueueStorage, _connecting, _dsn
 from tests.support import Work
 
@@ -83,6 +84,27 @@ async def test_the_words_in_a_name_do_not_decide_the_kind(hosts):
         await PostgresQueueStorage(f"host={hosts.format('/nowhere/certificates')}").__aenter__()
 
     assert caught.value.kind == "unreachable"
+
+
+@pytest.mark.parametrize(
+    ("said", "fault"),
+    [
+        ("SSL error: certificate verify failed", "certificate"),
+        ('server certificate for "old" does not match host name "db"', "certificate"),
+        ('invalid sslmode value: "certificate"', "other"),
+    ],
+)
+async def test_the_log_and_health_can_name_a_refused_certificate(monkeypatch, said, fault):
+    def refuse(**_):
+        raise psycopg.OperationalError(f'connection failed: connection to server at "db" failed: {said}')
+
+    monkeypatch.setattr(psycopg.Connection, "connect", refuse)
+
+    with pytest.raises(StorageError) as caught:
+        await PostgresQueueStorage("host=/nowhere").__aenter__()
+
+    assert (caught.value.kind, fault_of(caught.value)) == ("other", fault)
+    assert ("TLS certificate" in name_with_cause(caught.value)) is (fault == "certificate")
 
 
 @pytest.mark.parametrize("wrapping", ['"{}"', "'{}'", "psql '{}'", "jdbc:{}", 'export DATABASE_URL="{}"'])
