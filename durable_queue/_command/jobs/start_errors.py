@@ -38,7 +38,9 @@ def describe_start_error(
         return f"cannot start {program!r}: it is a script for cmd.exe; write run as a string"
     file = _find(program, cwd, env)
     if file is None:
-        if error.errno == errno.ENOENT:
+        # A search reports the error of any folder in PATH that cannot be entered.
+        is_from_path = error.errno in (errno.EACCES, errno.ENOTDIR) and not _is_path(program)
+        if error.errno == errno.ENOENT or is_from_path:
             return f"command not found: {program!r}{_lookup_hint(program, cwd)}"
     elif error.errno == errno.EACCES and not os.access(file, os.X_OK):
         reason += "; make it executable with chmod +x"
@@ -75,8 +77,12 @@ def _first_words(text: str) -> tuple[str, ...]:
         return ()
 
 
+def _is_path(program: str) -> bool:
+    return "/" in program or os.sep in program
+
+
 def _find(program: str, cwd: Path, env: Mapping[str, str]) -> Path | None:
-    folders = [""] if "/" in program or os.sep in program else os.get_exec_path(env)
+    folders = [""] if _is_path(program) else os.get_exec_path(env)
     return next(filter(os.path.isfile, (cwd / folder / program for folder in folders)), None)
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import os
 import signal
 import sys
@@ -16,6 +17,7 @@ from durable_queue._command.jobs import attempt
 from durable_queue._command.jobs.jobfile import Job
 from durable_queue._command.jobs.leftovers import TASK_VARIABLE, end_leftovers
 from durable_queue._command.jobs.process import NotStartedError, Processes, describe_status
+from durable_queue._command.jobs.start_errors import describe_start_error
 from tests.command.jobs.conftest import WAIT, job, script
 from tests.platforms import (
     IS_WINDOWS,
@@ -99,6 +101,17 @@ async def test_what_cannot_start(run, tmp_path):
         await run((str(tmp_path / "text.exe"),))
     with pytest.raises(NotStartedError, match=r"there is no folder .*none' to run it in"):
         await run(("true",), cwd=tmp_path / "none")
+
+
+@pytest.mark.parametrize(
+    ("program", "said"),
+    [("typo", "command not found: 'typo'"), ("locked/tool", "cannot start 'locked/tool': Permission denied")],
+)
+def test_an_unreadable_folder_in_path_does_not_hide_a_missing_command(tmp_path, program, said):
+    # The error is made here, because root may enter every folder.
+    error = PermissionError(errno.EACCES, "Permission denied", program)
+
+    assert describe_start_error(error, (program,), tmp_path, {"PATH": str(tmp_path / "locked")}) == said
 
 
 @pytest.mark.parametrize("stays", [WAIT, STUBBORN], ids=["ends", "ignores SIGTERM"])
