@@ -114,6 +114,11 @@ class Lifecycle:
         """Whether the event loop may be blocked for a moment, because no handler and no stop needs it."""
         return self._stop is None and not _still_running((*self._slots.attempts.values(), *self._abandoned))
 
+    @property
+    def left_in_threads(self) -> set[str]:
+        """The ids of the tasks whose threads a stop or a lost lock has left running."""
+        return {attempt.task.id for attempt in _still_running(self._abandoned) if attempt.has_threads}
+
     def _move(self, move: Move) -> None:
         self._status.move(move)
         self._tell_waiters()

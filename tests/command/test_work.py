@@ -2,6 +2,7 @@
 
 import logging
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -14,11 +15,11 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import IS_WINDOWS
 
 APP = """
-import asyncio, contextlib, logging, os, signal, sys
+import asyncio, contextlib, logging, os, signal, sys, threading
 from durable_queue import *
 from durable_queue_sqlite import SqliteQueueStorage
 
-notes = []
+notes, may_return = [], threading.Event()
 
 @task
 async def step(code: str) -> None:
@@ -28,6 +29,21 @@ async def step(code: str) -> None:
 @task(retries=1, retry_delay=lambda error: 0)
 async def fail(text: str) -> None:
     raise ValueError(text)
+
+@task(run_in="thread")
+def block(number: int) -> None:
+    send(number)
+    may_return.wait()
+
+async def cancelled_after_signal(is_asked):
+    context = TaskContext.current()
+    send(signal.SIGTERM)
+    while queue.run_state is not RunState.STOPPING:
+        await asyncio.sleep(0)
+    if is_asked:
+        await queue.cancel(context.task_id)
+        raise ConnectionError
+    raise TaskCancelledError
 
 @task(run_in="process")
 def echo(text: str) -> str:
@@ -43,7 +59,7 @@ async def hang(number):
 storage = SqliteQueueStorage("q.db")
 
 def make(kind=DurableQueue, **options):
-    return kind(storage, tasks=[step, fail, echo], **options)
+    return kind(storage, tasks=[step, fail, echo, block], **options)
 
 queue, blocking, standby = make(), make(BlockingQueue), make(standby=True)
 impatient, impatient_blocking = make(stop_grace=0), make(BlockingQueue, stop_grace=0)
@@ -173,6 +189,29 @@ def test_a_task_that_outlasts_the_grace_is_requeued(arguments, number, caplog):
     assert (stored("0").status, stored("0").attempts) == (TaskStatus.PENDING, 0)
     assert f"{number}: waiting for up to 0.0 s" in caplog.text
     assert "task '0' is interrupted by the stop" in caplog.messages
+
+
+@pytest.mark.medium
+def test_the_warning_about_a_thread_that_is_left_names_subprocesses(caplog):
+    enqueue(("block", int(signal.SIGTERM)))
+
+    try:
+        assert main(["work", "shop:impatient"]) == 0
+    finally:
+        sys.modules["shop"].may_return.set()
+
+    [warning] = [line for line in caplog.messages if "interrupted" in line]
+    assert "any subprocess that it has started goes on" in warning
+
+
+@pytest.mark.parametrize("is_asked", [True, False], ids=["by a caller", "by its handler"])
+def test_a_task_that_is_cancelled_during_the_stop_is_not_called_interrupted(is_asked, caplog):
+    enqueue(("step", f"cancelled_after_signal({is_asked})"))
+
+    assert main(["work", "shop:queue"]) == 0
+
+    assert stored("0").status is TaskStatus.CANCELLED
+    assert "interrupted" not in caplog.text
 
 
 @pytest.mark.parametrize("name", ["queue", "blocking", "managed", "managed_async", "started"])

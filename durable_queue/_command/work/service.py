@@ -17,6 +17,7 @@ from durable_queue import (
     QueueInUseError,
     QueueStorageFailure,
     RunState,
+    TaskCancelled,
     stop_on_signals,
 )
 from durable_queue._command.address import hide_password
@@ -31,6 +32,11 @@ from durable_queue.signals import BlockingStopping, Stopping
 
 _BUFFER = 100_000
 """How many events may wait for the log; one transaction can end a whole graph."""
+
+_THREAD_IS_LEFT = (
+    "; its handler has not returned, and any subprocess that it has started goes on after this process exits, "
+    "also beside the next attempt"
+)
 
 
 def work(target: str, *, grace: timedelta | None, log_level: str | None, tracebacks: bool = False) -> int:
@@ -120,6 +126,8 @@ class _Service:
     async def _consume(self, queue: DurableQueue, stopping: Stopping | BlockingStopping) -> None:
         """In the queue's loop: start it, and log its events. Returns after a signal, and raises at any other end."""
         stop = asyncio.create_task(self._log_stop(queue, stopping))
+        # A stop also reports these, but they will not run again.
+        cancelled: set[str] = set()
         try:
             with queue.subscribe(*log.LOGGED, QueueStorageFailure, buffer=_BUFFER) as events:
                 # A factory may have started it.
@@ -131,25 +139,36 @@ class _Service:
                 async for event in events:
                     if isinstance(event, QueueStorageFailure) and event.is_final:
                         raise event.error
+                    if isinstance(event, TaskCancelled) and stopping.received is not None:
+                        cancelled.add(event.task_id)
                     log.log_event(event)
             raise QueueClosedError("the application has closed the queue")
         except DurableQueueError:
             # A signal closes the queue, and makes a start give up.
             if stopping.received is None:
                 raise
-            await stop
+            interrupted = [task_id for task_id in await stop if task_id not in cancelled]
+            _log_interrupted(interrupted, engine_of(queue).lifecycle.left_in_threads)
         finally:
             stop.cancel()
 
-    async def _log_stop(self, queue: DurableQueue, stopping: Stopping | BlockingStopping) -> None:
+    async def _log_stop(self, queue: DurableQueue, stopping: Stopping | BlockingStopping) -> list[str]:
+        """Log a signal, and return the ids of the tasks that its stop interrupts."""
         received = await stopping._wait(None)  # noqa: SLF001 - the public form of a BlockingStopping blocks
         limit = "" if self._grace is None else f" for up to {describe_duration(self._grace)}"
         logger.info("%s: waiting%s for running tasks; a second signal ends the wait", received.name, limit)
         # Joins the stop of the signal. No event tells of the tasks that it interrupts.
-        for task_id in await queue.stop(grace=self._grace):
-            logger.warning(
-                "task %r is interrupted by the stop", task_id, extra={"task_id": task_id, "task_type": None}
-            )
+        return await queue.stop(grace=self._grace)
+
+
+def _log_interrupted(ids: list[str], in_threads: set[str]) -> None:
+    for task_id in ids:
+        logger.warning(
+            "task %r is interrupted by the stop%s",
+            task_id,
+            _THREAD_IS_LEFT if task_id in in_threads else "",
+            extra={"task_id": task_id, "task_type": None},
+        )
 
 
 def _print_traceback(error: BaseException) -> None:
