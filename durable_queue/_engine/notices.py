@@ -154,6 +154,27 @@ def limit_by_is_broken(what: str) -> Notice:
     return Notice("limit_by", f"limit_by of type {{}} {what}; all such tasks share one count")
 
 
+def retry_delay_is_no_duration(found: type) -> Notice:
+    """For an answer of `retry_delay` that cannot be used."""
+    return Notice(
+        "retry_delay",
+        f"retry_delay of {{}} has returned a value of type {type_name(found)} that is no duration, so the usual wait "
+        "applies; return a number of seconds, a timedelta or None",
+    )
+
+
+NO_RETRIES = Notice(
+    "no retries",
+    "a task of {} has failed and has no retries, so its retry_if or retry_delay has no effect; "
+    "add retries= or retry_policy=",
+)
+
+SPAWNS_ITSELF = Notice(
+    "spawns itself",
+    "a task of {} has spawned the very same call under its own deduplication_key, so it runs again at once, perhaps "
+    "without end; use key= to run a call only once, or give the spawn a delay",
+)
+
 MIGRATION_LOSES_FACTS = Notice(
     "migrate",
     "migrate of {} has moved or removed a value that was stored with its subclass or its unset fields; at a new place, "

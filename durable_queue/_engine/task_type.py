@@ -292,6 +292,11 @@ class TaskType:
         gates = [self.gates_for(leaf) for leaf in leaves_of(error)]
         return {gate for found in gates for gate in found} if all(gates) else ()
 
+    @property
+    def lacks_retries(self) -> bool:
+        """Whether it has `retry_if` or `retry_delay`, and does not say how many retries; ``retries=0`` does say."""
+        return self.retry_policy is None and not (self.retry_if is None and self.retry_delay is None)
+
     def may_retry(self, error: BaseException) -> bool:
         """Whether `retry_if` accepts an error, or the only error in a group; False if it raises."""
         return self.retry_if is None or any(
@@ -322,12 +327,18 @@ class TaskType:
         delays = (self._call_retry_delay(self.retry_delay, part) for part in _with_only_leaf(error))
         return next((delay for delay in delays if delay is not None), None)
 
-    @staticmethod
     def _call_retry_delay(
-        retry_delay: Callable[[BaseException], Duration | None], error: BaseException
+        self, retry_delay: Callable[[BaseException], Duration | None], error: BaseException
     ) -> timedelta | None:
         try:
-            return check_optional_delay(retry_delay(error), "retry_delay")
+            answer = retry_delay(error)
+            try:
+                delay = None if answer is None else as_timedelta(answer, "retry_delay")
+            except (TypeError, ValueError):
+                self.notices.warn(notices.retry_delay_is_no_duration(type(answer)))
+                return None
+            # A negative wait gets no warning: it is what remains of a server's deadline that has just passed.
+            return check_optional_delay(delay, "retry_delay")
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException:  # noqa: BLE001 - the outcome must be stored even if the callback raises

@@ -9,6 +9,7 @@ import attrs
 from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
 from durable_queue._engine.limits.limiter import Limiter
+from durable_queue._engine.notices import NO_RETRIES
 from durable_queue._engine.task_type import TaskType
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
@@ -84,7 +85,10 @@ def failed_outcome(
         None,
     )
     delay = None
-    if cancels or task.attempts >= task.retry_policy.max_attempts:
+    may_retry = may_retry and not cancels
+    if may_retry and task.retry_policy.max_attempts == 1 and task_type and task_type.lacks_retries:
+        task_type.notices.warn(NO_RETRIES)
+    if task.attempts >= task.retry_policy.max_attempts:
         may_retry = False
     if may_retry and task_type is not None:
         may_retry = task_type.may_retry(error)

@@ -13,7 +13,7 @@ from durable_queue._core.scheduling import GROUP
 from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_options
-from durable_queue._engine.notices import output_is_unused
+from durable_queue._engine.notices import SPAWNS_ITSELF, output_is_unused
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options import OWN_METADATA
@@ -79,7 +79,20 @@ async def ending_of(
     # A postponed handler comes back to its outputs.
     if returned.taken and not isinstance(outcome, Postponed) and (unused := last_unused(returned.taken)):
         task_type.notices.warn(output_is_unused(str(unused.function)))
+    if new_tasks is not None and task.deduplication_key is not None and _repeats_at_once(task, new_tasks):
+        task_type.notices.warn(SPAWNS_ITSELF)
     return Ending(outcome, new_tasks)
+
+
+def _repeats_at_once(task: StoredTask, new_tasks: NewTasks) -> bool:
+    """Whether a task spawns its own call under its own key, with nothing to wait for."""
+    return any(
+        new.deduplication_key == task.deduplication_key
+        and (new.type, new.payload_text) == (task.type, task.payload_text)
+        and not (new.depends_on or new.parent_id or new.is_input)
+        and (new.next_attempt_at is None or new.next_attempt_at <= new_tasks.created_at)
+        for new in (draft.record for draft in new_tasks.drafts)
+    )
 
 
 def last_unused(taken: Sequence[Call[Any]]) -> Call[Any] | None:
