@@ -80,6 +80,8 @@ timeout. The others are the queue's own, and "payload" includes a result or chil
 # It ends the stored traceback of a "payload" failure, so that the kind is known on an adapter that drops `kind`.
 PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
 
+WHY_NOT_STORED = "if the id is right, retention, purge or delete has removed the task"
+
 
 class DurableQueueError(Exception):
     """Base class of this package's exceptions."""
@@ -105,7 +107,7 @@ class TaskNotFoundError(DurableQueueError, LookupError):
     """
 
     def __init__(self, task_id: str, message: str | None = None) -> None:
-        super().__init__(message or f"no task with id {task_id!r} is stored")
+        super().__init__(message or f"no task with id {task_id!r} is stored; {WHY_NOT_STORED}")
         self.task_id = task_id
 
 

@@ -7,15 +7,20 @@ from durable_queue.errors import StoredTraceback, TaskFailedError
 from durable_queue.tasks import StoredTask, TaskStatus
 
 
-def failed_error(task: StoredTask, cause: StoredTask | None, *, is_confidential: bool) -> TaskFailedError:
+def failed_error(
+    task: StoredTask, cause: StoredTask | None, *, is_confidential: bool, advice: str = ""
+) -> TaskFailedError:
     """Return the error for a task, given the record that its failure names as the cause.
 
     Args:
         task: its record.
         cause: that record; None if there is none.
         is_confidential: whether the queue encrypts. An uncaught error must then not print the stored texts.
+        advice: what to do, where a retry would be refused.
     """
     error = TaskFailedError(task, cause)
+    if advice:
+        error._advice = advice  # noqa: SLF001 - it is not for applications
     first = error.cause
     failure = (
         first.last_failure if first and first.status in (TaskStatus.FAILED, TaskStatus.CANCELLED) else None

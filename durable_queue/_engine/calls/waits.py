@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
+from durable_queue._engine.calls.hints import deletion_hint, hold_hint
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
@@ -164,6 +165,10 @@ class Waits:
             return await self._read(self._storage.get(cause_id), timeout, began)
         return None
 
+    async def advice_on(self, task: StoredTask) -> str:
+        """Return what to do about a task that has ended a job, if neither a retry nor a new job helps; or ""."""
+        return await _hint(deletion_hint(self._storage, task.id)) if task.cancelled_with_parent else ""
+
     async def wait_group(self, group: str, timeout: timedelta | None) -> dict[TaskStatus, int]:
         """Return the counts of a group at a moment when no member is active."""
         active, began = TaskFilter(ACTIVE_STATUSES, group=group), self._clock.monotonic()
@@ -179,7 +184,8 @@ class Waits:
                 except TaskNotFoundError:
                     pass
                 except TimeoutError:
-                    raise TimeoutError(f"the group still had active members after {timeout}") from None
+                    hint = await _hint(hold_hint(self._storage, members[0].id))
+                    raise TimeoutError(f"the group still had active members after {timeout}{hint}") from None
                 continue
             counts = await read(self._storage.count_group(group))
             # Unless one was added meanwhile; an unreadable one is counted, and not found.
@@ -229,7 +235,8 @@ class Waits:
             await within(self._clock, left, news, "")
         except TimeoutError:
             late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])
-            raise TimeoutError(f"task {late!r} had not ended within {timeout}") from None
+            hint = await _hint(hold_hint(self._storage, late))
+            raise TimeoutError(f"task {late!r} had not ended within {timeout}{hint}") from None
 
     def forget(self, waiter: Waiter) -> None:
         """Stop watching tasks for a waiter; a second call does nothing."""
@@ -311,6 +318,17 @@ class Waits:
                 for waiter in set().union(*waits.values()):
                     if waiter.needs_consumer and not is_locked(error):
                         waiter.finish(error)
+
+
+async def _hint(search: Coroutine[Any, Any, str]) -> str:
+    """Return what a search finds in a moment, or "": a storage that stalls or fails must not keep an error back."""
+    searching = asyncio.Task(search, name="durable_queue read")
+    try:
+        await asyncio.wait([searching], timeout=MIN_READ_SECONDS / 2)
+        has_answer = searching.done() and not searching.cancelled() and searching.exception() is None
+        return searching.result() if has_answer else ""
+    finally:
+        searching.cancel()
 
 
 def _batches(ids: Sequence[str]) -> Iterator[Sequence[str]]:

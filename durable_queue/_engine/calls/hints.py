@@ -1,0 +1,64 @@
+"""Finds, for the error of a wait, the obstacle that the caller cannot see in the task itself."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable
+
+from durable_queue._core.holding import is_held
+from durable_queue._core.outputs import needed_outputs
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask, TaskStatus
+
+_MOST_READ = 100
+"""How many records a search reads. A program may poll a large tree with a short timeout."""
+
+
+async def hold_hint(storage: QueueStorage, task_id: str) -> str:
+    """Return the end of a timeout's message if a task or one that it waits for is held; otherwise ""."""
+
+    def awaited(task: StoredTask) -> Iterable[str]:
+        # The last are the most likely to be unfinished.
+        return reversed(task.depends_on) if task.status is TaskStatus.WAITING else ()
+
+    async for _, id_, task in _search(storage, task_id, awaited):
+        if task and is_held(task) and not (task.status.is_terminal or task.status is TaskStatus.RUNNING):
+            needed = "" if id_ == task_id else f", which {task_id!r} waits for,"
+            return f"; task {id_!r}{needed} is held. To let it go on: queue.release({id_!r})"
+    return ""
+
+
+async def deletion_hint(storage: QueueStorage, task_id: str) -> str:
+    """Return the advice for a task with a key that a new job cannot resume, since an output is gone; otherwise ""."""
+
+    def needed(task: StoredTask) -> Iterable[str]:
+        can_resume = task.status is TaskStatus.CANCELLED and task.cancelled_with_parent
+        return needed_outputs(task) if can_resume else ()
+
+    async for above, id_, task in _search(storage, task_id, needed):
+        # While such a task is stored, its key gives nothing else, and its inputs are not made anew.
+        keyed = [repr(one.id) for one in above if one.key is not None]
+        # `get` raises for a record that is only unreadable.
+        if task is None and keyed and await storage.get(id_) is None:
+            return (
+                f"Task {task_id!r} cannot be resumed, because it needs the output of {id_!r}, which is deleted. "
+                f"Delete {' and '.join(keyed)}, and enqueue the job again"
+            )
+    return ""
+
+
+async def _search(
+    storage: QueueStorage, start: str, edges: Callable[[StoredTask], Iterable[str]]
+) -> AsyncIterator[tuple[tuple[StoredTask, ...], str, StoredTask | None]]:
+    """Yield for the nearest tasks the records that have led there, the id, and the record if it can be read."""
+    level: dict[str, tuple[StoredTask, ...]] = {start: ()}
+    seen = {start}
+    while level:
+        found, current, level = await storage.get_many(list(level)), level, {}
+        for id_, above in current.items():
+            yield above, id_, (task := found.get(id_))
+            for other in edges(task) if task else ():
+                if len(seen) == _MOST_READ:
+                    break
+                if task and other not in seen:
+                    seen.add(other)
+                    level[other] = (*above, task)
