@@ -68,5 +68,4 @@ def _warn_once(path: str, kind: str) -> None:
         "error. Move it to a local disk, or use PostgreSQL",
         path,
         kind,
-        extra={"task_id": None, "task_type": None},
     )
