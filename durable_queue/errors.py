@@ -322,6 +322,9 @@ class StorageError(DurableQueueError):
 
     kind: StorageErrorKind = "other"
 
+    _fault: str | None = None
+    """What the log and `health` report in place of `kind`, where they can be more exact."""
+
     def __init__(self, *args: object, kind: StorageErrorKind | None = None) -> None:
         super().__init__(*args)
         if kind is not None:

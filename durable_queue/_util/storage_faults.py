@@ -11,10 +11,6 @@ from typing import NamedTuple
 from durable_queue.errors import RecordLockedError, StorageError
 
 
-class CertificateError(StorageError):
-    """A TLS certificate is refused or missing. Its `kind` is ``"other"``, which programs may rely on."""
-
-
 class _Words(NamedTuple):
     """The cause, in which "it" is the storage, and the advice for an operator."""
 
@@ -58,9 +54,7 @@ def fault_of(error: BaseException) -> str:
     """Return the fault behind any error of a storage."""
     if isinstance(error, RecordLockedError):
         return "record_locked"
-    if isinstance(error, CertificateError):
-        return "certificate"
-    return error.kind if isinstance(error, StorageError) else "other"
+    return (error._fault or error.kind) if isinstance(error, StorageError) else "other"  # noqa: SLF001
 
 
 def with_cause(statement: str, fault: str | None) -> str:

@@ -18,7 +18,6 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import PGconn
 
-from durable_queue._util.storage_faults import CertificateError
 from durable_queue.errors import StorageError, StorageErrorKind
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._errors import first_line
@@ -72,6 +71,12 @@ class ConnectTimeoutError(StorageError):
     """Nothing has answered, not even with a refusal."""
 
     kind: StorageErrorKind = "unreachable"
+
+
+class CertificateError(StorageError):
+    """A TLS certificate is refused or missing. Its `kind` is ``"other"``, which programs may rely on."""
+
+    _fault = "certificate"
 
 
 async def ask_options(address: Address) -> dict[str, Any]:
