@@ -224,6 +224,12 @@ def _object_text(payload: object) -> JsonText:
     return cast(JsonText, json_text.stored_payload(dict(payload)))
 
 
+def _payload_object(value: object) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise PayloadError(f"the stored payload is not a JSON object but {type(value).__name__}")
+    return value
+
+
 def _metadata_text(metadata: object) -> JsonText | None:
     if metadata is None or isinstance(metadata, JsonText):
         return metadata
@@ -415,10 +421,7 @@ class StoredTask:
         Raises:
             PayloadError: the stored text is not a JSON object.
         """
-        value = json_text.decode(self.payload_text)
-        if not isinstance(value, dict):
-            raise PayloadError(f"the stored payload is not a JSON object but {type(value).__name__}")
-        return value
+        return _payload_object(json_text.decode(self.payload_text))
 
     @property
     def result(self) -> Any:
@@ -506,7 +509,8 @@ class StoredTask:
         """Return the canonical JSON object: every field, camelCase keys, ISO-8601 UTC with microseconds."""
         data = {**_usual_json(), **self._unusual_json()}
         data["updatedAt"] = format_instant(self.updated_at)
-        data["payload"], data["result"] = self.payload, _maybe(json_text.decode, self.result_text)
+        data["payload"] = _payload_object(json_text.marked(self.payload_text))
+        data["result"] = _maybe(json_text.marked, self.result_text)
         return data if self.metadata_text is None else {**data, "metadata": self.metadata}
 
     def to_texts(self) -> tuple[str, JsonText, JsonText | None, JsonText | None]:

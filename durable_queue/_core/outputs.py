@@ -67,7 +67,7 @@ async def _results(
     records: Records, task: StoredTask, ids: Collection[str], *, is_limited: bool = False
 ) -> Results:
     """Read results; with `is_limited`, raise PayloadError as soon as they are too large for one result."""
-    results: dict[str, tuple[str | None, str | None]] = {}
+    results: dict[str, tuple[str | None, str | None, str]] = {}
     size = 0
     # In the order in which they were stored, which reads the fewest pages.
     async for batch, found in Batches(records, filter(ids.__contains__, task.depends_on)):
@@ -75,7 +75,7 @@ async def _results(
             source = found.get(task_id)
             if source is not None and source.status is TaskStatus.COMPLETED:
                 check_decrypted(source)
-                results[task_id] = source.result_text, source.result_facts
+                results[task_id] = source.result_text, source.result_facts, source.type
                 if is_limited:
                     size = json_text.check_size(size + len(source.result_text or ""))
             elif source is None or not task.tolerates(task_id):

@@ -23,7 +23,8 @@ from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue._util.facts import facts_text
-from durable_queue.calls import Call
+from durable_queue._util.placeholders import placeholders_in
+from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import EPOCH, QueueClock
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
@@ -184,6 +185,7 @@ class Drafting:
     def __iter__(self) -> Iterator[Draft]:
         now, registry, id_generator = self._now, self._drafter.registry, self._drafter.id_generator
         options, template, ids = None, _BLANK, _random_ids(now)
+        given = len(self._nodes)
         # The list grows meanwhile.
         for node in self._nodes:
             task_type = registry.of(node.task)
@@ -210,7 +212,8 @@ class Drafting:
             except PayloadError as error:
                 if task_type.signature is None:
                     raise
-                raise PayloadError(f"{error.reason} (in a call of {task_type.name!r})", error.path) from None
+                which = _which_call(node.task, [one.task for one in self._nodes[:given]])
+                raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
             yield Draft(
                 node.name,
                 freeze(record),
@@ -260,6 +263,27 @@ class Drafting:
         record.tolerated = tolerated_among(template.outputs).difference(record.depends_on)
         record.depends_on = tuple(dict.fromkeys([*record.depends_on, *template.outputs]))
         return list(template.outputs)
+
+
+def _which_call(call: Any, tasks: Sequence[object]) -> str:
+    """Return "call 8" for the eighth call of a function among some tasks and their inputs; "a call" for the only one.
+
+    An input is counted before the call that takes it, because the program has made it first.
+    """
+    alike: list[object] = []
+    seen: set[Call[Any]] = set()
+    left = [(task, False) for task in reversed(tasks) if isinstance(task, Call)]
+    while left:
+        one, has_inputs_counted = left.pop()
+        if has_inputs_counted:
+            alike += [one] if one.function == call.function else []
+        elif one not in seen:
+            seen.add(one)
+            left.append((one, True))
+            # They come last to first, as the stack needs them.
+            found = placeholders_in(dict(one.arguments))
+            left += [(source_of(each)[0], False) for each in found if isinstance(each, Output)]
+    return f"call {alike.index(call) + 1}" if len(alike) > 1 else "a call"
 
 
 def inherited_options(

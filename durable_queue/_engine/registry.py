@@ -31,6 +31,7 @@ from durable_queue.outcomes import Interrupted
 from durable_queue.serialization import make_converter, task_type_name
 from durable_queue.serialization._annotations import is_anything
 from durable_queue.serialization._codec import ClassCodec
+from durable_queue.serialization._field_order import in_field_order
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
@@ -173,6 +174,8 @@ class Registry:
         """Do what `result_of` does, for the stored texts of a result of the type `name`."""
         found = self.types.get(name)
         data = json_text.decode(text or "null")
+        if as_type is not None and found is not None:
+            data = in_field_order(data, found.returns)
         annotation = as_type if as_type is not None or found is None else found.returns
         if annotation is None or is_anything(annotation):
             return data

@@ -53,6 +53,7 @@ from durable_queue.outcomes import Completed
 from durable_queue.retry import RetryPolicy
 from durable_queue.serialization._annotations import is_anything, type_name
 from durable_queue.serialization._codec import ClassCodec, write_result
+from durable_queue.serialization._field_order import in_field_order
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.serialization._untyped import annotation_for, comparable_json, first_non_json
 from durable_queue.serialization._values import ValueCodecs
@@ -179,10 +180,11 @@ class TaskType:
         Raises:
             PayloadError: it does not fit the class or the function, or could not be migrated.
         """
-        if self.signature is not None and task.takes_outputs:
+        if isinstance(self.codec, FunctionCodec) and task.takes_outputs:
             if results is None:
                 raise PayloadError("the outputs among its arguments are not known yet")
-            data, facts = filled(task.payload_text, task.payload_facts, results)
+            arrange = self._in_field_order if self.codec.takes_dicts else None
+            data, facts = filled(task.payload_text, task.payload_facts, results, arrange=arrange)
         else:
             data, facts = json_text.decode(task.payload_text), {}
             if task.payload_facts is not None:
@@ -209,6 +211,10 @@ class TaskType:
         for name in given if facts else ():
             self.codecs.note_delivered(given[name], self.codec.type_of(name), facts_at(facts, name))
         return self._passing.arguments(given, None if with_defaults else form)
+
+    def _in_field_order(self, output: Any, maker: str) -> Any:
+        found = self.all_types.get(maker)
+        return output if found is None else in_field_order(output, found.returns)
 
     @property
     def returns(self) -> Any:

@@ -3,12 +3,17 @@
 Records hold payloads and results as text, so they are immutable, each attempt decodes its own copy, and rewriting a
 record needs no encoding. A text is canonical if it has no spaces and no needless escapes. The keys of an object
 stand in the order of its dict.
+
+JSON has no NaN and no infinities, so a *mark* stands for each: ``{"$float": "NaN"}``, with the one space that a
+canonical text may have. The space tells it from a dict of the application that has the same key and value. Outside of
+a text there is no space to go by, so `marked` gives the key of such a dict a further dollar sign.
 """
 
 from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from enum import Enum
@@ -18,6 +23,7 @@ from durable_queue._times import check_instant
 from durable_queue._util import envelope
 from durable_queue._util.checks import has_lone_surrogate
 from durable_queue._util.exports import set_module
+from durable_queue._util.tables import is_numpy_scalar, plain_scalar, way_out
 from durable_queue.errors import CorruptRecordError, PayloadError
 
 DEPTH_LIMIT = 100
@@ -37,6 +43,11 @@ SCALARS: frozenset[type[Any]] = frozenset({str, int, float, bool, type(None)})
 
 OUTPUTS = "$outputs"
 """The first key of a template, by which its text is recognized."""
+
+_NOT_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_MARK_KEY = "$float"
+_MARK_BEGINNING = f'{{"{_MARK_KEY}": '
+_STRING_OR_CONSTANT = r'"(?:[^"\\]|\\.)*+"|NaN|-?Infinity'
 
 _SHORT_INT = 10**9
 _INT_BOUND = 10**DIGIT_LIMIT
@@ -62,6 +73,8 @@ set_module("durable_queue.serialization", JsonText)
 def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> JsonText:
     """Return the canonical text of a value made of dict, list, str, int, float, bool and None.
 
+    The scalars of numpy count as those of Python.
+
     Args:
         value: the value.
         checked: whether the caller knows that it would pass `check`.
@@ -75,7 +88,7 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> 
     """
     if not checked:
         check(value)
-    text = "".join((_sorted_chunks if sort_keys else _chunks)(value, False))
+    text = unlimited_text(value, sort_keys=sort_keys)
     try:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
     except UnicodeEncodeError:
@@ -87,13 +100,35 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> 
     return JsonText(text)
 
 
+def unlimited_text(value: object, *, sort_keys: bool = False) -> str:
+    """Return the canonical text of a value that has passed `check` or has been decoded, whatever its size."""
+    try:
+        return "".join((_sorted_chunks if sort_keys else _chunks)(value, False))
+    except ValueError:  # it has NaN or an infinity
+        text = json.dumps(
+            value, sort_keys=sort_keys, separators=(",", ":"), ensure_ascii=False, default=_plain
+        )
+    return re.sub(
+        _STRING_OR_CONSTANT, lambda found: _mark(found[0]) if found[0] in _NOT_FINITE else found[0], text
+    )
+
+
+def _mark(name: str) -> str:
+    return f'{_MARK_BEGINNING}"{name}"}}'
+
+
 def decode(text: str) -> Any:
-    """Return the value of JSON text; NaN and infinities are refused.
+    """Return the value of JSON text, with a float for each mark. Each NaN is the object `math.nan`.
 
     Raises:
         PayloadError: the text is not JSON; the message does not repeat it.
     """
     try:
+        if _MARK_BEGINNING in text:
+            # No string can hold a mark, because its quotes would be escaped.
+            for name in _NOT_FINITE:
+                text = text.replace(_mark(name), name)
+            return _decoder_of_constants.decode(text)
         try:
             # Canonical text has no surrounding whitespace, which `JSONDecoder.decode` searches for.
             value, end = _decoder.raw_decode(text)
@@ -110,6 +145,42 @@ def decode(text: str) -> Any:
     raise PayloadError(f"stored text is not valid JSON ({detail})")
 
 
+def marked(text: str) -> Any:
+    """Return the value of JSON text in a form that any JSON library can write: each mark stays an object."""
+    value = decode(text)
+    return _with_marks(value) if _MARK_KEY in text else value
+
+
+def _with_marks(value: Any) -> Any:
+    if type(value) is float and not math.isfinite(value):
+        return {_MARK_KEY: json.dumps(value)}
+    if key := _key_like_a_mark(value):
+        return {f"${key}": value[key]}
+    return _with_members(value, _with_marks)
+
+
+def _without_marks(value: Any) -> Any:
+    """Undo what `marked` does."""
+    if key := _key_like_a_mark(value):
+        return _NOT_FINITE[value[key]] if key == _MARK_KEY else {key[1:]: value[key]}
+    return _with_members(value, _without_marks)
+
+
+def _key_like_a_mark(value: Any) -> str | None:
+    """Return the key of an object that is a mark, or would be one with fewer dollar signs."""
+    if type(value) is not dict or len(value) != 1:
+        return None
+    [(key, name)] = value.items()
+    is_alike = key.endswith(_MARK_KEY) and key.lstrip("$") == _MARK_KEY[1:]
+    return key if is_alike and type(name) is str and name in _NOT_FINITE else None
+
+
+def _with_members(value: Any, change: Callable[[Any], Any]) -> Any:
+    if type(value) is dict:
+        return {key: change(member) for key, member in value.items()}
+    return list(map(change, value)) if type(value) is list else value
+
+
 def _finite(text: str) -> float:
     number = float(text)
     if math.isinf(number):
@@ -121,10 +192,16 @@ def _refuse_constant(name: str) -> Any:
     raise PayloadError(f"{name} is not JSON")
 
 
+def _plain(value: Any) -> Any:
+    if not is_numpy_scalar(type(value)):
+        raise TypeError(_not_json(value))
+    return value.item()
+
+
 def _make_encoder(*, sort_keys: bool) -> Callable[[object, bool], Iterable[str]]:
     """Return a function like `JSONEncoder.iterencode` for values that have passed `check`."""
     encoder = json.JSONEncoder(
-        sort_keys=sort_keys, separators=(",", ":"), ensure_ascii=False, allow_nan=False
+        sort_keys=sort_keys, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_plain
     )
     try:
         # The same options, without the check for cycles. This is not a documented interface, hence the fallback.
@@ -140,6 +217,7 @@ def _make_encoder(*, sort_keys: bool) -> Callable[[object, bool], Iterable[str]]
 _chunks = _make_encoder(sort_keys=False)
 _sorted_chunks = _make_encoder(sort_keys=True)
 _decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
+_decoder_of_constants = json.JSONDecoder(parse_float=_finite, parse_constant=_NOT_FINITE.__getitem__)
 
 
 class Unordered:
@@ -160,7 +238,7 @@ class Unordered:
 
     def _sorted(self) -> str:
         try:
-            return "".join(_sorted_chunks(decode(self._text), False))
+            return unlimited_text(decode(self._text), sort_keys=True)
         except PayloadError:
             return self._text
 
@@ -208,20 +286,22 @@ def check(root: object, *, type_error: type[PayloadError] = PayloadError) -> Non
                 stack.append((iter(value.items()) if kind is dict else enumerate(value), (where, key)))
                 break
             elif kind is float:
-                if not math.isfinite(value):
-                    raise PayloadError("NaN and infinities are not JSON", _path((where, key)))
                 size += 2
-            elif kind is not bool and value is not None and not isinstance(value, PlainString):
+            elif kind is not bool and value is not None and not _stands_for_scalar(value):
                 raise type_error(_not_json(value), _path((where, key)))
         else:
             stack.pop()
     check_size(size)
 
 
+def _stands_for_scalar(value: object) -> bool:
+    # Not every scalar of numpy does: a `longdouble` stays what it is.
+    return isinstance(value, PlainString) or type(plain_scalar(value)) in SCALARS
+
+
 def _not_json(value: object) -> str:
-    if isinstance(value, datetime) and value.utcoffset() is None:
-        return "a naive datetime cannot be stored; give it a time zone"
-    return f"a value of type {type(value).__qualname__} is not JSON"
+    reason = f"a value of type {type(value).__qualname__} is not JSON"
+    return f"{reason}; {advice}" if (advice := way_out(type(value))) else reason
 
 
 def _path(where: Any) -> str:
@@ -371,12 +451,16 @@ def optional_text(result: object) -> JsonText | None:
 def stored_text(value: object) -> JsonText | None:
     """Do what `optional_text` does, for a value from a storage, which may have changed the order of its keys.
 
-    An encrypted text is recognized by its first key, and may be a third beyond the limit.
+    An encrypted text is recognized by its first key, and may be a third beyond the limit. The value may come from
+    `marked`.
     """
     if type(value) is dict and type(value.get(envelope.KEY)) is str:
         check({**value, envelope.KEY: ""})
-        return JsonText("".join(_sorted_chunks(value, False)))
-    return optional_text(value)
+        return JsonText(unlimited_text(value, sort_keys=True))
+    if value is None or isinstance(value, JsonText):
+        return value
+    text = encode(value)
+    return encode(_without_marks(value), checked=True) if _MARK_KEY in text else text
 
 
 def stored_payload(payload: dict[str, Any]) -> JsonText | None:

@@ -7,7 +7,7 @@ mistaken for an output; and no parameter can have the name of the key.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias
 
@@ -19,8 +19,8 @@ from durable_queue.errors import PayloadError
 RESULT = "value"
 """The one other key in the template of a result."""
 
-Results: TypeAlias = Mapping[str, tuple[str | None, str | None]]
-"""The `result_text` and `result_facts` of some tasks, by id."""
+Results: TypeAlias = Mapping[str, tuple[str | None, str | None] | tuple[str | None, str | None, str]]
+"""The `result_text` and `result_facts` of some tasks, by id. Their `type` follows, unless they are only shown."""
 
 _BEGINNING = f'{{"{OUTPUTS}":[["'
 
@@ -59,11 +59,17 @@ def renamed(template: str, id_of: Mapping[str, str]) -> JsonText:
 
 
 def filled(
-    template: str, template_facts: str | None, results: Results, *, is_limited: bool = False
+    template: str,
+    template_facts: str | None,
+    results: Results,
+    *,
+    is_limited: bool = False,
+    arrange: Callable[[Any, str], Any] | None = None,
 ) -> tuple[dict[str, Any], Facts]:
     """Return the data of a template with results in their places, and the facts about that data.
 
-    The place of a task without a result keeps its default.
+    The place of a task without a result keeps its default. `arrange` takes a result and the type of its task, and
+    returns what is put in the place.
 
     Raises:
         PayloadError: the template or a result is damaged; or `is_limited`, and the results exceed the size limit.
@@ -78,11 +84,12 @@ def filled(
             holder = data
             for step in path[:-1]:
                 holder = holder[step]
-            text, result_facts = results[task_id]
+            text, result_facts, *maker = results[task_id]
             if is_limited and text:
                 # One result may have many places.
                 size = json_text.check_size(size + len(text))
-            holder[path[-1]] = None if text is None else json_text.decode(text)
+            result = None if text is None else json_text.decode(text)
+            holder[path[-1]] = arrange(result, *maker) if arrange and maker else result
             if facts or result_facts:
                 put_facts(facts, path, _facts_of_output(facts_at(facts, *path), facts_from(result_facts)))
     except PayloadError:

@@ -18,8 +18,9 @@ from durable_queue._util.checks import check_name
 from durable_queue._util.facts import Facts
 from durable_queue._util.json_text import JsonText, Unordered
 from durable_queue._util.placeholders import placeholders_in
+from durable_queue._util.tables import is_numpy_scalar, way_out
 from durable_queue.errors import PayloadError
-from durable_queue.serialization._annotations import has_fields, type_name, type_names
+from durable_queue.serialization._annotations import has_fields, origin_of, type_name, type_names
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
 from durable_queue.serialization._converter import Converter, configure, scalar_fields
 from durable_queue.serialization._delivered import Delivered
@@ -66,7 +67,7 @@ def make_converter() -> cattrs.Converter:
     (JSON values only), lists, tuples, sets, dicts and their abstract types, unions, aliases, generics,
     `typing.Literal`, enums, and
 
-    * `datetime.datetime`: aware only, an ISO-8601 string; comes back in UTC,
+    * `datetime.datetime`: an ISO-8601 string; comes back in UTC, or without a time zone if it had none,
     * `datetime.date` and `datetime.time`: an ISO-8601 string,
     * `datetime.timedelta`: an integer of microseconds,
     * `uuid.UUID`, `decimal.Decimal` and `pathlib.Path`: a string; a file name that is not Unicode is a
@@ -77,7 +78,8 @@ def make_converter() -> cattrs.Converter:
     Models and dataclasses of pydantic 2 are stored like dataclasses, by field name, and validated when they are read.
     pydantic's types work outside of them too, but without their constraints. A secret is stored with its real value.
 
-    The integers, floats and bools of numpy are accepted for `int`, `float` and `bool`.
+    NaN and the infinities are floats like any other. The integers, floats and bools of numpy are accepted wherever
+    Python's own are, and come back as those.
 
     A dict keeps its order. Its keys may have any of these types. Keys that are not written as strings are stored as
     their JSON text.
@@ -177,6 +179,10 @@ class ClassCodec(Generic[_T]):
             self._unstructure = converter.get_unstructure_hook(task_class)
             self._structure = converter.get_structure_hook(task_class)
         except Exception as error:
+            if advice := array_advice(error):
+                raise TypeError(
+                    f"{task_class.__qualname__} has a field that cannot be stored: {advice}"
+                ) from error
             raise TypeError(
                 f"{task_class.__qualname__} has a field that cannot be stored: {error}; "
                 "change its annotation or register a hook on the converter"
@@ -275,6 +281,20 @@ class ClassCodec(Generic[_T]):
             if type(value.get(name)) is not scalars[name]:
                 return False
         return True
+
+
+def array_advice(error: BaseException | None) -> str | None:
+    """Return what to do if an error, or one of its causes, is the missing hook of a type of numpy or of a table."""
+    while error is not None and not isinstance(error, cattrs.StructureHandlerNotFoundError):
+        error = error.__cause__
+    kind = None if error is None else origin_of(error.type_)
+    if is_numpy_scalar(kind):
+        return f"{type_name(kind)} is no annotation for a task; write int, float or bool, which accept its values"
+    if advice := way_out(kind):
+        return (
+            f"{type_name(kind)} is not JSON; {advice}. To store it as it is, register hooks on the converter"
+        )
+    return None
 
 
 def encode_result(converter: cattrs.Converter, value: object) -> JsonText | None:

@@ -7,10 +7,12 @@ annotations.
 from __future__ import annotations
 
 import collections.abc
+import math
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from typing import Any, TypeAlias, get_args, get_origin
 
 import cattrs
@@ -19,6 +21,7 @@ from cattrs.fns import identity
 from durable_queue._util import json_text
 from durable_queue._util.facts import EXTRA_KEYS
 from durable_queue._util.json_text import SCALARS as SCALARS
+from durable_queue._util.tables import FOR_MISSING
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import (
     alternatives,
@@ -51,6 +54,9 @@ class Refusal(ValueError):  # noqa: N818  # never leaves the package; PayloadErr
 def mismatch(expected: str, value: object) -> Refusal:
     """Return the error for a JSON value of the wrong type."""
     kind = type(value)
+    if isinstance(value, float) and math.isnan(value):
+        # This is how a table gives an empty cell, also in a column of texts.
+        return Refusal(f"must be {expected}, not NaN; {FOR_MISSING}")
     return Refusal(f"must be {expected}, not {JSON_NAMES.get(kind, kind.__qualname__)}")
 
 
@@ -355,10 +361,12 @@ def _write_tuple(kind: Any, hooks: list[Write], value: Any) -> Any:
 def _in_order(items: Iterable[Any]) -> list[Any]:
     # Canonical text needs a fixed order, and the order of a set of strings differs between processes.
     elements = list(items)
-    try:
-        return sorted(elements)
-    except TypeError:
-        return sorted(elements, key=repr)
+    with suppress(TypeError):
+        ordered = sorted(elements)
+        # NaN is neither before nor after a number, so `sorted` leaves it wherever it was.
+        if all(one < other or one == other for one, other in pairwise(ordered)):
+            return ordered
+    return sorted(elements, key=repr)
 
 
 def _object_writer(kind: Any, converter: cattrs.Converter) -> Write:

@@ -35,6 +35,7 @@ from cattrs.gen import (
 
 from durable_queue._util import json_text
 from durable_queue._util.checks import has_lone_surrogate
+from durable_queue._util.tables import is_missing, is_numpy_scalar, plain_scalar
 from durable_queue.clock import check_instant
 from durable_queue.serialization._annotations import (
     aliased,
@@ -55,6 +56,7 @@ from durable_queue.serialization._collection_hooks import (
     SCALARS,
     WRITERS,
     Read,
+    Refusal,
     Write,
     Writer,
     check_dropped,
@@ -64,7 +66,6 @@ from durable_queue.serialization._collection_hooks import (
 )
 from durable_queue.serialization._losses import hidden_state_test
 from durable_queue.serialization._model_hooks import model_reader, model_writer
-from durable_queue.serialization._numpy import is_numpy_scalar, plain_scalar
 from durable_queue.serialization._object_facts import note_hidden_state
 from durable_queue.serialization._passing_on import stored_subclass, write_subclass
 from durable_queue.serialization._pydantic import is_model, is_validated
@@ -258,13 +259,26 @@ class _Form(NamedTuple):
 
 
 def _write_instant(value: datetime) -> Any:
-    return value if value.utcoffset() is None else format_instant(value)
+    if value.tzinfo is None or value.utcoffset() is None:
+        return value.isoformat(timespec="microseconds")
+    return format_instant(value)
 
 
 def _read_instant(kind: Any, text: str) -> Any:
-    instant = check_instant(datetime.fromisoformat(text), "datetime")
+    instant = datetime.fromisoformat(text)
+    if instant.tzinfo is not None:
+        instant = check_instant(instant, "datetime")
+    elif len(text) <= len("2030-01-31"):
+        # Python would make it midnight, and an output that is a date would change its type.
+        raise Refusal("must be a date with a time, not only a date")
     # `combine` gives a pendulum object its own tzinfo class; without it, arithmetic drops the time zone.
     return instant if kind is datetime else kind.combine(instant.date(), instant.timetz())
+
+
+def _read_date(kind: Any, text: str) -> Any:
+    if text.startswith("T", len("2030-01-31")):
+        raise Refusal("must be a date, not a datetime; use .date(), or declare a datetime")
+    return kind.fromisoformat(text)
 
 
 def _write_path(path: PurePath) -> str:
@@ -292,7 +306,7 @@ _FORMS: dict[type, _Form] = {
     Decimal: _BY_CLASS,
     PurePath: _PATH,
     Path: _PATH,
-    date: _Form(lambda value: value.isoformat(), lambda kind, text: kind.fromisoformat(text)),
+    date: _Form(lambda value: value.isoformat(), _read_date),
     time: _Form(lambda value: value.isoformat(), lambda kind, text: kind.fromisoformat(text)),
     datetime: _Form(_write_instant, _read_instant),
     timedelta: _Form(
@@ -310,7 +324,9 @@ _FORMS: dict[type, _Form] = {
 
 
 def _write(kind: type, write: Callable[[Any], Any], value: Any) -> Any:
-    return write(value) if isinstance(value, kind) else value
+    # pandas' NaT passes for a datetime, but has no date. It is passed on, and so refused with its path.
+    is_writable = isinstance(value, kind) and (type(value) is kind or not is_missing(value))
+    return write(value) if is_writable else value
 
 
 def _measure(kind: type, form: _Form, value: Any) -> int:

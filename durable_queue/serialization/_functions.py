@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 
@@ -14,8 +14,9 @@ from durable_queue._util.json_text import JsonText
 from durable_queue._util.signatures import BY_NAME, CallForm, stored_var_keyword
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import is_anything, type_name
-from durable_queue.serialization._codec import ClassCodec, write_result
+from durable_queue.serialization._codec import ClassCodec, array_advice, write_result
 from durable_queue.serialization._collection_hooks import mismatch
+from durable_queue.serialization._field_order import takes_dict
 from durable_queue.serialization._untyped import annotation_for
 from durable_queue.serialization._values import ReturnsOf, ValueCodecs, codec_of
 
@@ -69,10 +70,18 @@ class FunctionCodec:
             self._codecs.of(hint)
         except TypeError as error:
             part = "the result" if name == "return" else f"the parameter {name!r}"
+            if advice := array_advice(error):
+                # The causes would fill the screen with the frames of cattrs.
+                raise TypeError(f"{part} of {_name_of(function)} cannot be stored: {advice}") from None
             raise TypeError(
                 f"{part} of {_name_of(function)}: {error}; change the annotation or register a hook on the converter"
             ) from error
         return hint
+
+    @cached_property
+    def takes_dicts(self) -> bool:
+        """Whether an argument may have a dict in it, and so shows the order of the stored keys."""
+        return any(map(takes_dict, self._types.values()))
 
     def type_of(self, name: str) -> Any:
         """Return the type of an argument: a tuple for ``*args``, and a dict for ``**kwargs``.

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, get_args
 from uuid import UUID
 
 from durable_queue._util.json_text import SCALARS
+from durable_queue._util.tables import is_numpy_scalar
 from durable_queue.serialization._annotations import (
     alternatives,
     class_of,
@@ -140,6 +141,7 @@ def _is_json(kind: Any) -> bool:
         any(is_subclass(each, kind) for each in (list, dict))
         or is_anything(kind)
         or class_of(kind) in SCALARS
+        or is_numpy_scalar(kind)
     )
 
 

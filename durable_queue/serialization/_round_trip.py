@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
@@ -10,6 +11,7 @@ from itertools import count, cycle
 from typing import Any, TypeAlias, get_args
 
 from durable_queue._util import json_text
+from durable_queue._util.tables import plain_scalar, way_out
 from durable_queue.serialization._annotations import (
     alternatives,
     cached,
@@ -27,7 +29,6 @@ from durable_queue.serialization._annotations import (
 )
 from durable_queue.serialization._collection_hooks import SCALARS
 from durable_queue.serialization._delivered import Delivered
-from durable_queue.serialization._numpy import plain_scalar
 from durable_queue.serialization._pydantic import field_value, is_model, without_arguments
 
 Problem: TypeAlias = tuple[str, str]
@@ -54,7 +55,8 @@ def wrong_class(value: object, declared: Any) -> str:
     """Return the reason for refusing a value that is not of its declared type."""
     members = alternatives(declared)
     namesake = next((one for one in members if type_name(one) == type_name(type(value))), None)
-    return "must be of type {}, not {}".format(*type_names(namesake or declared, type(value)))
+    reason = "must be of type {}, not {}".format(*type_names(namesake or declared, type(value)))
+    return f"{reason}; {advice}" if (advice := way_out(type(value))) else reason
 
 
 class Comparison:
@@ -73,10 +75,10 @@ class Comparison:
 
     def difference(self, ours: Any, theirs: Any, declared: Any, path: str = "$") -> Problem | None:
         """Return the first value that the round trip changed, or None."""
-        if are_equal(ours, theirs) or self._is_cut(ours, theirs):
+        if are_equal(ours, theirs) or (_is_nan(theirs) and _is_nan(ours)) or self._is_cut(ours, theirs):
             return None
         if isinstance(ours, datetime) and isinstance(theirs, datetime):
-            return None if _in_utc(ours) == _in_utc(theirs) else ("does not come back equal", path)
+            return None if _as_read(ours) == _as_read(theirs) else (_why_unequal(ours), path)
         kind, other = without_arguments(type(ours)), without_arguments(type(theirs))
         members = [
             each
@@ -124,18 +126,20 @@ class Comparison:
             parts = [(name, getattr(ours, name), hints.get(name, Any)) for name in theirs]
         elif isinstance(ours, Mapping) and isinstance(theirs, Mapping):
             ours = self._as_stored(ours, theirs) if self._delivered else ours
-            if set(map(_in_utc, ours)) != theirs.keys():
+            if set(map(_as_read, ours)) != theirs.keys():
                 if is_typed_dict(declared):
                     return (
                         f"has a key that {type_name(declared)} does not declare; declare it or remove it",
                         path,
                     )
                 return "has a key that does not come back equal", path
-            if isinstance(theirs, OrderedDict) and list(map(_in_utc, ours)) != list(theirs):
+            if isinstance(theirs, OrderedDict) and list(map(_as_read, ours)) != list(theirs):
                 return "does not come back in its order", path
             parts = typed_parts(ours, declared)
         elif isinstance(ours, AbstractSet):
-            return None if set(map(_in_utc, ours)) == set(theirs) else unequal
+            if len(ours) > len(theirs) and sum(map(_is_nan, ours)) > 1:
+                return "has several NaN, which would come back as one; use a list", path
+            return None if set(map(_as_read, ours)) == set(theirs) else unequal
         elif type(theirs) in (list, deque) or isinstance(theirs, tuple):
             if len(ours) != len(theirs):
                 return unequal
@@ -148,12 +152,29 @@ class Comparison:
         else:
             return unequal
         for key, item, hint in parts:
-            if found := self.difference(item, theirs[_in_utc(key)], hint, path + json_text.step(key)):
+            if found := self.difference(item, theirs[_as_read(key)], hint, path + json_text.step(key)):
                 return found
         return None
 
 
-def _in_utc(value: Any) -> Any:
+def _is_nan(value: object) -> bool:
+    number = plain_scalar(value)
+    return isinstance(number, float) and math.isnan(number)
+
+
+def _why_unequal(value: datetime) -> str:
+    if getattr(value, "nanosecond", 0):
+        return 'has nanoseconds, which a datetime cannot hold; use .round("us")'
+    return "does not come back equal"
+
+
+def _as_read(value: Any) -> Any:
+    """Return what a key or the member of a set is equal to once it has been read."""
+    if _is_nan(value):
+        # Each NaN that is read is this object, and a container takes an object as equal to itself.
+        return math.nan
+    if isinstance(value, tuple):
+        return tuple(map(_as_read, value))
     # In the hour that a zone repeats, no datetime of that zone equals one of another zone (PEP 495).
     return value.astimezone(UTC) if isinstance(value, datetime) and value.tzinfo else value
 

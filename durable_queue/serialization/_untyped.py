@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
+from datetime import datetime
 from decimal import Decimal
+from functools import lru_cache
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any, TypedDict, get_args
 
 import cattrs
 
 from durable_queue._util import json_text
 from durable_queue._util.json_text import SCALARS, PlainString
+from durable_queue._util.tables import is_numpy_scalar, plain_scalar
 from durable_queue.serialization._annotations import union_of
 from durable_queue.serialization._codec import encode_result
-from durable_queue.serialization._numpy import plain_scalar
 
 _SAMPLE = 20
 """How many members of a container `annotation_for` looks at."""
@@ -33,7 +35,7 @@ def first_non_json(value: object) -> type | None:
             members = part.values() if type(part) is dict else part
             if not SCALARS.issuperset(map(type, members)):
                 left += members
-        elif type(part) not in SCALARS and not isinstance(part, PlainString):
+        elif not (type(part) in SCALARS or isinstance(part, PlainString) or is_numpy_scalar(type(part))):
             return _declarable(type(part))
     return None
 
@@ -60,6 +62,9 @@ def annotation_for(
         annotation_for(each, type_of, depth + 1)
         for each in list(value.values() if type(value) is dict else value)[:_SAMPLE]
     ]
+    if type(value) is dict and str in members and datetime in members and set(map(type, value)) == {str}:
+        # A row of a table. Under `str | datetime` the datetime would be refused, because it comes back as text.
+        return _row_type(tuple(zip(value, members, strict=False)))
     kinds: Any = union_of(members)
     if type(value) is tuple:
         return tuple[*members] if len(value) < _SAMPLE else tuple[kinds, ...]  # type: ignore[valid-type]
@@ -67,7 +72,16 @@ def annotation_for(
 
 
 def _declarable(kind: type) -> type:
-    return Path if issubclass(kind, Path) else kind
+    return next((base for base in (Path, datetime) if issubclass(kind, base)), kind)
+
+
+@lru_cache(64)
+def _row_type(fields: tuple[tuple[str, Any], ...]) -> Any:
+    make: Any = TypedDict
+    kind = make("YourTypedDict", dict(fields))
+    # Python then shows it without the name of this module.
+    kind.__module__ = "builtins"
+    return kind
 
 
 def comparable_json(converter: cattrs.Converter, value: Any) -> Any:

@@ -157,7 +157,7 @@ def test_errors_are_those_of_the_queue(queue):
     with pytest.raises(TaskNotFoundError, match="nothing"):
         queue.cancel("nothing")
     with pytest.raises(PayloadError) as caught:
-        queue.enqueue(Anything(float("nan")))
+        queue.enqueue(Anything(1j))
     places = [frame.name for frame in traceback.extract_tb(caught.value.__traceback__)]
     assert places == ["test_errors_are_those_of_the_queue"]
     with pytest.raises(TypeError, match="priorty"):

@@ -60,7 +60,7 @@ def is_json(value):
         return all(type(key) is str and is_json(item) for key, item in value.items())
     if type(value) is list:
         return all(map(is_json, value))
-    return value is None or type(value) in (str, int, float, bool)
+    return value is None or type(value) in (str, int, float, bool) or type(value).__module__ == "numpy"
 
 
 def is_json_in(slot, value):
@@ -81,24 +81,30 @@ def _parts(value):
     return vars(value) if is_dataclass(value) else None
 
 
+def _are_equal(one, other):
+    return one == other or str(one) == str(other) == "nan"
+
+
 def _changes(plain, got, value):
     """Yield each way in which `got` is not `plain`."""
     ours, theirs = _parts(plain), _parts(got)
     if type(plain) is not type(got) and not is_of_declared_class(plain, got, value):
         yield f"{type(plain).__name__} arrives as {type(got).__name__}"
     elif ours is None:
-        is_same = repr(plain) == repr(got) if type(plain) is type(got) else plain == got
+        is_same = repr(plain) == repr(got) if type(plain) is type(got) else _are_equal(plain, got)
         if not is_same and not is_same_instant_in_utc(plain, got):
             yield f"another {type(plain).__name__}"
     elif in_any_order(map(repr, ours)) != in_any_order(map(repr, theirs)):
         yield f"other keys or another length of a {type(plain).__name__}"
     else:
-        if list(ours) != list(theirs):
+        if list(map(repr, ours)) != list(map(repr, theirs)):
             yield "another order of keys"
         if getattr(plain, "model_fields_set", None) != getattr(got, "model_fields_set", None):
             yield "other fields count as set"
-        for key in ours:
-            yield from _changes(ours[key], theirs[key], value)
+        # By the repr, because a key may be NaN.
+        twins = {repr(key): part for key, part in theirs.items()}
+        for key, part in ours.items():
+            yield from _changes(part, twins[repr(key)], value)
 
 
 # Runs
@@ -123,9 +129,9 @@ def _needing_annotations(program, plain, plain_calls):
 def _is_about_declared_type(warning, program):
     """Whether a warning names a type that is not JSON in a return annotation, though the value may be an empty list."""
     found = re.search(r"value of type (?:[\w.]+\.)?(\w+)", warning)
-    if found is None or found[1] in ("str", "float", "bool", "None", "list", "dict"):
+    if found is None or found[1] in ("str", "bool", "None", "list", "dict"):
         return False
-    kind = r"\[int, " if found[1] == "int" else rf"\b{found[1]}\b"
+    kind = rf"\[{found[1]}, " if found[1] in ("int", "float") else rf"\b{found[1]}\b"
     has_no_type = _functions_in(warning, program) & {name for name, _ in program.untyped_slots}
     return bool(has_no_type and re.search(rf"\) -> .*{kind}", program.body))
 

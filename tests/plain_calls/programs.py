@@ -122,7 +122,7 @@ class Program:
         )
         if equal and self._maybe(0.2):
             text, given = choice(equal)
-            return joined(text, [], is_json=False, equals=[(given, shape)])
+            return joined(text, [], is_json=text.startswith("numpy."), equals=[(given, shape)])
         if shape in ("Order", "Animal", "Patch") and self._dares(0.3):
             shape = choice(kinds.SUBCLASSES[shape])
         return Value(choice(kinds.VALUES[shape]), kind.is_json)

@@ -8,6 +8,8 @@ from tests.model.databases import postgres_schema, sqlite_file
 from tests.plain_calls.comparison import find_differences, report
 from tests.plain_calls.runs import memory
 
+LIBRARIES = ("pydantic", "numpy")
+
 
 def check(seeds, database, style, **options):
     if differences := find_differences(seeds, database, style, **options):
@@ -34,13 +36,13 @@ def test_the_queue_gives_what_the_plain_calls_give(seeds, database, style, encry
     ("seeds", "style", "encrypted", "restarts"),
     [(range(500, 525), "thread", True, True), (range(600, 625), "process", False, False)],
 )
-def test_pydantic_models_arrive_as_in_plain_calls(seeds, style, encrypted, restarts):
+def test_pydantic_models_and_numpy_scalars_arrive_as_in_plain_calls(seeds, style, encrypted, restarts):
     """S22.13: a model also keeps which of its fields were set."""
-    check(seeds, sqlite_file, style, encrypted=encrypted, restarts=restarts, libraries=("pydantic",))
+    check(seeds, sqlite_file, style, encrypted=encrypted, restarts=restarts, libraries=LIBRARIES)
 
 
 @pytest.mark.parametrize(("seeds", "encrypted"), [(range(700, 720), False), (range(800, 820), True)])
 def test_postgres_gives_what_the_plain_calls_give(postgres, seeds, encrypted):
     """S22.13: also where the database has its own ideas of the order of keys and the form of numbers."""
     database = partial(postgres_schema, postgres)
-    check(seeds, database, "thread", encrypted=encrypted, restarts=True, libraries=("pydantic",))
+    check(seeds, database, "thread", encrypted=encrypted, restarts=True, libraries=LIBRARIES)

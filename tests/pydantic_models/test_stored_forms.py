@@ -142,11 +142,10 @@ def with_private_value():
 @pytest.mark.parametrize(
     ("hint", "value", "message"),
     [
-        (Box[float], Box[float](item=float("nan")), "$.x.item: NaN and infinities are not JSON"),
         (
             Private,
             Private(anything=NAIVE),
-            "$.x.anything: a naive datetime cannot be stored; give it a time zone",
+            "$.x.anything: a value of type datetime is not JSON",
         ),
         (Private, Private(anything=PAGE), "$.x.anything: a value of type Page is not JSON"),
         (

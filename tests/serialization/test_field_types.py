@@ -85,7 +85,11 @@ def test_keys_of_every_type_come_back(kind, value, text):
         (dict[int | str, int], {1: 1, "1": 2}, "$.field: object keys must be strings, not int"),
         (dict[str, int], {1: 1}, "$.field: object keys must be strings, not int"),
         (dict[Any, int], {1: 1}, "$.field: object keys must be strings, not int"),
-        (dict[float, int], {float("inf"): 1}, "$.field: object keys must be strings, not float"),
+        (
+            dict[float, int],
+            {float("nan"): 1, float("-nan"): 2},
+            "$.field: object keys must be strings, not float",
+        ),
     ],
     ids=str,
 )

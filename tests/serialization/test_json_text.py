@@ -52,9 +52,7 @@ def test_a_value_comes_back_equal_and_of_the_same_type(value):
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ({"a": [1, {"b": float("nan")}]}, "$.a[1].b: NaN and infinities are not JSON"),
-        ([float("inf")], "$[0]: NaN and infinities are not JSON"),
-        (float("-inf"), "$: NaN and infinities are not JSON"),
+        ({"a": [1, {"b": 1j}]}, "$.a[1].b: a value of type complex is not JSON"),
         ({"n": 10**640}, "$.n: an int of more than 640 digits cannot be stored"),
         ([-(10**640)], "$[0]: an int of more than 640 digits cannot be stored"),
         ({"n": 10**5000}, "$.n: an int of more than 640 digits cannot be stored"),
@@ -74,7 +72,7 @@ def test_a_value_comes_back_equal_and_of_the_same_type(value):
         ([Level.HIGH], "$[0]: a value of type Level is not JSON"),
         ([Name.ANN], "$[0]: a value of type Name is not JSON"),
         ([OrderedDict()], "$[0]: a value of type OrderedDict is not JSON"),
-        ({"at": NAIVE}, "$.at: a naive datetime cannot be stored; give it a time zone"),
+        ({"at": NAIVE}, "$.at: a value of type datetime is not JSON"),
         (RING, "$" + "[0]" * 100 + ": nested deeper than 100 levels"),
         ([object()], "$[0]: a value of type object is not JSON"),
     ],

@@ -11,7 +11,6 @@ import pytest
 from durable_queue import PayloadError
 from durable_queue.serialization import encode_result, make_converter
 from tests.payload_samples import (
-    NAIVE,
     NOON,
     RING,
     SECRET,
@@ -67,11 +66,9 @@ def test_a_result_is_json_or_what_the_converter_makes_of_it(value, text):
         (object(), r"^\$: a value of type object is not JSON$"),
         (Money(1), r"^\$: a value of type Money is not JSON$"),
         (sys.stdout.__class__, r"^\$: a value of type type is not JSON$"),
-        (float("nan"), r"^\$: NaN and infinities are not JSON$"),
         ([10**5000], r"^\$\[0\]: an int of more than 640 digits cannot be stored$"),
         ("\ud800", r"^\$: a string with a lone surrogate cannot be stored$"),
         ({1: "a"}, r"^\$: object keys must be strings, not int$"),
-        ({"at": NAIVE}, "a naive datetime cannot be stored; give it a time zone"),
         (RING, r"nested deeper than 100 levels$"),
         (Bill(Money(1)), r"^\$\.total: a value of type Money is not JSON$"),
     ],

@@ -17,6 +17,7 @@ import attrs
 import pytest
 
 from durable_queue._util.json_text import JsonText
+from durable_queue.serialization import PayloadCodec, make_converter
 from tests.payload_samples import (
     EVERYTHING_TEXT,
     FIVE,
@@ -62,7 +63,6 @@ def test_every_kind_of_field_comes_back_equal_and_of_the_same_type():
         ({"whole": 1.0}, "$.whole: must be an integer, not a number"),
         ({"number": True}, "$.number: must be a number, not a boolean"),
         ({"number": "1"}, "$.number: must be a number, not a string"),
-        ({"number": float("nan")}, "$.number: NaN and infinities are not JSON"),
         ({"number": 2**53 + 1}, "$.number: does not come back equal"),
         ({"number": 10**400}, "$.number: is not a valid float (OverflowError)"),
         ({"yes": 1}, "$.yes: must be a boolean, not an integer"),
@@ -80,7 +80,7 @@ def test_every_kind_of_field_comes_back_equal_and_of_the_same_type():
         ({"things": {"a": b""}}, "$.things.a: a value of type bytes is not JSON"),
         ({"at": date(2030, 1, 1)}, "$.at: must be of type datetime, not date"),
         ({"at": "2030-01-01T00:00:00+00:00"}, "$.at: must be of type datetime, not str"),
-        ({"day": NOON}, "$.day: is not a valid date (ValueError)"),
+        ({"day": NOON}, "$.day: must be a date, not a datetime"),
         ({"wait": 5}, "$.wait: must be of type timedelta, not int"),
         ({"uuid": str(UUID(int=5))}, "$.uuid: must be of type UUID, not str"),
         ({"price": 1}, "$.price: must be a string, not an integer"),
@@ -139,13 +139,13 @@ def test_a_value_that_would_change_is_refused_with_its_path(change, message):
 
 
 @pytest.mark.parametrize("field", ["at", "maybe_at"])
-def test_a_naive_datetime_is_refused_in_both_directions(field):
-    """S1.7: a naive datetime is refused when a task is written and when it is read."""
-    hint = f"$.{field}: a naive datetime cannot be stored; give it a time zone"
+def test_a_naive_datetime_stays_naive_and_a_date_does_not_become_one(field):
+    """S2.2."""
+    codec, given = PayloadCodec(make_converter(), Everything), Everything(**{field: NAIVE})
 
-    assert refused(Everything(**{field: NAIVE})) == hint
-    assert undecodable(Everything, f'{{"{field}": "2030-01-01T00:00:00"}}').startswith(
-        f"$.{field}: is not a valid"
+    assert codec.decode(codec.encode(given)) == given
+    assert undecodable(Everything, f'{{"{field}": "2030-01-01"}}') == (
+        f"$.{field}: must be a date with a time, not only a date"
     )
 
 

@@ -185,7 +185,7 @@ def ring():
     ("verb", "argument", "options", "error"),
     [
         ("enqueue", Other(1), {}, UnknownTaskTypeError),
-        ("enqueue", Anything(float("nan")), {}, PayloadError),
+        ("enqueue", Anything(1j), {}, PayloadError),
         ("enqueue", Work(1), {"depends_on": ["absent"]}, TaskNotFoundError),
         ("enqueue", Work(1), {"depends_on": ["unreadable"]}, CorruptRecordError),
         ("enqueue", Work(1), {"priority": 2**31}, ValueError),

@@ -84,8 +84,8 @@ def test_a_payload_or_result_that_is_not_json_is_refused():
     """S2.2, S5.1: a record holds JSON only, and the path is told."""
     with pytest.raises(PayloadError, match=r"\$\.f: a value of type function is not JSON"):
         task(payload={"f": lambda: None})
-    with pytest.raises(PayloadError, match=r"\$\[0\]: NaN"):
-        task(result=[float("nan")])
+    with pytest.raises(PayloadError, match=r"\$\[0\]: a value of type complex"):
+        task(result=[1j])
 
 
 def test_a_stored_payload_that_does_not_decode_is_an_error_of_its_own():

@@ -153,7 +153,7 @@ def test_a_value_of_the_wrong_type_is_refused_by_its_key(key, value):
         ("createdAt", "soon", "must be an ISO-8601 time with an offset"),
         ("expiresAt", "2030-01-01T00:00:00", "must be an ISO-8601 time with an offset"),
         ("createdAt", "9999-12-31T23:59:59-01:00", "must be an ISO-8601 time with an offset"),
-        ("payload", {"n": float("nan")}, "NaN and infinities are not JSON (at $.n)"),
+        ("payload", {"n": 1j}, "a value of type complex is not JSON (at $.n)"),
         ("result", [{1}], "a value of type set is not JSON (at $[0])"),
         ("retryPolicy.type", {"type": "often"}, "must be one of none,"),
         ("retryPolicy.type", {}, "is missing"),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Sequence
 from datetime import datetime
@@ -15,6 +14,7 @@ from durable_queue._caching.files import parts_of, paths_among
 from durable_queue._caching.states import State
 from durable_queue._engine.task_type import TaskType
 from durable_queue._util.facts import facts_text
+from durable_queue._util.json_text import unlimited_text
 from durable_queue._util.templates import Results, filled
 from durable_queue.tasks import StoredTask
 
@@ -119,4 +119,4 @@ def _payload_of(task: StoredTask, results: Results | None) -> tuple[str | None, 
     if results is None:
         return task.payload_text, task.payload_facts
     data, facts = filled(task.payload_text, task.payload_facts, results)
-    return json.dumps(data, separators=(",", ":"), ensure_ascii=False), facts_text(facts)
+    return unlimited_text(data), facts_text(facts)

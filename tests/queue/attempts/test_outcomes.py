@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import inspect
-import math
 import sys
 import weakref
 from unittest.mock import AsyncMock
@@ -29,7 +28,7 @@ CYCLIC = []
 CYCLIC.append(CYCLIC)
 NOT_JSON = [(sys.__stdout__, "TextIOWrapper"), (succeed, "function"), ({1, 2}, "set"), ({1: "a"}, "int")]
 NOT_JSON += [(object(), "object"), (CYCLIC, ""), ("\ud800", ""), pytest.param(10**5000, "", id="10**5000")]
-NOT_JSON += [(value, "") for value in (math.nan, math.inf, -math.inf, {"a": [1, {"b": math.nan}]})]
+NOT_JSON += [({"a": [1, {"b": 1j}]}, "complex")]
 
 
 @memory_only

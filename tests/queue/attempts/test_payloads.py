@@ -1,6 +1,5 @@
 """Payloads, results and names: what comes back equal, what is refused, and their limits (S1.6, S2.2, S5.1)."""
 
-import math
 from collections import OrderedDict
 from dataclasses import make_dataclass
 from decimal import Decimal
@@ -20,7 +19,7 @@ from tests.support import Anything, Work, assert_untouched
 CYCLIC = []
 CYCLIC.append(CYCLIC)
 REFUSED = [
-    *(math.nan, math.inf, -math.inf, Decimal("1.5"), "\ud800", b"bytes", FAKE_START.replace(tzinfo=None)),
+    *(Decimal("1.5"), "\ud800", b"bytes", FAKE_START.replace(tzinfo=None)),
     *({"\ud800": 1}, {1: "a"}, {1: "a", "1": "b"}, {None: 1}, (1, 2), {1, 2}, CYCLIC),
     *(Enum("Colour", "RED")["RED"], type("Text", (str,), {})("x"), OrderedDict(a=1)),
     *(Work(1), make_dataclass("Point", ["x"])(1), object(), lambda: None),
@@ -33,7 +32,7 @@ REFUSED = [
     [
         *((value, "$.value") for value in REFUSED),
         pytest.param(10**5000, "$.value", id="10**5000"),
-        ({"a": [1, {"b": math.nan}]}, "$.value.a[1].b"),
+        ({"a": [1, {"b": 1j}]}, "$.value.a[1].b"),
         (["fine", "\udfff"], "$.value[1]"),
         ({"d": FAKE_START}, "$.value.d"),
     ],

@@ -175,7 +175,7 @@ async def test_a_refused_batch_stores_nothing(queue, storage):
     """S2.6: when the last of many tasks is refused nothing of the batch is stored, nor announced, nor run."""
     queue.register(Anything, succeed)
     good = [Work(n) for n in range(20)]
-    for bad in (Anything(math.nan), Other()):
+    for bad in (Anything(1j), Other()):
         for verb in (queue.enqueue_all, queue.enqueue_chain):
             with pytest.raises(DurableQueueError):
                 await verb([*good, bad])
