@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core import cancelling, holding, operations
-from durable_queue._core.reopening import reopen
+from durable_queue._core.reopening import reopen, retry
 from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_id_or_group, check_name, instant_before
 from durable_queue.clock import Duration
@@ -51,7 +51,7 @@ class Preview:
         """See `DurableQueue.retry`."""
         check_name(task_id, "task_id")
         return await self._try(
-            reopen(self._tx, task_id, retry_policy=None, dependents=dependents, causes=causes, fresh=fresh)
+            retry(self._tx, task_id, retry_policy=None, dependents=dependents, causes=causes, fresh=fresh)
         )
 
     async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:
@@ -91,3 +91,13 @@ class Preview:
         except BaseException:
             self._tx.undo(mark)
             raise
+
+
+async def retry_keeping_time(
+    preview: Preview, task_id: str, *, dependents: bool, causes: bool, fresh: bool
+) -> None:
+    """Try out a retry after which a cancelled task keeps its earliest start. This is for the library's own modules."""
+    tx = preview._tx  # noqa: SLF001 - the same module
+    await preview._try(  # noqa: SLF001 - as above
+        reopen(tx, task_id, retry_policy=None, dependents=dependents, causes=causes, fresh=fresh)
+    )

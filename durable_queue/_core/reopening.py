@@ -26,12 +26,12 @@ from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
-from durable_queue._core.trees import is_stopping, stopping_below, walk
+from durable_queue._core.trees import is_stopping, stopping_below, waits_for_turn, walk
 from durable_queue._ordering import dependencies_first, order_key
 from durable_queue.errors import CorruptRecordError, TaskStateError
 from durable_queue.letters import DeadReason, ReplayResult
 from durable_queue.retry import RetryPolicy
-from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, kind_of
 
 REPLAY_BATCH = 100
 
@@ -39,6 +39,33 @@ _AGAIN = "; to do its work again, enqueue a new task, with another key if it has
 
 MAX_REFUSALS = 100
 """How many refusals a `ReplayResult` lists, to bound its size."""
+
+
+async def retry(
+    tx: Transaction,
+    task_id: str,
+    *,
+    retry_policy: RetryPolicy | None,
+    dependents: bool,
+    causes: bool = False,
+    fresh: bool = False,
+) -> str:
+    """Do what `reopen` does, but let the task start at once if a caller had cancelled it (S6.7)."""
+    task = await tx.require(task_id)
+    await reopen(tx, task_id, retry_policy=retry_policy, dependents=dependents, causes=causes, fresh=fresh)
+    if task.next_attempt_at is not None and _was_cancelled_by_caller(task):
+        task = tx.put(changed(await tx.require(task_id), next_attempt_at=None))
+        # Its inputs have got that time from it.
+        for one in [one async for one in walk(tx, [task], lambda one: not one.status.is_terminal)]:
+            if one.has_turn_time and waits_for_turn(one):
+                tx.put(changed(one, next_attempt_at=None, updated_at=tx.now))
+    return task_id
+
+
+def _was_cancelled_by_caller(task: StoredTask) -> bool:
+    """Whether a task was cancelled by its id or by its group, and not with its owner, by a dependency or by expiry."""
+    is_on_request = task.status is TaskStatus.CANCELLED and kind_of(task.last_failure) == "cancelled"
+    return is_on_request and not (task.cancelled_with_parent and task.is_owned)
 
 
 async def reopen(
@@ -450,10 +477,11 @@ async def _reopen_one(
         await succeed(tx, task, predecessor)
 
 
-async def resume(tx: Transaction, ids: Collection[str], *, with_causes: bool = True) -> set[str]:
+async def resume(tx: Transaction, ids: Collection[str], *, is_for_new_task: bool = False) -> set[str]:
     """Undo the cancellation of those of some tasks that have no outcome, and of such tasks below them (S23.14).
 
-    Otherwise a default would stand in for work that was never done. `with_causes` also reopens what else blocks them.
+    Otherwise a default would stand in for work that was never done. For a retried task, what else blocks them is
+    reopened too. For a new task, they lose the time that they had got from their first user.
 
     Returns:
         The ids of the tasks that were reopened.
@@ -462,7 +490,9 @@ async def resume(tx: Transaction, ids: Collection[str], *, with_causes: bool = T
     for task in filter(is_stopping, tasks):
         tx.put(transitions.withdraw_cancel(task, tx.now))
     cancelled = [task for task in tasks if task.status is TaskStatus.CANCELLED]
-    found = await _with_causes(tx, cancelled, is_strict=False, only_resumable=not with_causes)
+    found = await _with_causes(tx, cancelled, is_strict=False, only_resumable=is_for_new_task)
+    if is_for_new_task:
+        found |= {id_: changed(one, next_attempt_at=None) for id_, one in found.items() if one.has_turn_time}
     return await _reopen_unblocked(
         tx, {id_: await _without_lost_turn(tx, one) for id_, one in found.items()}, one_tree=found
     )

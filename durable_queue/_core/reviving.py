@@ -92,7 +92,7 @@ async def _needed_by(tx: Transaction, ids: Collection[str]) -> set[str]:
 
 async def revive(tx: Transaction, ids: Collection[str], need: Need) -> None:
     """Let some tasks go on as early as a new task needs them."""
-    resumed = await resume(tx, ids, with_causes=False)
+    resumed = await resume(tx, ids, is_for_new_task=True)
     active = [task for task in (await tx.get_many(ids)).values() if not task.status.is_terminal]
     if not need.is_held:
         await release_trees(tx, [task for task in active if task.held_with_owner])
@@ -120,8 +120,8 @@ async def _give_turn(tx: Transaction, resumed: Mapping[str, StoredTask], need: N
             added = sorted(one.id for one in before if one.id not in task.depends_on)
             record = changed(
                 task,
-                next_attempt_at=need.at,
-                has_turn_time=need.at is not None,
+                next_attempt_at=max(filter(None, (task.next_attempt_at, need.at)), default=None),
+                has_turn_time=task.next_attempt_at is None and need.at is not None,
                 # The first dependency that blocks a task decides whether it has an outcome.
                 depends_on=(*added, *task.depends_on),
                 tolerated=task.tolerated | need.tolerated.intersection(added),

@@ -260,7 +260,12 @@ def _unparked(task: StoredTask) -> StoredTask:
 def reopen(
     task: StoredTask, status: TaskStatus, now: datetime, retry_policy: RetryPolicy | None = None
 ) -> StoredTask:
-    """Reset a failed or cancelled task, keeping its id, order and keys, and a parent its template."""
+    """Reset a failed or cancelled task, keeping its id, order and keys, and a parent its template.
+
+    A task that has never started keeps an earliest start that is still to come.
+    """
+    is_unstarted = not task.attempts and task.started_at is None
+    keeps_time = is_unstarted and (task.next_attempt_at or now) > now
     return _move(
         "reopen",
         task,
@@ -271,7 +276,7 @@ def reopen(
         interruptions=0,
         cancel_requested=False,
         cancelled_with_parent=False,
-        next_attempt_at=None,
+        next_attempt_at=task.next_attempt_at if keeps_time else None,
         expires_at=None,
         result_text=None if task.children is None else task.result_text,
         retry_policy=retry_policy or task.retry_policy,

@@ -6,9 +6,10 @@ from typing import Literal
 
 import attrs
 
+from durable_queue._engine.calls.operations import Retry
 from durable_queue.errors import TaskStateError
-from durable_queue.preview import Preview
-from durable_queue.queue import DurableQueue
+from durable_queue.preview import Preview, retry_keeping_time
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 _RETRIABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED, TaskStatus.RETRY_SCHEDULED})
@@ -16,7 +17,10 @@ _RETRIABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED, TaskStatus.RETR
 
 @attrs.frozen
 class Change:
-    """The name of a method of `DurableQueue`, with the options that it is given."""
+    """The name of a method of `DurableQueue`, with the options that it is given.
+
+    `keeps_time` is for a retry of tasks that a filter has chosen. As with `retry_group`, none of them starts early.
+    """
 
     verb: Literal["retry", "hold", "release", "cancel"]
     dependents: bool = True
@@ -24,6 +28,7 @@ class Change:
     fresh: bool = False
     interrupt: bool = False
     force: bool = False
+    keeps_time: bool = False
 
     @property
     def statuses(self) -> frozenset[TaskStatus]:
@@ -44,7 +49,7 @@ class Change:
         # A preview has no handlers to stop, so it takes neither `interrupt` nor `force`.
         match self.verb:
             case "retry":
-                await queue.retry(task_id, dependents=self.dependents, causes=self.causes, fresh=self.fresh)
+                await self._retry(queue, task_id)
                 return 1
             case "hold" if isinstance(queue, DurableQueue):
                 return await queue.hold(task_id, interrupt=self.interrupt)
@@ -56,6 +61,22 @@ class Change:
                 return int(await queue.cancel(task_id, force=self.force))
             case _:
                 return int(await queue.cancel(task_id))
+
+    async def _retry(self, queue: DurableQueue | Preview, task_id: str) -> None:
+        options = {"dependents": self.dependents, "causes": self.causes, "fresh": self.fresh}
+        if self.keeps_time and isinstance(queue, Preview):
+            await retry_keeping_time(queue, task_id, **options)
+        elif self.keeps_time and isinstance(queue, DurableQueue) and await _would_start_early(queue, task_id):
+            # A consumer of an earlier release cannot read this request, so it is sent only where it makes a difference.
+            engine, request = engine_of(queue), Retry(task_id, None, keeps_time=True, **options)
+            await engine.dispatcher.call(request, engine.begin_call)
+        else:
+            await queue.retry(task_id, dependents=self.dependents, causes=self.causes, fresh=self.fresh)
+
+
+async def _would_start_early(queue: DurableQueue, task_id: str) -> bool:
+    task = await queue.get_task(task_id)
+    return task is not None and task.status is TaskStatus.CANCELLED and task.next_attempt_at is not None
 
 
 async def retry_with_causes(queue: DurableQueue, task_id: str) -> str:

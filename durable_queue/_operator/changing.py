@@ -112,6 +112,7 @@ async def change_many(
 
     A selected task counts as one change, whether its own call or the call for another task has changed it.
     """
+    change = attrs.evolve(change, keeps_time=True)
     last = (newest.created_at, newest.sequence)
     choice = await _choose(queue, change, selection, lambda task: (task.created_at, task.sequence) <= last)
     if choice.are_related:

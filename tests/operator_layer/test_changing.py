@@ -9,7 +9,7 @@ from durable_queue._operator import changing
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import call_each, change_many, choose_to_retry, plan
 from durable_queue._operator.selection import Selection
-from tests.command.operate.support import FUTURE, nightly, task
+from tests.command.operate.support import FUTURE, cancelled_mail, nightly, task
 
 
 @pytest.mark.parametrize(
@@ -69,6 +69,16 @@ async def test_each_selected_task_counts_once_and_later_ones_stay(queue_with, mo
 
     assert (outcome.changed, outcome.refusals) == (2, {})
     assert [one.name for one in await queue.get_tasks(status=TaskStatus.FAILED)] == ["late"]
+
+
+async def test_a_retry_of_all_selected_tasks_keeps_their_delays(queue_with):
+    """S6.7."""
+    queue = await queue_with(mail := cancelled_mail())
+
+    await change_many(queue, Change("retry"), Selection(), mail)
+
+    [retried] = await queue.get_tasks()
+    assert (retried.status, retried.next_attempt_at) == (TaskStatus.PENDING, FUTURE)
 
 
 async def test_an_error_ends_the_work_and_keeps_the_count(queue_with, monkeypatch):

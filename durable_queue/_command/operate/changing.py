@@ -47,8 +47,10 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     """Reopen tasks and, unless ``--alone`` is given, their dependents; return 1 if some of many were refused."""
     if options.causes and options.alone:
         raise CommandError("--causes also retries what the causes have ended; leave out --alone")
-    change = Change("retry", dependents=not options.alone, fresh=options.fresh, causes=options.causes)
     ids = [task.id for task in await _named(store, options, "failed")]
+    change = Change(
+        "retry", dependents=not options.alone, fresh=options.fresh, causes=options.causes, keeps_time=not ids
+    )
     if not ids:
         selection = Selection(TaskStatus.FAILED if options.failed else None, options.type, store.group)
         ids = await choose_to_retry(store.queue, selection, store.unreadable)

@@ -125,9 +125,10 @@ class Retry(Operation[str]):
     dependents: bool
     fresh: bool = False
     causes: bool = False
+    keeps_time: bool = False
 
     async def decide(self, tx: Transaction) -> str:
-        await reopening.reopen(
+        await (reopening.reopen if self.keeps_time else reopening.retry)(
             tx,
             self.task_id,
             retry_policy=self.policy,
@@ -279,6 +280,7 @@ class Unschedule(Operation[bool]):
 
     def written(self, parts: Parts) -> None:
         parts.housekeeping.drop_factory(self.schedule)
+        parts.undeclared.note_removed(self.schedule)
 
 
 @attrs.define(repr=False, eq=False)

@@ -45,6 +45,12 @@ def task(key, status="pending", *, needs=(), cause=None, **fields):
     )
 
 
+def cancelled_mail():
+    """Return a task of the group "g" that a caller has cancelled before its time."""
+    failure = TaskFailure(error="", error_type="TaskCancelledError", failed_at=PAST, kind="cancelled")
+    return task("mail", "cancelled", group="g", next_attempt_at=FUTURE, last_failure=failure)
+
+
 def nightly():
     """Return a chain whose second task has failed."""
     return [

@@ -8,7 +8,16 @@ from pathlib import Path
 import pytest
 
 from durable_queue import StorageError, TaskStatus
-from tests.command.operate.support import DEADLINE, Mail, nightly, states, store, store_earlier_release, task
+from tests.command.operate.support import (
+    DEADLINE,
+    Mail,
+    cancelled_mail,
+    nightly,
+    states,
+    store,
+    store_earlier_release,
+    task,
+)
 
 
 @pytest.mark.parametrize("shared", [False, True])
@@ -33,6 +42,17 @@ def test_retry_takes_names_in_any_order(cli, words, prune):
     store(*nightly())
     assert cli(f"retry q.db {words}").status == 0
     assert states() == {"dump": "completed", "upload": "pending", "prune": prune}
+
+
+@pytest.mark.parametrize(("words", "is_ready"), [("mail", True), ("--group g", False)])
+def test_only_the_retry_of_a_named_task_ends_its_delay(cli, words, is_ready):
+    """S6.7."""
+    store(cancelled_mail())
+    [foreseen, _] = cli(f"retry q.db {words} --dry-run").lines
+    cli(f"retry q.db {words}")
+
+    assert foreseen.endswith("-> ready") == is_ready
+    assert ("is scheduled for" in " ".join(cli("why q.db mail").lines)) != is_ready
 
 
 def test_retry_with_causes(cli):

@@ -124,19 +124,23 @@ async def test_cancel_group_ends_a_child_that_was_put_into_it_by_name(queue):
 
 @atomic_only
 @pytest.mark.parametrize("as_input", [False, True])
-async def test_a_new_task_resumes_what_was_cancelled_with_a_group(queue, as_input):
+async def test_a_new_task_resumes_what_was_cancelled_with_a_group(queue, clock, as_input):
     """S23.14: its default would be wrong for every later task with the key."""
     first = await run(queue, report("ada"), group="ada")
     await queue.cancel_group("ada")
     call = total.bind([later("rate", key="rate").output_or(None)]) if as_input else report("eve")
 
-    assert await queue.result(await queue.enqueue(call)) == 4
+    task = await run(queue, call)
+    assert_task(task, "waiting")
+    await advance(queue, clock, HOUR)
+
+    assert await queue.result(task.id) == 4
     assert await statuses(queue, [first.id]) == ["cancelled"]
 
 
 @atomic_only
 @pytest.mark.parametrize("is_consumed", [False, True])
-async def test_a_task_of_another_queue_resumes_it_too(queue, make_queue, is_consumed):
+async def test_a_task_of_another_queue_resumes_it_too(queue, make_queue, clock, is_consumed):
     """S23.14, S7.14."""
     await run(queue, report("ada"), group="ada")
     await queue.cancel_group("ada")
@@ -147,6 +151,7 @@ async def test_a_task_of_another_queue_resumes_it_too(queue, make_queue, is_cons
     root = await other.enqueue(total.bind([later("rate", key="rate").output_or(None)]))
     await queue.stop()
     await queue.start()
+    await advance(queue, clock, HOUR)
 
     assert await queue.result(root) == 4
 
@@ -169,7 +174,7 @@ async def test_a_new_task_withdraws_the_request_to_stop(wide_queue):
 @atomic_only
 @pytest.mark.parametrize("is_parent", [False, True])
 @pytest.mark.parametrize("kind", ["key", "deduplication_key"])
-async def test_the_advised_retry_after_cancel_group_sums_no_defaults(queue, is_parent, kind):
+async def test_the_advised_retry_after_cancel_group_sums_no_defaults(queue, clock, is_parent, kind):
     """S23.14, S15.11."""
 
     def join():
@@ -180,6 +185,7 @@ async def test_the_advised_retry_after_cancel_group_sums_no_defaults(queue, is_p
 
     for task_id in (await queue.explain(root.id)).retries:
         await queue.retry(task_id)
+    await advance(queue, clock, HOUR)
 
     assert await queue.result(root.id) == 6
 
@@ -222,7 +228,7 @@ async def test_a_tree_is_retried_although_another_with_its_key_fell_with_the_sam
 
 
 @atomic_only
-async def test_a_wide_tree_is_held_cancelled_and_retried_as_a_whole(queue):
+async def test_a_wide_tree_is_held_cancelled_and_retried_as_a_whole(queue, clock):
     """S23.6, S23.7, S23.12: wider than one read, and than one slice of a write to SQLite."""
     root = await queue.enqueue(total.bind([later("a").output for _ in range(600)]))
 
@@ -231,6 +237,7 @@ async def test_a_wide_tree_is_held_cancelled_and_retried_as_a_whole(queue):
     assert (await queue.counts(tree=root))[TaskStatus.CANCELLED] == 601
     await queue.retry(root)
     assert (await queue.drain()).held == await queue.release(root) == 601
+    await advance(queue, clock, HOUR)
 
     assert await queue.result(root) == 600
 

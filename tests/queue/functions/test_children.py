@@ -176,13 +176,14 @@ async def test_a_retry_runs_only_the_failed_leaf_and_the_joins_above_it(queue, h
 
 
 @atomic_only
-async def test_retry_group_counts_a_member_that_comes_back_with_its_parent(queue):
+async def test_retry_group_counts_a_member_that_comes_back_with_its_parent(queue, clock):
     """S6.6: a join is blocked by its failed input, until the parent resumes both."""
     broken.update("xy")
     member = total.bind([later("x", group="pages").output]).options(group="sums")
     root = await run(queue, returning(lambda: [member.output, fetch.bind("y").output]))
     await queue.cancel(root.id)
     broken.remove("y")
+    clock.advance(HOUR)
     for page in await queue.get_tasks(type=fetch):
         await queue.wait(await queue.retry(page.id))
     assert await statuses_of(queue, total) == ["cancelled"]
@@ -283,13 +284,14 @@ async def test_cancel_and_retry_of_a_parent_undo_each_other(queue, clock):
     await queue.cancel_group("g")
     assert await statuses_of(queue, fetch) == ["cancelled"]
     await queue.retry(root.id)
+    await advance(queue, clock, HOUR)
 
     assert await queue.result(root.id) == 1
 
 
 @atomic_only
 @pytest.mark.parametrize("how", ["retry", "the leaf with its dependents"])
-async def test_a_retry_resumes_tolerated_tasks_that_were_cancelled_with_their_parent(queue, how):
+async def test_a_retry_resumes_tolerated_tasks_that_were_cancelled_with_their_parent(queue, clock, how):
     """S23.6: but not one that was cancelled on its own."""
     broken.add("x")
     skipped = later("skipped", group="skipped")
@@ -302,6 +304,7 @@ async def test_a_retry_resumes_tolerated_tasks_that_were_cancelled_with_their_pa
     broken.clear()
 
     await REOPENINGS[how](queue, root.id, root.last_failure.cause_task_id)
+    await advance(queue, clock, HOUR)
 
     assert await queue.result(root.id) == [{"url": "x", "words": 1}, 3]
 
