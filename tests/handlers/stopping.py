@@ -1,5 +1,6 @@
 """Task functions that meet a stop, in a module that another process imports quickly."""
 
+import asyncio
 import time
 from pathlib import Path
 from subprocess import CalledProcessError
@@ -21,3 +22,17 @@ def fail_when(path: str) -> None:
     while not Path(path).exists():
         time.sleep(0.01)
     raise ValueError("its tool has gone")
+
+
+@task(rerun_interrupted=False)
+def finish_when(path: str) -> str:
+    TaskContext.current().report_progress(0)
+    while not Path(path).exists():
+        time.sleep(0.01)
+    TaskContext.current().raise_if_cancelled()
+    return "was not asked to stop"
+
+
+@task(rerun_interrupted=False)
+async def finish_when_async(path: str) -> str:
+    return await asyncio.to_thread(finish_when, path)

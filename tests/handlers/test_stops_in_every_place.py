@@ -68,6 +68,21 @@ def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
     assert place.queue.stop() == []
 
 
+@only_in("coroutine", "thread", "process")
+def test_a_hold_lets_a_handler_finish_that_must_not_run_twice(place, tmp_path):
+    """S14.15."""
+    handler = stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when
+    place.queue.register(handler, run_in=place.run_in, replace=True)
+    task_id = place.queue.enqueue(handler.bind(str(tmp_path / "go")), group="test")
+    until(lambda: place.queue.progress_of(task_id))
+
+    place.queue.hold(task_id, interrupt=True)
+    (tmp_path / "go").touch()
+
+    task = until(lambda: place.queue.get_task(task_id), lambda task: task.status.value != "running")
+    assert_task(task, "completed", attempts=1, result="was not asked to stop")
+
+
 @only_in("dask")
 def test_a_call_on_a_cluster_goes_on_with_a_warning(place, caplog):
     """S14.15."""

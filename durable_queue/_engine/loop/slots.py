@@ -206,10 +206,15 @@ class Slots:
                 attempt.request_cancellation(force=force)
 
     def interrupt_for_hold(self, ids: Iterable[str]) -> None:
-        """Stop the running handlers of these tasks, which are requeued without using an attempt."""
+        """Stop the running handlers of these tasks, which are requeued without using an attempt.
+
+        A handler goes on if its type has ``rerun_interrupted=False``, because the release would call it again.
+        """
         for task_id in ids:
             if attempt := self.attempts.get(task_id):
-                attempt.interrupt()
+                task_type = self._types.get(attempt.task.type)
+                if task_type is None or task_type.rerun_interrupted is not False:
+                    attempt.interrupt()
             # Dask does not tell when a dropped call has ended, so a released task could run beside itself.
             if task := self._services.limiter.hand_offs.get(task_id):
                 log_not_interrupted(task)
