@@ -339,7 +339,9 @@ def _dependency_phrase(task: Explanation, reason: ExplanationReason, style: Styl
         return f"waits for {children if has_family and not task.outlasts_tree else 'other tasks'}"
     among = f"{reason.count} tasks, among them " if (reason.count or 0) > 1 else ""
     unfinished = _unfinished(task.child_statuses)
-    if task.outlasts_tree:
+    if reason.name:
+        among = f"{reason.name}: "
+    elif task.outlasts_tree:
         among = "the rest of its tree: " + among
     elif reason.is_for_turn:
         among = "its turn, which comes after " + among

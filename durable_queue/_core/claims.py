@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import datetime
 from itertools import takewhile
@@ -15,6 +15,7 @@ from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.keys import Successors
+from durable_queue._core.precedence import may_have_to_wait
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.events import TaskStarted
@@ -22,7 +23,7 @@ from durable_queue.outcomes import Completed
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
 
 MAX_SKIPPED = 500
-"""How many ready tasks of one type a claim looks past, because they are parked or their key of a rate has to wait."""
+"""How many ready tasks of one type a claim looks past, because they are parked or have to wait one by one."""
 
 MAX_HIDDEN = 100
 """How many more ready tasks are read at most, to make up for those that the transaction has changed."""
@@ -76,6 +77,7 @@ async def claim_next(
     cache: ReadyCache,
     *,
     reason_to_park: Callable[[StoredTask], str | None],
+    keeps_back: Callable[[StoredTask, Sequence[StoredTask]], Awaitable[bool]] | None = None,
     limits: StartLimits | None = None,
     keyed: KeyedTasks | None = None,
     without: Collection[str] = (),
@@ -88,6 +90,7 @@ async def claim_next(
         slots: how many to claim at most.
         cache: the head of the stored ready order.
         reason_to_park: says why this program cannot run a task, or None.
+        keeps_back: whether a task has to let another go first, given the claims so far.
         limits: None when nothing is limited.
         keyed: None when no type has a limit for each key.
         without: ids that must not be claimed.
@@ -122,7 +125,11 @@ async def claim_next(
                 expired.append(task)
             elif len(claimed) == slots:
                 break
-            elif (reason := reason_to_park(task)) is None and (limits is None or limits.admits(task)):
+            elif (
+                (reason := reason_to_park(task)) is None
+                and not (keeps_back and may_have_to_wait(task) and await keeps_back(task, claimed))
+                and (limits is None or limits.admits(task))
+            ):
                 claimed.append(claim(tx, task))
             else:
                 if reason is not None:
@@ -165,7 +172,7 @@ async def complete_hits(tx: Transaction, cache: ReadyCache, hits: Hits) -> bool:
 
 def _starts_plainly(task: StoredTask) -> bool:
     """Whether no rule of `claim_next` but the limits can keep a ready task from starting."""
-    return task.expires_at is None and task.deduplication_key is None
+    return task.expires_at is None and task.deduplication_key is None and not may_have_to_wait(task)
 
 
 def claim(tx: Transaction, task: StoredTask) -> StoredTask:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from typing import TypeAlias, TypeVar
 
@@ -14,6 +14,7 @@ from durable_queue._core.dependencies import DependencyState, read_states, state
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.family import Family, family_of
 from durable_queue._core.holding import is_held
+from durable_queue._core.precedence import Ahead, may_have_to_wait
 from durable_queue._core.repairs import repair_of
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import is_parked_parent
@@ -70,6 +71,7 @@ class Situation:
         has_handler: whether a handler is registered for a type name.
         parked_failure: why this program cannot run a task at all, or None.
         obstacles: the limits, gates and rates that keep a ready task from starting now.
+        ahead_of: finds the task that a ready one has to let go first.
         has_keyed_rate: whether a rate limit with keys applies to a type name.
         outage: why the cluster of a task cannot run it, or None.
         refused_writes: by task id, the failure of the storage that keeps its claim or outcome unwritten.
@@ -84,6 +86,7 @@ class Situation:
     has_handler: Callable[[str], bool]
     parked_failure: Callable[[StoredTask], TaskFailure | None]
     obstacles: Callable[[StoredTask], Sequence[ExplanationReason]]
+    ahead_of: Callable[[Transaction, StoredTask], Awaitable[Ahead | None]] | None = None
     has_keyed_rate: Callable[[str], bool] = lambda _: False
     outage: Callable[[StoredTask], ExplanationReason | None] = lambda _: None
     refused_writes: Mapping[str, ExplanationReason] = attrs.Factory(dict)
@@ -149,7 +152,7 @@ async def _explain(tx: Transaction, task: StoredTask, situation: Situation) -> E
                 path, is_for_turn=first in task.added_dependencies, is_for_output=first in task.output_ids
             )
         reasons = [path, *reasons[1:]]
-    elif task.status.is_terminal and reasons and reasons[0].task_ids:
+    elif reasons and reasons[0].task_ids:
         cause = await _get_readable(tx, reasons[0].task_ids[-1])
     family = await family_of(tx, task)
     if cause is None:
@@ -197,6 +200,13 @@ async def _reasons_in_line(
 ) -> list[ExplanationReason]:
     """Return the reasons of an unfinished task, given the tasks before it; `backlogs` is a cache by type name."""
     reasons = _active_reasons(task, situation)
+    is_ready = is_eligible(task, situation.now) and not is_expired(task, situation.now)
+    may_wait = is_ready and may_have_to_wait(task)
+    if may_wait and situation.ahead_of and (ahead := await situation.ahead_of(tx, task)):
+        first = ExplanationReason(
+            kind=ReasonKind.DEPENDENCY, name=ahead.why.value, count=1, task_ids=(ahead.task.id,)
+        )
+        return [first, *(one for one in reasons if one.kind not in (ReasonKind.NEXT, ReasonKind.SLOTS))]
     if reasons[0].kind in (ReasonKind.NEXT, ReasonKind.SLOTS) and situation.has_keyed_rate(task.type):
         if task.type not in backlogs:
             backlogs[task.type] = await _find_backlog(tx, task.type, situation)

@@ -77,6 +77,15 @@ async def set_up(
     return run
 
 
+async def find(tx: Transaction, rule: ScheduleRule, expires_in: timedelta | None) -> StoredTask | None:
+    """Return the next run of a schedule, if that schedule is stored with these times."""
+    for run in (await _runs_of(tx, rule.name))[-1:]:
+        at = run.next_attempt_at
+        if run.schedule == rule and (at is None or run.expires_at == _expiry(at, expires_in)):
+            return run
+    return None
+
+
 async def replan_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) -> None:
     """Correct the times of misplanned runs, whose schedules would otherwise stall until then."""
     members = await tx.group(GROUP, TaskStatus.PENDING)
@@ -182,9 +191,18 @@ def _rescheduled(
 def _time_fields(rule: ScheduleRule, at: datetime, expires_in: timedelta | None) -> dict[str, Any]:
     return {
         "next_attempt_at": at,
-        "expires_at": None if expires_in is None else later(at, expires_in),
+        "expires_at": _expiry(at, expires_in),
         "idempotency_key": f"{rule.name}@{format_instant(at)}",
     }
+
+
+def _expiry(at: datetime, expires_in: timedelta | None) -> datetime | None:
+    return None if expires_in is None else later(at, expires_in)
+
+
+def is_run_of(rule: ScheduleRule, run: StoredTask) -> bool:
+    """Whether a member of `GROUP` belongs to a schedule; its idempotency key is made of the name and a time (S18.8)."""
+    return (run.idempotency_key or "").rpartition("@")[0] == rule.name
 
 
 def _content(draft: StoredTask) -> dict[str, Any]:

@@ -435,7 +435,8 @@ class Oracle:
                     added = tuple(one.id for one in turn if one.id not in item.depends_on)
                     item.dependencies, item.turn = added + item.dependencies, item.turn.union(added)
                     item.tolerated |= {one for one in added if policy == "run" or one not in awaited}
-                    item.due, item.has_turn_time = at or None, bool(at)
+                    item.has_turn_time = bool(at) and not item.due
+                    item.due = max(filter(None, (at, item.due)), default=None)
                     item.status = "waiting" if added else item.status
 
     def _revive(self, ids, at=None, is_after=False, shares=frozenset(), *, held) -> list[Item]:
@@ -444,6 +445,9 @@ class Oracle:
         cancelled = [item for item in self.items.values() if item.status == "cancelled"]
         self._resume([item for item in items if item.can_resume], with_causes=False)
         resumed = {item.id: item for item in cancelled if item.status != "cancelled"}
+        for item in resumed.values():
+            # S6.7: it keeps its own time, but not that of its first user.
+            item.due = None if item.has_turn_time else item.due
         if not held:
             self._release_all([item for item in items if item.is_active and item.held_with_owner])
         delayed = [item for item in items if item.waits_for_turn or item.id in resumed]
@@ -687,7 +691,20 @@ class Oracle:
             item.written_at = self.now
         return sum(item.is_active for item in items)
 
-    def retry(
+    def retry(self, task_id: str, **options: bool) -> str:
+        """S6.7: a task that a caller has cancelled starts at once, and so do the inputs that have its time."""
+        item = self._known(task_id)
+        is_by_caller = (item.status, item.reason) == ("cancelled", "TaskCancelledError")
+        starts_now = is_by_caller and item.due and not (item.with_parent and item.is_owned)
+        self._retry(task_id, **options)
+        if starts_now:
+            item = self.items[task_id]
+            item.due = None
+            for one in self._below([item], lambda one: one.is_active):
+                one.due = None if one.has_turn_time and one.waits_for_turn else one.due
+        return task_id
+
+    def _retry(
         self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
     ) -> str:
         """S6.3, S6.7, S6.8, S20.4, S23.6."""
@@ -1193,6 +1210,7 @@ class Oracle:
             and item.id not in without
             and item.id not in self._held_back()
             and self._is_within_limits(item.node)
+            and not self._lets_another_go_first(item)
         ]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
@@ -1210,6 +1228,36 @@ class Oracle:
             self._rated_starts.append(self.elapsed)
         self.events.append(("TaskStarted", first.id))
         return True
+
+    def _lets_another_go_first(self, item: Item) -> bool:
+        """S4.10, S7.18, S18.3; an overdue task is cancelled all the same."""
+        if item in self._overdue():
+            return False
+        running = [self.items[one] for one in self.running]
+        if _is_last_run(item, item.attempts + 1) and any(_is_last_run(one, one.attempts) for one in running):
+            return True
+        if item.every and item.node.type in ("single", "limited"):
+            runs = [one for one in self.items.values() if one.is_run and one.node.name == item.node.name]
+            return any(one.status == "retryScheduled" for one in runs)
+        if item.node.policy != "run":
+            return False
+        own = [self.items[one] for one in set(item.depends_on) - item.turn - item.behind if one in self.items]
+        failed_work = self._below(
+            [one for one in own if one.status in REOPENABLE],
+            lambda one: one.is_owned or one.status in REOPENABLE,
+            lambda one: one.depends_on if _has_fallen(one) else one.taken,
+        )
+        return any(one.is_active for one in own) or any(
+            one is not item and self._is_at_work(one) for one in failed_work
+        )
+
+    def _is_at_work(self, item: Item) -> bool:
+        """S4.10: it runs, is ready, or waits for a retry."""
+        if item.status not in ("pending", "retryScheduled"):
+            return item.status == "running"
+        if item.held or (item.node.type == "single" and not self.is_gate_open) or item in self._overdue():
+            return False
+        return (item.due or self.now) <= self.now or (item.status == "retryScheduled" and item.attempts > 0)
 
     def _plan_next_run(self, run: Item) -> None:
         """S18.1, S18.3, S18.4, S18.6: a planned run that starts or ends is followed by the next."""
@@ -1318,7 +1366,9 @@ class Oracle:
         item.status = "waiting"
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
-        item.due = item.expires = None
+        item.expires = None
+        if item.has_started or (item.due and item.due <= self.now):
+            item.due = None
         if predecessor and not (item.children and self._verdict(item) == "released"):
             first = self._below([predecessor], lambda one: one.is_active, lambda one: one.depends_on)
             for one in self._below([item]):
@@ -1411,6 +1461,16 @@ def _dead_reason(item: Item) -> str | None:
     return {"DependencyFailedError": "dependency", "TaskInterruptedError": "interrupted"}.get(
         item.reason, by_attempts
     )
+
+
+def _has_fallen(item: Item) -> bool:
+    return item.status in REOPENABLE and item.reason == "DependencyFailedError"
+
+
+def _is_last_run(item: Item, attempt: int) -> bool:
+    """S7.18: it was interrupted before, and one more interruption would fail it."""
+    is_last_attempt = item.node.type not in FUNCTIONS and attempt >= item.node.most
+    return item.interruptions > 0 and (is_last_attempt or item.interruptions >= MOST_INTERRUPTIONS)
 
 
 def _has_ring(edges: Mapping[str, tuple[str, ...]]) -> bool:

@@ -37,7 +37,7 @@ from durable_queue import (
 )
 from tests.model.databases import Database, sqlite_file
 from tests.model.oracle import REOPENABLE, Item, Oracle
-from tests.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan
+from tests.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan, Use
 from tests.model.secrecy import WHEN
 from tests.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, agree
 from tests.model.stories import HOUR, REMEDIES, Event, Growth, story
@@ -310,6 +310,43 @@ class QueueWalk(RuleBasedStateMachine):
             "delete": [partial(self.delete, which=0, way=None)],
         }
         self._in_turn(*wait, *remedies[remedy], *wait)
+
+    @rule(
+        parts=st.lists(options(), min_size=2, max_size=3),
+        is_direct=st.booleans(),
+        ends=st.lists(st.sampled_from(("raise", "raise", "return", "postpone")), min_size=1, max_size=3),
+    )
+    def run_cleanup(self, parts: list[dict[str, Any]], is_direct: bool, ends: list[str]) -> None:
+        """S4.10: a job with parts of which one may fail, and a cleanup behind the job or behind a later step."""
+        names = NAMES[: len(parts)]
+        nodes = [
+            Node(name="cleanup", policy="run", priority=2, depends_on=("job" if is_direct else "step",)),
+            Node(name="step", depends_on=("job",)),
+            Node(name="job", type="function", inputs=tuple(map(Use, names))),
+            *(
+                Node(name=name, type="function", **{key: part[key] for key in ("delay", "most", "wait")})
+                for name, part in zip(names, parts, strict=True)
+            ),
+        ]
+        self._enqueue(nodes, None, asked=("cleanup", "step", "job"))
+        self._in_turn(*(lambda how=how: self._finish(self._running()[-1:], how, None) for how in ends))
+
+    @rule(name=st.sampled_from(SCHEDULES), wanted=options())
+    def fail_a_run(self, name: str, wanted: dict[str, Any]) -> None:
+        """S18.3: the next run becomes due while a run waits for its retry."""
+        wanted = wanted | {"most": 2, "wait": 3 * HOUR}
+        self._in_turn(
+            partial(self.schedule, name=name, every=HOUR, wanted=wanted, holds=False, way=None),
+            partial(self.let_time_pass, delta=HOUR, fault=None),
+            lambda: self._finish(self._running(), "raise", None),
+            partial(self.let_time_pass, delta=2 * HOUR, fault=None),
+        )
+
+    @precondition(lambda self: self._running())
+    @rule(times=st.integers(2, 3))
+    def crash_repeatedly(self, times: int) -> None:
+        """S7.18."""
+        self._in_turn(*[partial(self.crash, fault=None)] * times)
 
     @precondition(lambda self: self._running())
     @rule(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Collection
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, TypeVar
 
 import attrs
@@ -142,6 +143,7 @@ class Queries:
             has_handler=parts.registry.has_handler,
             parked_failure=failure_if_parked,
             obstacles=obstacles,
+            ahead_of=partial(parts.precedence.ahead_of, running=[one.task for one in parts.slots.running]),
             has_keyed_rate=parts.limiter.has_keyed_rate,
             outage=parts.outages.reason_for,
             refused_writes=self._refused_writes(),

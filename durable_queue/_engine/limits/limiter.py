@@ -263,6 +263,16 @@ class Limiter:
         """Whether a rate limit with `key_of` applies to a type."""
         return any(rate.has_key_of and rate.applies_to(task_type) for rate in self.rates)
 
+    def is_gated(self, name: str) -> bool:
+        """Whether a gate that a type requires is closed."""
+        task_type = self._registry.types.get(name)
+        return task_type is not None and not all(self._gates[gate].is_open for gate in task_type.gates)
+
+    def runs_alone(self, name: str) -> bool:
+        """Whether a type has ``max_concurrent=1``."""
+        task_type = self._registry.types.get(name)
+        return task_type is not None and task_type.max_concurrent == 1
+
     def add_limit(self, name: str, most: int, types: Collection[str]) -> None:
         """Add a concurrency limit that several types share; ValueError if the name is taken."""
         if name in self._shared:

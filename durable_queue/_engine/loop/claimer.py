@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 
 from durable_queue._core.claims import claim, claim_next, complete_hits
 from durable_queue._core.keys import Successors
@@ -57,11 +58,13 @@ class Claimer:
         if parts.services.cache.is_used and await self._complete_hits(tx):
             return
         limits = parts.slots.limits(batch.attempts) if parts.limiter.is_limited else None
+        parts.precedence.begin_claims()
         batch.claimed = await claim_next(
             tx,
             parts.batching.most_claims(free_slots),
             parts.ready,
             reason_to_park=parts.registry.reason_to_park,
+            keeps_back=partial(self._keeps_back, tx, batch),
             limits=limits,
             keyed=parts.keyed.claims(tx, limits) if limits and parts.keyed.types else None,
             without=parts.failed.claims if parts.failed.waiting else (),
@@ -74,6 +77,17 @@ class Claimer:
         wrote_only_outcomes = len(tx.journal) == len(batch.attempts)
         if wrote_only_outcomes and not parts.timers.was_woken_since(generation):
             parts.timers.nothing_is_ready(tx.now)
+
+    async def _keeps_back(
+        self, tx: Transaction, batch: Batch, task: StoredTask, claimed: Sequence[StoredTask] = ()
+    ) -> bool:
+        """Whether a ready task has to let another go first, once the outcomes and claims of a batch are stored."""
+
+        def running() -> Iterator[StoredTask]:
+            yield from (one.task for one in self._parts.slots.attempts.values() if one not in batch.attempts)
+            yield from claimed
+
+        return await self._parts.precedence.keeps_back(tx, task, running())
 
     async def _complete_hits(self, tx: Transaction) -> bool:
         """Complete the cached tasks that are next in turn; return whether the next transaction may find more."""
@@ -109,9 +123,11 @@ class Claimer:
         if is_running and task.attempts == refused.attempts:
             # A storage that is not atomic has stored this much of the failed write.
             return [task]
-        if is_eligible(task, tx.now) and self.free_slots(0, single) > 0 and parts.slots.limits().admits(task):
-            return [claim(tx, task)]
-        return []
+        if not is_eligible(task, tx.now) or await self._keeps_back(tx, single, task):
+            return []
+        return (
+            [claim(tx, task)] if self.free_slots(0, single) > 0 and parts.slots.limits().admits(task) else []
+        )
 
     def note_stopping(self, stopping: list[tuple[str, str]]) -> None:
         """Have new tasks wait for the cancelled handlers that still run with their keys; see `Transaction.stopping`."""

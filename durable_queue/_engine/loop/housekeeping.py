@@ -11,6 +11,7 @@ import attrs
 from durable_queue._core.claims import ReadyCache
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
+from durable_queue._core.precedence import Precedence
 from durable_queue._core.recovery import replan_batch, review
 from durable_queue._core.reviving import revive_for
 from durable_queue._core.scheduling import TaskFactory, plan_next_runs
@@ -51,6 +52,7 @@ class Housekeeping:
         *,
         ready: ReadyCache,
         keyed: KeyedReady,
+        precedence: Precedence,
         undeclared: UndeclaredSchedules,
     ) -> None:
         self._status = status
@@ -59,6 +61,7 @@ class Housekeeping:
         self._timers = timers
         self._ready = ready
         self._keyed = keyed
+        self._precedence = precedence
         self._undeclared = undeclared
         self._factories: dict[str, TaskFactory] = {}
         self._to_review: list[str] = []
@@ -89,6 +92,7 @@ class Housekeeping:
             self._ready.clear()
             if inserted is None:
                 self._keyed.clear()
+                self._precedence.clear()
             else:
                 self._keyed.expect_arrivals()
                 self.review_later(inserted)

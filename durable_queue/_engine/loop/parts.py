@@ -17,6 +17,7 @@ import cattrs
 
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.claims import ReadyCache
+from durable_queue._core.precedence import Precedence
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
@@ -133,9 +134,19 @@ class Parts(ABC):
         # What the worker has yet to write
         self.ready = ready = ReadyCache(storage, slots.most, slots.attempts)
         self.keyed = keyed = KeyedReady(registry, limiter.keyed_types)
+        self.precedence = precedence = Precedence(
+            is_gated=limiter.is_gated, runs_alone=limiter.runs_alone, interruption_of=registry.interruption_of
+        )
         self.undeclared = UndeclaredSchedules(clock)
         self.housekeeping = Housekeeping(
-            status, registry, settings, timers, ready=ready, keyed=keyed, undeclared=self.undeclared
+            status,
+            registry,
+            settings,
+            timers,
+            ready=ready,
+            keyed=keyed,
+            precedence=precedence,
+            undeclared=self.undeclared,
         )
         self.failed = FailedWrites(
             storage,

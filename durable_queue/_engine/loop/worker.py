@@ -58,7 +58,7 @@ class Worker:
         parts.slots.stop()
         if parts.hooks.observer is not None:
             parts.hooks.observer.stopped()
-        for part in (parts.ready, parts.keyed, parts.progress, parts.failed):
+        for part in (parts.ready, parts.keyed, parts.precedence, parts.progress, parts.failed):
             part.clear()
 
     @property
@@ -153,6 +153,10 @@ class Worker:
         if parts.status.is_started:
             parts.timers.observe(tx)
             parts.ready.observe(tx)
+            parts.precedence.observe(tx)
+            if parts.precedence.holds_back and tx.records:
+                # The task that another was waiting for may have ended, or may be held now.
+                parts.timers.note_may_be_ready()
             if parts.keyed.types:
                 parts.keyed.observe(tx)
 

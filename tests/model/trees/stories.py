@@ -14,8 +14,8 @@ class Event(NamedTuple):
     """One step of a story. It is left out if it cannot happen, as the cancel of a root that is not stored.
 
     Attributes:
-        what: "proceed" lets a handler end. "enqueue", "enqueue behind" and "chain" store roots. The others are in
-            `ON_ROOTS`, `ON_GROUPS` and `ON_QUEUE`.
+        what: "proceed" lets a handler end. "enqueue", "enqueue behind" and "chain" store roots. "clean up" stores a
+            dependent of a root with the policy RUN. The others are in `ON_ROOTS`, `ON_GROUPS` and `ON_QUEUE`.
         names: the roots or the group.
         which: chooses among the running handlers, or among the tasks of a root that was enqueued several times.
         is_elsewhere: whether the call is made through a second queue.
@@ -38,7 +38,7 @@ class Story(NamedTuple):
     events: tuple[Event, ...]
 
 
-def draw_story(seed: int, *, is_cached: bool = False) -> Story:
+def draw_story(seed: int, *, is_cached: bool = False, has_cleanups: bool = False) -> Story:
     """Return the story of a seed. Most use only a few kinds of events, so that these meet each other often."""
     dice, program = Random(f"story {seed}"), draw_program(seed)
     if is_cached:
@@ -74,4 +74,8 @@ def draw_story(seed: int, *, is_cached: bool = False) -> Story:
         earlier += names
         for _ in range(dice.choice((0, 2, 8)) if left else dice.randint(5, 25)):
             events += [event("proceed")] if dice.random() < 0.55 else remedy()
-    return Story(seed, program, dice.choice((1, 2, 4, 8)), tuple(events))
+    slots = dice.choice((1, 2, 4, 8))
+    for root in program.roots if has_cleanups else ():
+        stored = next(place for place, one in enumerate(events, 1) if root in one.names)
+        events.insert(stored + dice.choice((0, 0, 5)), event("clean up", root))
+    return Story(seed, program, slots, tuple(events))

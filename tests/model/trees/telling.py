@@ -8,7 +8,14 @@ from contextlib import AsyncExitStack
 from datetime import timedelta
 from typing import NamedTuple
 
-from durable_queue import DurableQueue, MemoryQueueStorage, TaskStateError, TaskStatus
+from durable_queue import (
+    DependencyFailurePolicy,
+    DurableQueue,
+    MemoryQueueStorage,
+    TaskStateError,
+    TaskStatus,
+    task,
+)
 from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, FlakyStorage, crash
 from tests import settling
@@ -61,7 +68,14 @@ class _Telling:
         # For the laws about starts: the roots that must rest, and what the others have to wait for.
         self._cancelled, self._held = set(), set()
         self._not_before, self._behind = {}, {}
+        self._own_times = {}
         self._hits: set[str] = set()
+
+        @task
+        async def clean_up(job: str) -> None:
+            await self._judge_cleanup(job)
+
+        self._clean_up = clean_up
 
     async def tell(self) -> Outcome:
         try:
@@ -83,7 +97,7 @@ class _Telling:
     def _new_queue(self, storage) -> DurableQueue:
         return DurableQueue(
             storage,
-            tasks=list(self._handlers.functions.values()),
+            tasks=[*self._handlers.functions.values(), self._clean_up],
             clock=self._clock,
             max_concurrent_tasks=self._story.slots,
             max_interruptions=None,
@@ -173,6 +187,13 @@ class _Telling:
         what, names, which, _ = event
         if what in {"enqueue", "enqueue behind", "chain"}:
             await self._enqueue(event)
+        elif what == "clean up":
+            for job in self._roots.get(names[0], [])[-1:]:
+                self._log.say(f"{what} {names[0]}")
+                options = {"depends_on": [job], "on_dependency_failure": DependencyFailurePolicy.RUN}
+                await self._ask(
+                    "enqueue", self._clean_up.bind(job), **options, is_elsewhere=event.is_elsewhere
+                )
         elif what in ON_ROOTS:
             if ids := self._roots.get(names[0]):
                 self._log.say(f"{what} {names[0]}")
@@ -255,14 +276,18 @@ class _Telling:
         return any([await self._retry(one, dependents=one != task_id, **way) for one in advice.retries])
 
     async def _retry(self, task_id: str, **options) -> bool:
-        if options.get("fresh"):
-            record = await self._queue.get_task(task_id)
-            if record.status in {TaskStatus.FAILED, TaskStatus.CANCELLED}:
-                self._handlers.allow_repeat(record.payload["name"])
+        record = await self._queue.get_task(task_id)
+        if options.get("fresh") and record.status in {TaskStatus.FAILED, TaskStatus.CANCELLED}:
+            self._handlers.allow_repeat(record.payload["name"])
         if await self._ask("retry", task_id, **options) is None:
             return False
         # Which trees a retry reaches is one of our rules, so no root has to rest any longer.
-        self._cancelled, self._held, self._not_before = set(), set(), {}
+        self._cancelled, self._held = set(), set()
+        was_cancelled = record.last_failure and record.last_failure.error_type == "TaskCancelledError"
+        if was_cancelled and not (record.is_owned and record.cancelled_with_parent):
+            # The one retry that means "now" (S6.7).
+            self._own_times[task_id] = None
+            self._not_before.pop(record.payload["name"], None)
         return True
 
     # The laws
@@ -272,8 +297,12 @@ class _Telling:
         await settle()
         if self._program.has_cache:
             await self._note_hits()
+        for record in await self._queue.get_tasks():
+            self._own_times.setdefault(record.id, None if record.has_turn_time else record.next_attempt_at)
         while self._handlers.started:
             run = self._handlers.started.pop(0)
+            if self._clock.now() < (self._own_times.get(run.task_id) or self._clock.now()):
+                self._log.breach("a call starts before its own time", run.label)
             for root in self._roots:
                 if run.name in self._program.only_for(root):
                     await self._judge_start(run.label, root)
@@ -299,6 +328,19 @@ class _Telling:
         ):
             if is_broken:
                 self._log.breach(law, f"{label} of {root}")
+
+    async def _judge_cleanup(self, job: str) -> None:
+        records = {record.id: record for record in await self._queue.get_tasks()}
+        self._log.say(f"    the cleanup of {job[:8]} starts")
+        if records[job].status is TaskStatus.COMPLETED:
+            return
+        tree = [records[job]]
+        for record in tree:
+            tree += [records[one] for one in record.output_ids if records[one].is_owned]
+            is_due = (record.next_attempt_at or self._clock.now()) <= self._clock.now()
+            is_ready = record.status is TaskStatus.PENDING and is_due and not record.held
+            if is_ready or record.status is TaskStatus.RUNNING:
+                self._log.breach("a cleanup starts while its job works", record.payload["name"])
 
     async def _work_off(self) -> None:
         """Let all handlers end and all delays pass."""
@@ -341,6 +383,9 @@ class _Telling:
 
     async def _judge_results(self) -> None:
         roots = await self._all_roots()
+        for record in await self._queue.get_tasks(type=self._clean_up):
+            if record.status is not TaskStatus.COMPLETED:
+                self._log.breach("a cleanup never runs", str(await self._queue.explain(record.id)))
         for name, task_id in roots:
             told = await self._queue.explain(task_id)
             if told.status is not TaskStatus.COMPLETED:

@@ -31,6 +31,14 @@ def test_trees_with_cached_calls_give_what_their_plain_calls_give():
     assert any("is a hit" in str(outcome) for outcome in outcomes)
 
 
+def test_no_cleanup_starts_while_its_job_works():
+    """S4.10."""
+    outcomes = [tell(draw_story(seed, has_cleanups=True), memory) for seed in range(80, 92)]
+
+    assert [str(outcome) for outcome in outcomes if outcome.broken] == []
+    assert any("the cleanup of" in str(outcome) for outcome in outcomes)
+
+
 @pytest.mark.parametrize("seed", [8, 410], ids=["failure", "default"])
 def test_a_task_can_take_the_keyed_input_of_a_task_that_waits_for_it(seed):
     """S23.14: a shared input waits only for the turn of its first user."""

@@ -1,0 +1,270 @@
+"""Ready tasks that let another go first: cleanups, scheduled runs, and last runs after interruptions."""
+
+import asyncio
+from collections import defaultdict
+from datetime import timedelta
+
+import pytest
+
+from durable_queue import ManualGate, ReasonKind, TaskContext, task
+from durable_queue.testing import FAKE_START, advance, crash
+from tests.queue.common import HOUR, RUN, atomic_only, counted_calls, memory_only, statuses, tries
+from tests.settling import settle
+
+
+class Program:
+    """A job whose part "broken" fails at once. Every other part runs until its gate is set."""
+
+    def __init__(self, make_queue, **options):
+        self.log, self.gates, self.failing = [], defaultdict(asyncio.Event), {"broken"}
+        self.network = ManualGate()
+
+        @task(requires=["network"])
+        async def part(name: str) -> str:
+            self.log.append(name)
+            if name == "postponing":
+                TaskContext.current().postpone(HOUR)
+            elif name in self.failing:
+                raise OSError
+            else:
+                await self.gates[name].wait()
+            return name
+
+        @task
+        async def job(parts: list[str]) -> None: ...
+
+        @task
+        async def clean_up() -> None:
+            self.log.append("cleanup")
+
+        self.part, self.job, self.clean_up = part, job, clean_up
+        self.queue = make_queue(
+            tasks=[part, job, clean_up],
+            gates={"network": self.network},
+            **{"max_concurrent_tasks": 4} | options,
+        )
+
+    async def begin(self, *parts, steps=0):
+        """Store the job, some steps behind it and a cleanup behind those; let the queue do what it can."""
+        outputs = [one.output for one in (self.part.bind("broken"), *parts)]
+        self.job_id = last = await self.queue.enqueue(self.job.bind(outputs))
+        for _ in range(steps):
+            last = await self.queue.enqueue(self.job.bind([]), depends_on=[last])
+        self.cleanup_id = await self.queue.enqueue(
+            self.clean_up.bind(), depends_on=[last], on_dependency_failure=RUN, priority=1
+        )
+        await self.queue.start()
+        await settle()
+
+    async def end(self, name):
+        self.gates[name].set()
+        await settle()
+
+    async def id_of(self, name):
+        parts = await self.queue.get_tasks(type=self.part)
+        return next(one.id for one in parts if one.payload["name"] == name)
+
+
+@pytest.fixture
+async def program(make_queue):
+    made = Program(make_queue)
+    yield made
+    await made.queue.stop(grace=0)
+
+
+@pytest.mark.parametrize("steps", [0, 2])
+async def test_a_cleanup_waits_for_the_parts_that_run(program, steps):
+    """S4.10: also through the steps of a chain that have fallen with the job."""
+    await program.begin(program.part.bind("a"), program.part.bind("b"), steps=steps)
+    await program.end("b")
+
+    assert program.log == ["broken", "a", "b"]
+    told = await program.queue.explain(program.cleanup_id)
+    assert ([one.kind for one in told.reasons], told.cause.task_id) == (
+        [ReasonKind.DEPENDENCY],
+        await program.id_of("a"),
+    )
+    assert "waits for the rest of the work that has failed or was cancelled: task" in told.sentence
+
+    await program.end("a")
+    assert program.log[-1] == "cleanup"
+
+
+async def test_a_cleanup_does_not_pass_ready_parts_whatever_its_priority(make_queue):
+    """S4.10."""
+    program = Program(make_queue, max_concurrent_tasks=1)
+    for name in "ab":
+        program.gates[name].set()
+
+    await program.begin(program.part.bind("a"), program.part.bind("b"))
+
+    assert program.log == ["broken", "a", "b", "cleanup"]
+
+
+async def test_a_cleanup_waits_for_a_cancelled_part_that_is_still_stopping(program):
+    """S4.10."""
+    program.failing.clear()
+    await program.begin()
+
+    await program.queue.cancel(program.job_id)
+    await settle()
+    assert program.log == ["broken"]
+
+    await program.end("broken")
+    assert program.log == ["broken", "cleanup"]
+
+
+@pytest.mark.parametrize("how", ["retried", "held", "gate closed", "cancelled"])
+async def test_a_cleanup_waits_for_a_retry_as_long_as_that_can_come(program, clock, how):
+    """S4.10."""
+    program.failing.add("flaky")
+    await program.begin(program.part.bind("flaky").options(retry_policy=tries(2, HOUR)))
+    assert program.log == ["broken", "flaky"]
+
+    if how == "retried":
+        clock.advance(HOUR)
+    elif how == "gate closed":
+        program.network.close()
+    else:
+        await (program.queue.hold if how == "held" else program.queue.cancel)(program.job_id)
+    await settle()
+
+    assert program.log[2:] == (["flaky", "cleanup"] if how == "retried" else ["cleanup"])
+
+
+async def test_a_delay_or_a_postponement_does_not_keep_a_cleanup_back(program):
+    """S4.10."""
+    await program.begin(program.part.bind("late").options(delay=HOUR), program.part.bind("postponing"))
+
+    assert program.log == ["broken", "postponing", "cleanup"]
+
+
+async def test_a_cleanup_that_has_not_started_waits_for_the_retry_of_its_job(program):
+    """S4.10."""
+    await program.begin(program.part.bind("a"))
+    program.failing.clear()
+    await program.queue.retry(program.job_id)
+    await program.end("a")
+    assert program.log == ["broken", "a", "broken"]
+
+    await program.end("broken")
+
+    assert program.log[-1] == "cleanup"
+    assert await statuses(program.queue, [program.job_id]) == ["completed"]
+
+
+async def test_a_cleanup_waits_after_a_crash_too(make_queue):
+    """S4.10."""
+    first, second = Program(make_queue), Program(make_queue)
+    await first.begin(first.part.bind("a"))
+    await crash(first.queue)
+
+    await second.queue.start()
+    await settle()
+    assert second.log == ["a"]
+
+    await second.end("a")
+    assert second.log == ["a", "cleanup"]
+
+
+@atomic_only
+async def test_a_cached_cleanup_waits_too(program):
+    """S4.10, S29.1."""
+    program.queue.register(program.clean_up, cache="arguments", replace=True)
+    await program.queue.start()
+    await program.queue.wait(await program.queue.enqueue(program.clean_up.bind()))
+    await program.queue.stop()
+
+    await program.begin(program.part.bind("a"))
+    assert await statuses(program.queue, [program.cleanup_id]) == ["pending"]
+
+    await program.end("a")
+    assert (await program.queue.wait(program.cleanup_id)).skipped
+
+
+@memory_only
+async def test_the_wait_of_a_cleanup_costs_in_proportion_to_the_parts(make_queue):
+    """S4.9, S4.10: the tree is not walked again for each part that ends."""
+
+    async def cost_of(size):
+        program = Program(make_queue, max_concurrent_tasks=2)
+        program.gates["a"].set()
+        with counted_calls() as calls:
+            await program.begin(*(program.part.bind("a") for _ in range(size)))
+            await program.queue.wait(program.cleanup_id)
+        await program.queue.stop()
+        assert program.log.index("cleanup") == size + 1
+        return calls()
+
+    assert await cost_of(160) < 5 * await cost_of(40)
+
+
+@pytest.mark.parametrize(("limit", "hours"), [(1, [1, 1, 2, 5]), (None, [1, 2, 3, 4, 1, 5])])
+async def test_the_next_run_waits_for_the_retry_of_an_earlier_one(make_queue, clock, limit, hours):
+    """S18.3: only under ``max_concurrent=1``, and only the runs of that schedule wait."""
+    log = defaultdict(list)
+
+    @task(max_concurrent=limit, retry_policy=tries(2, 3.5 * HOUR))
+    async def publish(name: str, hour: float) -> None:
+        log[name].append(hour)
+        if name == "prices" and len(log[name]) == 1:
+            raise ConnectionError
+
+    async with make_queue(tasks=[publish], max_concurrent_tasks=4) as queue:
+        for name in "prices", "prices@home":
+            await queue.schedule(
+                name, lambda at, name=name: publish.bind(name, (at - FAKE_START) / HOUR), every=HOUR
+            )
+        for _ in range(6):
+            await advance(queue, clock, timedelta(minutes=30))
+        planned = next(one for one in await queue.schedules() if one.name == "prices")
+        assert (
+            "waits for an earlier run of its schedule" in str(await queue.explain(planned.task_id))
+        ) == bool(limit)
+        for _ in range(4):
+            await advance(queue, clock, timedelta(minutes=30))
+
+    assert log == {"prices": hours, "prices@home": [1, 2, 3, 4, 5]}
+
+
+@pytest.mark.parametrize("uses_attempts", [False, True])
+async def test_two_tasks_on_their_last_run_after_crashes_do_not_run_at_once(make_queue, uses_attempts):
+    """S7.18: no other task waits, and no earlier run does."""
+    running, may_end = set(), defaultdict(asyncio.Event)
+
+    @task(rerun_interrupted=not uses_attempts, retry_policy=tries(3 if uses_attempts else 1))
+    async def work(name: str) -> None:
+        running.add(name)
+        try:
+            await may_end[name].wait()
+        finally:
+            running.remove(name)
+
+    async def start():
+        queue = make_queue(
+            tasks=[work], max_concurrent_tasks=3, max_interruptions=None if uses_attempts else 2
+        )
+        await queue.start()
+        return queue
+
+    queue = await start()
+    hungry, healthy = await queue.enqueue_all([work.bind("hungry"), work.bind("healthy")])
+    for _ in range(2):
+        await settle()
+        assert running == {"hungry", "healthy"}
+        await crash(queue)
+        await settle()
+        queue = await start()
+    await queue.enqueue(work.bind("new"))
+    await settle()
+    assert running == {"hungry", "new"}
+    assert "another task that has its last run after interruptions" in str(await queue.explain(healthy))
+
+    await crash(queue)
+    await settle()
+    queue = await start()
+    may_end["healthy"].set()
+    may_end["new"].set()
+    await queue.drain()
+
+    assert await statuses(queue, [hungry, healthy]) == ["failed", "completed"]
