@@ -46,6 +46,7 @@ from durable_queue._engine.calls.register import (
     with_declared_options,
 )
 from durable_queue._engine.calls.register import RunIn as RunIn
+from durable_queue._engine.calls.schedules import schedule_function
 from durable_queue._engine.drafting import Node
 from durable_queue._engine.engine import Engine
 from durable_queue._engine.hooks import Hooks
@@ -75,7 +76,6 @@ from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, TimerHandle
 from durable_queue.errors import (
     HandOffError,
-    QueueInUseError,
     QueueStateError,
 )
 from durable_queue.events import QueueEvent
@@ -564,7 +564,8 @@ class DurableQueue:
             PayloadError: the task cannot be stored as JSON.
             TypeError: an argument has the wrong type.
             ValueError: an argument has an impossible value, or not exactly one of `every` and `cron` is given.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            QueueInUseError: another queue consumes the storage and cannot be asked. A function cannot be sent there,
+                so only a standby may pass one, for a schedule that the consumer has with the same times.
         """
         self._engine.begin_call()
         check_name(name, "name")
@@ -581,16 +582,7 @@ class DurableQueue:
         self._engine.undeclared.note_declared(name)
         if isinstance(factory, StoredTask):
             return _schedule_of(await self._call(operations.SetSchedule(rule, factory, expires_in)), rule)
-        try:
-            run = await self._engine.dispatcher.with_contents.change(
-                lambda tx: scheduling.set_up(tx, rule, factory, expires_in),
-                lambda _: self._engine.housekeeping.set_factory(name, factory),
-            )
-        except QueueInUseError as error:
-            if self.run_state is RunState.STANDBY:
-                # Or the schedule would repeat its last task after a take-over.
-                self._engine.housekeeping.set_factory(name, factory)
-            raise QueueInUseError(f"{error}; a function cannot be sent there, so schedule a task") from None
+        run = await schedule_function(self._engine, self._engine.dispatcher, rule, factory, expires_in)
         return _schedule_of(run, rule)
 
     async def unschedule(self, name: str) -> bool:
@@ -836,7 +828,9 @@ class DurableQueue:
         task = await self.wait(task_id, timeout=timeout)
         if task.status is not TaskStatus.COMPLETED:
             cause = await self._engine.waits.cause_of(task, check_optional_delay(timeout, "timeout"), began)
-            raise failed_error(task, cause, is_confidential=self._engine.encrypting.layer is not None)
+            advice = await self._engine.waits.advice_on(cause or task)
+            is_confidential = self._engine.encrypting.layer is not None
+            raise failed_error(task, cause, is_confidential=is_confidential, advice=advice)
         if task.is_encrypted:
             raise self._engine.encrypting.error_of(task)
         return self._engine.registry.result_of(task, as_type)
@@ -905,6 +899,8 @@ class DurableQueue:
 
         The next attempt of a task that is postponed or scheduled for a retry starts at once. The inputs and children
         that the task needs and that have not completed are reopened with it. A parent's handler is not called again.
+        A task that has never started keeps its `delay` or `run_at`, except that the task with this id starts at once
+        if it was cancelled by its id or by its group.
 
         Args:
             task_id: the id of the task.
@@ -942,7 +938,7 @@ class DurableQueue:
 
         The call first waits for running members that were asked to stop. It then reopens all members together, and
         the dependents outside the group that ended because of them. A member is skipped if an active task holds its
-        key or a dependency did not complete.
+        key or a dependency did not complete. A task that has never started keeps its `delay` or `run_at`.
 
         Args:
             group: the name of the group.
@@ -1006,7 +1002,8 @@ class DurableQueue:
             group: instead of an id, the name of a group: its members and their trees. Tasks that are enqueued into it
                 later are not held.
             interrupt: whether to stop running handlers too, as the end of a stop's grace does. Their tasks are requeued
-                without using an attempt. By default they go on, and only their next attempt is held.
+                without using an attempt. By default they go on, and only their next attempt is held. A handler that
+                is declared with ``rerun_interrupted=False`` always goes on.
 
         Returns:
             How many tasks were not held before.

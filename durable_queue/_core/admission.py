@@ -27,7 +27,13 @@ from durable_queue._core.transitions import behind, changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._ordering import dependencies_first
 from durable_queue._util.templates import renamed
-from durable_queue.errors import CorruptRecordError, TaskAlreadyExistsError, TaskNotFoundError, TaskStateError
+from durable_queue.errors import (
+    WHY_NOT_STORED,
+    CorruptRecordError,
+    TaskAlreadyExistsError,
+    TaskNotFoundError,
+    TaskStateError,
+)
 from durable_queue.events import TaskEnqueued
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -300,7 +306,9 @@ async def _put_graph(
         if not state.is_readable:
             raise CorruptRecordError("cannot be read, so nothing can depend on it", task_id=task_id)
         if state.status is None:
-            raise TaskNotFoundError(task_id, f"no task with id {task_id!r} is stored; nothing was enqueued")
+            raise TaskNotFoundError(
+                task_id, f"no task with id {task_id!r} is stored, so nothing was enqueued; {WHY_NOT_STORED}"
+            )
         if task_id not in tx.records:
             tx.reads.expect_status(task_id, _MAY_BECOME[state.status])
     for index, name in enumerate(order, 1):

@@ -158,13 +158,43 @@ async def test_what_a_standby_was_told_counts_after_its_take_over(queue, standby
     await queue.start()
     await standby.start(paused=True)
     await standby.resume()
-    with pytest.raises(QueueInUseError):
-        await standby.schedule("hourly", lambda at: Work(at.hour), every=HOUR)
-    [planned] = await queue.schedules()
+    planned = await standby.schedule("hourly", lambda at: Work(at.hour), every=HOUR)
+    assert await queue.schedules() == [planned]
     await queue.stop()
     clock.advance(HOUR)
     await standby.wait(planned.task_id)
     assert [task.payload["n"] for task in await standby.get_tasks()] == [1, 2]
+
+
+async def test_a_standby_waits_a_moment_for_the_consumer_to_declare_its_schedule(queue, standby):
+    """S19.3: two copies of a program start together."""
+    queue.register(Work, succeed)
+    await queue.start()
+    await standby.start()
+    declaring = asyncio.create_task(standby.schedule("hourly", lambda at: Work(), every=HOUR))
+    await settle()
+    assert not declaring.done()
+
+    planned = await queue.schedule("hourly", lambda at: Work(), every=HOUR)
+
+    assert await declaring == planned
+
+
+@pytest.mark.parametrize(
+    "wanted", [{"name": "other"}, {"every": 2 * HOUR}, {"expires_in": HOUR}], ids=lambda one: next(iter(one))
+)
+async def test_a_standby_cannot_give_a_function_other_times(queue, standby, monkeypatch, wanted):
+    """S19.3."""
+    monkeypatch.setattr("durable_queue._engine.calls.schedules.TRIES", 1)
+    queue.register(Work, succeed)
+    declared = {"name": "hourly", "task": lambda at: Work(), "every": HOUR}
+    planned = await queue.schedule(**declared)
+    await queue.start()
+    await standby.start()
+
+    with pytest.raises(QueueInUseError, match=r"the consumer has no schedule .* with these times"):
+        await standby.schedule(**declared | wanted)
+    assert await queue.schedules() == [planned]
 
 
 @removes_open_files
