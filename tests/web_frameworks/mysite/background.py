@@ -1,0 +1,38 @@
+import threading
+from contextlib import contextmanager
+from datetime import timedelta
+from functools import cache
+
+from django.conf import settings
+from django.core import mail
+from django.db import connections
+
+from durable_queue import BlockingQueue, MemoryQueueStorage
+from durable_queue_sqlite import SqliteQueueStorage
+
+from . import tasks
+
+_lock, _started = threading.Lock(), threading.Event()
+
+
+@contextmanager
+def close_connections(_context):
+    try:
+        yield
+    finally:
+        connections.close_all()
+
+
+@cache
+def get_queue():
+    in_tests = hasattr(mail, "outbox")  # Django creates it before it runs tests
+    storage = MemoryQueueStorage() if in_tests else SqliteQueueStorage(settings.BASE_DIR / "queue.db")
+    return BlockingQueue(storage, tasks=tasks, standby=True, middleware=[close_connections])
+
+
+def start_once(**_):
+    with _lock:
+        if not _started.is_set():
+            get_queue().schedule("sessions", tasks.clear_sessions.bind(), every=timedelta(days=1))
+            get_queue().start()
+            _started.set()
