@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from os import urandom
@@ -17,6 +17,7 @@ from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn
 from durable_queue._engine.arguments import arguments_of
 from durable_queue._engine.hooks import Enqueueing, Hooks
+from durable_queue._engine.readings import WrappedType
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
@@ -208,7 +209,10 @@ class Drafting:
             record.is_input = node.is_input and node.parent_id is None
             record.retry_policy = options.get("retry_policy") or task_type.retry_policy or _BLANK.retry_policy
             try:
-                outputs = self._encode(node, task_type, record)
+                if type(task_type) is WrappedType:
+                    outputs = self._encode_wrapped(node, task_type, record)
+                else:
+                    outputs = self._encode(node, node.task, task_type, record)
             except PayloadError as error:
                 if task_type.signature is None:
                     raise
@@ -224,9 +228,19 @@ class Drafting:
                 node.turn(record) if outputs else NO_TURN,
             )
 
-    def _encode(self, node: Node, task_type: TaskType, record: Any) -> Sequence[str]:
+    def _encode_wrapped(self, node: Node, task_type: WrappedType, record: Any) -> Sequence[str]:
+        """Encode a call by the wrapper's parameters, or else by those of the function itself."""
+        try:
+            return self._encode(node, node.task, task_type, record)
+        except PayloadError:
+            if (call := task_type.second_reading(node.task)) is not None:
+                with suppress(PayloadError):
+                    return self._encode(node, call, task_type.for_form(call.form), record)
+            raise
+
+    def _encode(self, node: Node, task: object, task_type: TaskType, record: Any) -> Sequence[str]:
         """Give a thawed record its payload and what follows from that; return the names of the outputs in it."""
-        task, codec = node.task, task_type.codec
+        codec = task_type.codec
         if not isinstance(codec, FunctionCodec):
             record.payload_text, facts = codec.write(task)
             if facts:

@@ -14,13 +14,13 @@ from typing import Any
 
 import attrs
 
-from durable_queue._engine.arguments import arguments_of
+from durable_queue._engine.arguments import arguments_of, call_with
 from durable_queue._engine.migration import migrated
 from durable_queue._engine.task_type import TaskType
 from durable_queue._util import json_text
 from durable_queue._util.signatures import BY_POSITION, POSITIONAL, UNWRAPPED, CallForm, Unwrapped
 from durable_queue._util.templates import Results, filled
-from durable_queue.calls import Declaration
+from durable_queue.calls import Call, Declaration
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import StoredTask
@@ -46,6 +46,20 @@ class WrappedType(TaskType):
             return self
         second.notices = self.notices
         return second
+
+    def second_reading(self, call: Any) -> Call[Any] | None:
+        """Return a call as `unwrapped` reads it, for values that do not fit the types of `signature`; or None."""
+        assert self._passing is not None
+        if self.second_type() is None:
+            return None
+        arguments = self._passing.arguments(dict(call.arguments), call.form)
+        bound = call_with(lambda *args, **kwargs: self.unwrapped.bind(args, kwargs), arguments)
+        if bound is None:
+            return None
+        other: Call[Any] = Call(call.function, bound[0], call.enqueue_options, bound[1])
+        # Otherwise the log would warn of a call that was made and dropped.
+        other.is_used = True
+        return other
 
     def decode(self, task: StoredTask, results: Results | None = None, *, with_defaults: bool = False) -> Any:
         """Return the `Arguments` of a record, by the parameters for which it was stored."""

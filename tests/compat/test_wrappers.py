@@ -131,6 +131,18 @@ async def test_limit_by_may_name_a_parameter_that_the_wrapper_has_renamed(caplog
     assert caplog.text == ""
 
 
+async def test_a_value_that_does_not_fit_the_namesake_of_a_wrappers_parameter_goes_by_its_position():
+    """S22.14."""
+
+    def stamp(day: date, path: str = "index.html", *more: str) -> str:
+        return repr((day, path, more))
+
+    function = decorated(lambda path, *args: stamp(path, *args), stamp)
+
+    assert (await outcome(function, function.bind(DAY))).result == stamp(DAY)
+    assert (await outcome(function, function.bind(DAY, name.bind().output))).result == stamp(DAY, "a.jpg")
+
+
 async def test_a_value_that_fits_no_reading_is_refused():
     """S22.14."""
     function = passing_on()
