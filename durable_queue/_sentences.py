@@ -28,6 +28,13 @@ _WITH_OWNER = "with the task or group that it belongs to"
 
 _REASONS_OF_READY_TASKS = (ReasonKind.LIMIT, ReasonKind.RATE, ReasonKind.GATE, ReasonKind.SLOTS)
 
+_TASKS_AHEAD = {
+    "failed_work": "the rest of the work that has failed or was cancelled",
+    "retried_dependency": "a dependency that was retried",
+    "earlier_run": "an earlier run of its schedule",
+    "last_run": "another task that has its last run after interruptions",
+}
+
 _MEMBER_LABELS = {
     ReasonKind.DEPENDENCY: "waiting for other tasks",
     ReasonKind.HELD: "held",
@@ -339,8 +346,8 @@ def _dependency_phrase(task: Explanation, reason: ExplanationReason, style: Styl
         return f"waits for {children if has_family and not task.outlasts_tree else 'other tasks'}"
     among = f"{reason.count} tasks, among them " if (reason.count or 0) > 1 else ""
     unfinished = _unfinished(task.child_statuses)
-    if reason.name:
-        among = f"{reason.name}: "
+    if reason.name in _TASKS_AHEAD:
+        among = f"{_TASKS_AHEAD[reason.name]}: "
     elif task.outlasts_tree:
         among = "the rest of its tree: " + among
     elif reason.is_for_turn:

@@ -57,7 +57,8 @@ class ExplanationReason:
     Attributes:
         kind: what it is.
         name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task. For
-            `DEPENDENCY`, if the task is otherwise ready: what the task that it lets go first is to it.
+            `DEPENDENCY`, why a ready task waits: ``"failed_work"`` or ``"retried_dependency"`` (S4.10),
+            ``"earlier_run"`` (S18.3), or ``"last_run"`` (S7.18).
         since: when the wait began, if known.
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at

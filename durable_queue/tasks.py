@@ -86,7 +86,10 @@ class DependencyFailurePolicy(Enum):
     FAIL = "fail"
     """The dependent fails at once."""
     RUN = "run"
-    """The dependent runs once every dependency is terminal or missing, whatever their outcome."""
+    """The dependent runs once every dependency is terminal or missing, whatever their outcome.
+
+    It also waits for the inputs and children of a failed or cancelled dependency that are still at work.
+    """
 
 
 def _failed_at(value: datetime) -> datetime:

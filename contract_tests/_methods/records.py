@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import sys
 import time
 from collections.abc import Iterator
@@ -211,6 +212,19 @@ class RecordsArea(ContractBase):
             tasks = [make_task(f"t{n}", payload=value, result=value) for n, value in enumerate(values)]
             tasks += [make_task(f"r{n}", result=r) for n, r in enumerate([0, "", [], False, 1.0, "null"])]
             await come_back(storage, tasks)
+
+    @pytest.mark.asyncio
+    async def test_nan_comes_back(self, open_storage: OpenStorage) -> None:
+        """C2.5: NaN and the infinities stay floats, unless the adapter refuses them."""
+        value = {"numbers": [math.nan, math.inf, -math.inf], "text": "NaN"}
+        task = make_task("nan", payload=value, result=value)
+        async with open_storage() as storage:
+            try:
+                await storage.save(task)
+                stored = await storage.get(task.id)
+            except Exception as error:  # noqa: BLE001 - an adapter that is older than these values may raise anything
+                pytest.skip(f"this adapter cannot store NaN ({error!r}); store to_json() or the texts")
+        assert_same(stored, task)
 
     @pytest.mark.asyncio
     async def test_the_order_of_keys_comes_back(self, open_storage: OpenStorage) -> None:

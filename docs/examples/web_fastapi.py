@@ -81,7 +81,7 @@ async def follow(queue: DurableQueue, task_id: str) -> AsyncIterator[str]:
                 break
             progress = (await queue.progress()).get(task_id)
             yield f"event: progress\ndata: {progress.fraction if progress else 0}\n\n"
-        yield f"event: end\ndata: {json.dumps([record.status.value, record.result])}\n\n"
+        yield f"event: end\ndata: {json.dumps([record.status.value, record.to_json()['result']])}\n\n"
 
 
 @app.get("/reports/{task_id}/events")

@@ -62,4 +62,4 @@ def follow(task_id: str) -> Iterator[str]:
                 break
             progress = queue.progress().get(task_id)
             yield f"event: progress\ndata: {progress.fraction if progress else 0}\n\n"
-        yield f"event: end\ndata: {json.dumps([record.status.value, record.result])}\n\n"
+        yield f"event: end\ndata: {json.dumps([record.status.value, record.to_json()['result']])}\n\n"

@@ -204,7 +204,7 @@ async def _reasons_in_line(
     may_wait = is_ready and may_have_to_wait(task)
     if may_wait and situation.ahead_of and (ahead := await situation.ahead_of(tx, task)):
         first = ExplanationReason(
-            kind=ReasonKind.DEPENDENCY, name=ahead.why.value, count=1, task_ids=(ahead.task.id,)
+            kind=ReasonKind.DEPENDENCY, name=ahead.why, count=1, task_ids=(ahead.task.id,)
         )
         return [first, *(one for one in reasons if one.kind not in (ReasonKind.NEXT, ReasonKind.SLOTS))]
     if reasons[0].kind in (ReasonKind.NEXT, ReasonKind.SLOTS) and situation.has_keyed_rate(task.type):

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from enum import Enum
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.operations import REOPENABLE
@@ -24,14 +23,8 @@ from durable_queue.clock import EPOCH
 from durable_queue.outcomes import Interrupted
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
-
-class Why(Enum):
-    """What the task ahead is to the one that waits, in the words of an explanation."""
-
-    FAILED_WORK = "the rest of the work that has failed or was cancelled"
-    RETRIED = "a dependency that was retried"
-    EARLIER_RUN = "an earlier run of its schedule"
-    LAST_RUN = "another task that has its last run after interruptions"
+Why: TypeAlias = Literal["failed_work", "retried_dependency", "earlier_run", "last_run"]
+"""The rule that makes a task wait. It is the `name` of the reason in an explanation."""
 
 
 class Ahead(NamedTuple):
@@ -117,18 +110,18 @@ class Precedence:
         if self._is_last_run(task, task.attempts + 1):
             for other in running:
                 if self._is_last_run(other, other.attempts):
-                    return Ahead(other, Why.LAST_RUN)
+                    return Ahead(other, "last_run")
         if task.schedule is not None and self._runs_alone(task.type):
             for run in await tx.group(GROUP, TaskStatus.RETRY_SCHEDULED):
                 if is_run_of(task.schedule, run):
-                    return Ahead(run, Why.EARLIER_RUN, frozenset({task.id, run.id}))
+                    return Ahead(run, "earlier_run", frozenset({task.id, run.id}))
         if task.on_dependency_failure is DependencyFailurePolicy.RUN:
             return await self._ahead_of_cleanup(tx, task)
         return None
 
     def _still_holds(self, tx: Transaction, ahead: Ahead) -> bool:
         is_unchanged = ahead.basis.isdisjoint(tx.records)
-        return is_unchanged and (ahead.why is not Why.FAILED_WORK or self._is_at_work(ahead.task, tx.now))
+        return is_unchanged and (ahead.why != "failed_work" or self._is_at_work(ahead.task, tx.now))
 
     def _is_last_run(self, task: StoredTask, attempt: int) -> bool:
         """Whether a task was interrupted before, and would fail for good if an attempt were interrupted too."""
@@ -144,7 +137,7 @@ class Precedence:
         found = await tx.get_many([id_ for id_ in task.depends_on if id_ not in added])
         for dependency in found.values():
             if not dependency.status.is_terminal:
-                return Ahead(dependency, Why.RETRIED, frozenset(basis))
+                return Ahead(dependency, "retried_dependency", frozenset(basis))
         last = None
         failed = [one for one in found.values() if one.status in REOPENABLE]
         async for one in walk(tx, failed, _is_part_of_failed_work, _edges_of_failed_work):
@@ -154,7 +147,7 @@ class Precedence:
             elif one.id != task.id and self._is_at_work(one, tx.now):
                 # The task that is likely to end last, so that its end calls for the fewest walks.
                 last = max(last or one, one, key=_lateness)
-        return None if last is None else Ahead(last, Why.FAILED_WORK, frozenset({*basis, last.id}))
+        return None if last is None else Ahead(last, "failed_work", frozenset({*basis, last.id}))
 
     def _is_at_work(self, task: StoredTask, now: datetime) -> bool:
         """Whether a task runs, is ready or waits for a retry, and needs no release or gate to go on."""

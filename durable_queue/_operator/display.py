@@ -65,7 +65,7 @@ def payload_of(task: StoredTask) -> str:
         return ENCRYPTED
     if task.takes_outputs:
         ids = templates.output_ids(task.payload_text)
-        words = {one: (json.dumps(f"<output of {short_id(one)}>"), None) for one in ids}
+        words = {one: (json.dumps(f"<output of {short_id(one)}>"), None, "") for one in ids}
         with suppress(PayloadError):
             data, _ = templates.filled(task.payload_text, None, words)
             return json.dumps(data, ensure_ascii=False, separators=(",", ":"))

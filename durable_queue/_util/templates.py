@@ -19,8 +19,8 @@ from durable_queue.errors import PayloadError
 RESULT = "value"
 """The one other key in the template of a result."""
 
-Results: TypeAlias = Mapping[str, tuple[str | None, str | None] | tuple[str | None, str | None, str]]
-"""The `result_text` and `result_facts` of some tasks, by id. Their `type` follows, unless they are only shown."""
+Results: TypeAlias = Mapping[str, tuple[str | None, str | None, str]]
+"""The `result_text`, `result_facts` and `type` of some tasks, by id."""
 
 _BEGINNING = f'{{"{OUTPUTS}":[["'
 
@@ -84,12 +84,12 @@ def filled(
             holder = data
             for step in path[:-1]:
                 holder = holder[step]
-            text, result_facts, *maker = results[task_id]
+            text, result_facts, maker = results[task_id]
             if is_limited and text:
                 # One result may have many places.
                 size = json_text.check_size(size + len(text))
             result = None if text is None else json_text.decode(text)
-            holder[path[-1]] = arrange(result, *maker) if arrange and maker else result
+            holder[path[-1]] = arrange(result, maker) if arrange else result
             if facts or result_facts:
                 put_facts(facts, path, _facts_of_output(facts_at(facts, *path), facts_from(result_facts)))
     except PayloadError:

@@ -35,6 +35,8 @@ _DEFAULTS: Final = {
     "keepalives_count": "3",
 }
 
+_CERTIFICATE: Final = "certificate"
+
 _REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
     ("no password supplied", "login_refused", "put it into the address, or set PGPASSWORD"),
     (
@@ -50,11 +52,12 @@ _REFUSALS: Final[tuple[tuple[str, StorageErrorKind, str], ...]] = (
         "too_many_connections",
         "close other connections, or raise the limit",
     ),
+    (_CERTIFICATE, "other", "check sslmode and the other parameters of the address"),
     (
         (
             r'(invalid|bad) (\S+ )?value|invalid port|startup parameter|parameter ""|command-line argument'
             r"|service file|definition of service"
-            r"|does not support SSL|certificate|channel binding|authentication method requirement"
+            r"|does not support SSL|channel binding|authentication method requirement"
         ),
         "other",
         "check sslmode and the other parameters of the address",
@@ -126,8 +129,8 @@ def _refusal(address: Address, error: Exception) -> StorageError:
     # There is a line for each host that was tried.
     for words, kind, advice in _REFUSALS:
         for line in str(error).splitlines():
-            if re.search(words, said := _QUOTED.sub('""', line)):
-                error_class = CertificateError if kind == "other" and "certificate" in said else StorageError
+            if re.search(words, _QUOTED.sub('""', line)):
+                error_class = CertificateError if words == _CERTIFICATE else StorageError
                 return error_class(message(line, advice), kind=kind)
     text = message(first_line(error), "check the address, and that the server runs")
     if isinstance(error, psycopg.errors.ConnectionTimeout):

@@ -364,7 +364,8 @@ def _in_order(items: Iterable[Any]) -> list[Any]:
     with suppress(TypeError):
         ordered = sorted(elements)
         # NaN is neither before nor after a number, so `sorted` leaves it wherever it was.
-        if all(one < other or one == other for one, other in pairwise(ordered)):
+        cannot_have_nan = {int, str}.issuperset(map(type, ordered))
+        if cannot_have_nan or all(one < other or one == other for one, other in pairwise(ordered)):
             return ordered
     return sorted(elements, key=repr)
 

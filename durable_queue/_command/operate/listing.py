@@ -241,8 +241,9 @@ def _csv_row(task: StoredTask, *, with_payload: bool) -> list[str]:
     row.append(failure.error_type if failure else "")
     if with_payload:
         # Encoded again in ASCII, which `visible` leaves valid JSON.
+        data = task.to_json()
         payload, result = (
-            ENCRYPTED if task.is_encrypted else json.dumps(one) for one in (task.payload, task.result)
+            ENCRYPTED if task.is_encrypted else json.dumps(data[one]) for one in ("payload", "result")
         )
         row += [payload, "" if result_of(task) is None else result, message_of(failure) if failure else ""]
     return row

@@ -184,7 +184,7 @@ class Waits:
                 except TaskNotFoundError:
                     pass
                 except TimeoutError:
-                    hint = await _hint(hold_hint(self._storage, members[0].id))
+                    hint = await self._hold_hint(members[0].id, timeout)
                     raise TimeoutError(f"the group still had active members after {timeout}{hint}") from None
                 continue
             counts = await read(self._storage.count_group(group))
@@ -235,8 +235,12 @@ class Waits:
             await within(self._clock, left, news, "")
         except TimeoutError:
             late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])
-            hint = await _hint(hold_hint(self._storage, late))
+            hint = await self._hold_hint(late, timeout)
             raise TimeoutError(f"task {late!r} had not ended within {timeout}{hint}") from None
+
+    async def _hold_hint(self, task_id: str, timeout: timedelta | None) -> str:
+        # A caller with a timeout of zero only polls, and does not read the message.
+        return await _hint(hold_hint(self._storage, task_id)) if timeout else ""
 
     def forget(self, waiter: Waiter) -> None:
         """Stop watching tasks for a waiter; a second call does nothing."""

@@ -279,3 +279,13 @@ def test_an_unreadable_payload_stops_neither_show_nor_export(cli):
     assert cli("show q.db dump").status == 0
     result = cli("export q.db")
     assert (result.status, len(result.objects), "id-dump" in result.err) == (1, 2, True)
+
+
+def test_the_export_has_valid_json_for_nan(cli):
+    store(task("a", "completed", payload={"price": float("nan")}, result=float("inf")))
+
+    [line] = cli("export q.db --payload").objects
+    [row] = csv.DictReader(cli("export q.db --format csv --payload").lines)
+
+    assert json.loads(row["payload"]) == line["payload"] == {"price": {"$float": "NaN"}}
+    assert json.loads(row["result"]) == line["result"] == {"$float": "Infinity"}
