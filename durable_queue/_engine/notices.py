@@ -169,6 +169,12 @@ NO_RETRIES = Notice(
     "add retries= or retry_policy=",
 )
 
+RETRY_IF_IS_A_CLASS = Notice(
+    "retry_if",
+    "retry_if of {} is an exception class, so every error is retried; "
+    "pass a function, such as lambda error: isinstance(error, ConnectionError)",
+)
+
 SPAWNS_ITSELF = Notice(
     "spawns itself",
     "a task of {} has spawned the very same call under its own deduplication_key, so it runs again at once, perhaps "

@@ -311,6 +311,8 @@ class TaskType:
 
     def _call_retry_if(self, retry_if: Callable[[BaseException], bool], error: BaseException) -> bool:
         try:
+            if isinstance(retry_if, type) and issubclass(retry_if, BaseException):
+                self.notices.warn(notices.RETRY_IF_IS_A_CLASS)
             return bool(retry_if(error))
         except (KeyboardInterrupt, SystemExit):
             raise

@@ -57,6 +57,11 @@ def mismatch(expected: str, value: object) -> Refusal:
     if isinstance(value, float) and math.isnan(value):
         # This is how a table gives an empty cell, also in a column of texts.
         return Refusal(f"must be {expected}, not NaN; {FOR_MISSING}")
+    if isinstance(value, float) and value.is_integer() and JSON_NAMES[int] in expected:
+        # One empty cell makes floats of a whole column of integers.
+        return Refusal(
+            f"must be {expected}, not a number with a point; declare float, or convert it with int()"
+        )
     return Refusal(f"must be {expected}, not {JSON_NAMES.get(kind, kind.__qualname__)}")
 
 

@@ -15,6 +15,12 @@ URLS = """
 from .views import sign_up
 urlpatterns.append(path("sign-up", sign_up))
 """
+# This is imported before Django sets up its tests.
+MODELS = """
+from .background import get_queue
+
+queue_of_signals = get_queue()
+"""
 # What the guide says in words, and tests that know nothing of the queue.
 MORE_TESTS = """
 from unittest import mock
@@ -23,6 +29,7 @@ from django.contrib.auth.models import User
 from django.db import connections
 from django.test import TestCase
 
+from .models import queue_of_signals
 from .tasks import welcome
 
 
@@ -31,6 +38,7 @@ class Forgetful(TransactionTestCase):
         self.client.post("/sign-up", {"name": "bo", "email": "bo@example.com"})
         assert get_queue().get_tasks(type=welcome)
         assert mail.outbox == []
+        queue_of_signals.enqueue(welcome.bind(1))
 
 
 class Later(SignUpTest):
@@ -82,6 +90,7 @@ def project(tmp_path):
     python(tmp_path, "-m", "django", "startproject", "mysite", ".")
     guide = blocks(ROOT / "docs" / "how-to" / "web-frameworks.md")
     texts = [(block.title, block.code) for block in guide if block.title.startswith("mysite/")]
+    texts += [("mysite/settings.py", 'INSTALLED_APPS.append("mysite")'), ("mysite/models.py", MODELS)]
     for name, text in [*texts, ("mysite/urls.py", URLS), ("mysite/tests.py", MORE_TESTS)]:
         with (tmp_path / name).open("a") as file:
             file.write(text)

@@ -28,6 +28,12 @@ async def test_a_retry_option_without_retries_gets_one_warning(queue, caplog, op
     assert count(caplog, "has no retries") == 1
 
 
+async def test_an_exception_class_as_retry_if_gets_a_warning(queue, caplog):
+    record = await outcome(queue, fail, retry_if=ConnectionError, retry_policy=tries(3))
+
+    assert (record.attempts, count(caplog, "is an exception class")) == (3, 1)
+
+
 @pytest.mark.parametrize(
     ("handler", "of_type", "of_task"),
     [

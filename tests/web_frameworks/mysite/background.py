@@ -1,10 +1,10 @@
+import sys
 import threading
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import cache
 
 from django.conf import settings
-from django.core import mail
 from django.db import connections
 
 from durable_queue import BlockingQueue, MemoryQueueStorage
@@ -25,7 +25,7 @@ def close_connections(_context):
 
 @cache
 def get_queue():
-    in_tests = hasattr(mail, "outbox")  # Django creates it before it runs tests
+    in_tests = sys.argv[1:2] == ["test"] or "pytest_django" in sys.modules
     storage = MemoryQueueStorage() if in_tests else SqliteQueueStorage(settings.BASE_DIR / "queue.db")
     return BlockingQueue(storage, tasks=tasks, standby=True, middleware=[close_connections])
 
