@@ -23,7 +23,7 @@ from durable_queue.outcomes import Completed
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
 
 MAX_SKIPPED = 500
-"""How many ready tasks of one type a claim looks past, because they are parked or have to wait one by one."""
+"""How many ready tasks of one type a claim looks past, because they are parked or their key of a rate has to wait."""
 
 MAX_HIDDEN = 100
 """How many more ready tasks are read at most, to make up for those that the transaction has changed."""
@@ -125,11 +125,10 @@ async def claim_next(
                 expired.append(task)
             elif len(claimed) == slots:
                 break
-            elif (
-                (reason := reason_to_park(task)) is None
-                and not (keeps_back and may_have_to_wait(task) and await keeps_back(task, claimed))
-                and (limits is None or limits.admits(task))
-            ):
+            elif keeps_back and may_have_to_wait(task) and await keeps_back(task, claimed):
+                # It does not count towards `MAX_SKIPPED`, because what it waits for may be further back in its type.
+                skipped.add(task.id)
+            elif (reason := reason_to_park(task)) is None and (limits is None or limits.admits(task)):
                 claimed.append(claim(tx, task))
             else:
                 if reason is not None:

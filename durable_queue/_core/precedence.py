@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
 
+import attrs
+
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.scheduling import GROUP, is_run_of
@@ -28,17 +30,25 @@ Why: TypeAlias = Literal["failed_work", "retried_dependency", "earlier_run", "la
 
 
 class Ahead(NamedTuple):
-    """A task that goes first.
-
-    Attributes:
-        task: its record.
-        why: the rule that applies.
-        basis: the ids of the records whose change may give another answer.
-    """
+    """A task that goes first, and the rule that applies."""
 
     task: StoredTask
     why: Why
-    basis: frozenset[str] = frozenset()
+
+
+@attrs.define(eq=False, repr=False)
+class _Wait:
+    """What a search has found, so that the next claim need not read it again.
+
+    Attributes:
+        ahead: the task that goes first; None while it is not known which of the parts that is.
+        basis: the ids of the records whose change calls for a new search.
+        parts: for a cleanup, the ids of the unfinished tasks of the failed work.
+    """
+
+    ahead: Ahead | None
+    basis: set[str]
+    parts: set[str] = attrs.Factory(set)
 
 
 def may_have_to_wait(task: StoredTask) -> bool:
@@ -53,7 +63,8 @@ def may_have_to_wait(task: StoredTask) -> bool:
 class Precedence:
     """Finds the task that a ready one has to wait for.
 
-    An answer is kept until its basis changes. Otherwise each claim would walk the whole tree of a failed job again.
+    It remembers each wait and follows the writes. Otherwise each claim would walk the whole tree of a failed job again.
+    A task is let go only after a new search, so what is remembered never starts one too early.
 
     Args:
         is_gated: whether a closed gate keeps the tasks of a type from starting.
@@ -75,31 +86,37 @@ class Precedence:
         self._is_gated = is_gated
         self._runs_alone = runs_alone
         self._interruption_of = interruption_of
-        self._known: dict[str, Ahead] = {}
+        self._known: dict[str, _Wait] = {}
 
     def clear(self) -> None:
         """Forget all answers, because stored tasks may have changed unseen."""
         self._known.clear()
 
     def observe(self, tx: Transaction) -> None:
-        """Forget the answers that a written transaction has outdated."""
+        """Follow a transaction that has been written."""
         if self._known:
             self._known = {id_: one for id_, one in self._known.items() if one.basis.isdisjoint(tx.records)}
+            for wait in self._known.values():
+                wait.ahead = self._still_ahead(tx, wait)
 
     def begin_claims(self) -> None:
         """Note that a new search for tasks to claim begins."""
         self.holds_back = False
 
     async def keeps_back(self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]) -> bool:
-        """Return whether a ready task must not be claimed beside the `running` ones, and remember why."""
-        ahead = self._known.pop(task.id, None)
-        if ahead is None or not self._still_holds(tx, ahead):
-            ahead = await self.ahead_of(tx, task, running)
-        if ahead is None:
+        """Return whether a ready task must not be claimed beside the `running` ones."""
+        wait = self._known.get(task.id)
+        if wait and wait.basis.isdisjoint(tx.records) and self._still_ahead(tx, wait):
+            self.holds_back = True
+            return True
+        self._known.pop(task.id, None)
+        if (wait := await self._search(tx, task, running)) is None:
             return False
-        # An answer that rests on this transaction would be wrong if the transaction is not written.
-        if ahead.basis and ahead.basis.isdisjoint(tx.records):
-            self._known[task.id] = ahead
+        # The transaction may not be written, so nothing that it has changed is remembered.
+        if wait.basis and wait.basis.isdisjoint(tx.records):
+            if wait.ahead and wait.ahead.task.id in tx.records:
+                wait.ahead = None
+            self._known[task.id] = wait
         self.holds_back = True
         return True
 
@@ -107,21 +124,35 @@ class Precedence:
         self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
     ) -> Ahead | None:
         """Return the task that a ready one has to wait for, or None."""
+        wait = await self._search(tx, task, running)
+        return None if wait is None else wait.ahead
+
+    async def _search(self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]) -> _Wait | None:
         if self._is_last_run(task, task.attempts + 1):
             for other in running:
                 if self._is_last_run(other, other.attempts):
-                    return Ahead(other, "last_run")
+                    return _Wait(Ahead(other, "last_run"), basis=set())
         if task.schedule is not None and self._runs_alone(task.type):
             for run in await tx.group(GROUP, TaskStatus.RETRY_SCHEDULED):
-                if is_run_of(task.schedule, run):
-                    return Ahead(run, "earlier_run", frozenset({task.id, run.id}))
+                if is_run_of(task.schedule, run) and not run.held:
+                    return _Wait(Ahead(run, "earlier_run"), {task.id, run.id})
         if task.on_dependency_failure is DependencyFailurePolicy.RUN:
-            return await self._ahead_of_cleanup(tx, task)
+            return await self._search_for_cleanup(tx, task)
         return None
 
-    def _still_holds(self, tx: Transaction, ahead: Ahead) -> bool:
-        is_unchanged = ahead.basis.isdisjoint(tx.records)
-        return is_unchanged and (ahead.why != "failed_work" or self._is_at_work(ahead.task, tx.now))
+    def _still_ahead(self, tx: Transaction, wait: _Wait) -> Ahead | None:
+        """Return a task that goes first, if one can be found without a read."""
+        ahead = wait.ahead
+        if ahead and ahead.task.id not in tx.records:
+            return ahead if ahead.why != "failed_work" or self._is_at_work(ahead.task, tx.now) else None
+        # A part that ends or returns children often hands its work on to another in the same transaction.
+        changed = [
+            task
+            for task in tx.records.values()
+            if task and (task.id in wait.parts or task.parent_id in wait.parts)
+        ]
+        wait.parts.update(task.id for task in changed)
+        return self._last_at_work(changed, tx.now)
 
     def _is_last_run(self, task: StoredTask, attempt: int) -> bool:
         """Whether a task was interrupted before, and would fail for good if an attempt were interrupted too."""
@@ -131,23 +162,30 @@ class Precedence:
         is_last_attempt = rule.uses_attempt and attempt >= task.retry_policy.max_attempts
         return is_last_attempt or not rule.allows_another(task)
 
-    async def _ahead_of_cleanup(self, tx: Transaction, task: StoredTask) -> Ahead | None:
+    async def _search_for_cleanup(self, tx: Transaction, task: StoredTask) -> _Wait | None:
         added = task.added_dependencies
-        basis = {task.id, *task.depends_on}
+        wait = _Wait(None, {task.id, *task.depends_on})
         found = await tx.get_many([id_ for id_ in task.depends_on if id_ not in added])
         for dependency in found.values():
             if not dependency.status.is_terminal:
-                return Ahead(dependency, "retried_dependency", frozenset(basis))
-        last = None
-        failed = [one for one in found.values() if one.status in REOPENABLE]
-        async for one in walk(tx, failed, _is_part_of_failed_work, _edges_of_failed_work):
-            # A retry or a deletion can cut the way to the answer. Parts that end all the time must not outdate it.
-            if one.status.is_terminal and one.id not in tx.records:
-                basis.add(one.id)
-            elif one.id != task.id and self._is_at_work(one, tx.now):
-                # The task that is likely to end last, so that its end calls for the fewest walks.
-                last = max(last or one, one, key=_lateness)
-        return None if last is None else Ahead(last, "failed_work", frozenset({*basis, last.id}))
+                return _Wait(Ahead(dependency, "retried_dependency"), wait.basis)
+        failed = list(filter(_did_not_complete, found.values()))
+        # In a chain, the cleanup may depend on a later step, which was cancelled only because the job had failed.
+        failed += [one async for one in walk(tx, failed, _did_not_complete, _possible_causes)]
+        wait.basis.update(one.id for one in failed)
+        async for one in walk(tx, failed, _may_lead_to_work):
+            if one.status.is_terminal:
+                # Its retry or deletion can change the tree. Parts that end all the time must not outdate the wait.
+                wait.basis.update(() if one.id in tx.records else [one.id])
+            elif one.id != task.id:
+                wait.parts.add(one.id)
+                wait.ahead = self._last_at_work([one, wait.ahead.task] if wait.ahead else [one], tx.now)
+        return wait if wait.ahead else None
+
+    def _last_at_work(self, tasks: Iterable[StoredTask], now: datetime) -> Ahead | None:
+        """Return the task that is likely to end last, because its end calls for the fewest searches."""
+        last = max((task for task in tasks if self._is_at_work(task, now)), key=_lateness, default=None)
+        return None if last is None else Ahead(last, "failed_work")
 
     def _is_at_work(self, task: StoredTask, now: datetime) -> bool:
         """Whether a task runs, is ready or waits for a retry, and needs no release or gate to go on."""
@@ -158,14 +196,18 @@ class Precedence:
         return (waits_for_retry or is_ready) and not self._is_gated(task.type)
 
 
-def _is_part_of_failed_work(task: StoredTask) -> bool:
-    return task.is_owned or task.status in REOPENABLE
+def _did_not_complete(task: StoredTask) -> bool:
+    return task.status in REOPENABLE
 
 
-def _edges_of_failed_work(task: StoredTask) -> Iterable[str]:
-    # In a chain, the cleanup may depend on a later step, which was cancelled only because the job had failed.
-    has_fallen = task.status in REOPENABLE and is_dependency_failure(task.last_failure)
-    return task.depends_on if has_fallen else task.output_ids
+def _possible_causes(task: StoredTask) -> Iterable[str]:
+    """Return the dependencies whose failure may have ended a task, apart from its own inputs and children."""
+    return set(task.depends_on) - task.output_ids if is_dependency_failure(task.last_failure) else ()
+
+
+def _may_lead_to_work(task: StoredTask) -> bool:
+    # A part with a key counts too. Below one that has completed there may be the whole history of earlier jobs.
+    return task.is_owned or task.status is not TaskStatus.COMPLETED
 
 
 def _lateness(task: StoredTask) -> tuple[datetime, ReadyKey]:

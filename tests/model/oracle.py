@@ -1238,15 +1238,17 @@ class Oracle:
             return True
         if item.every and item.node.type in ("single", "limited"):
             runs = [one for one in self.items.values() if one.is_run and one.node.name == item.node.name]
-            return any(one.status == "retryScheduled" for one in runs)
+            return any(one.status == "retryScheduled" and not one.held for one in runs)
         if item.node.policy != "run":
             return False
         own = [self.items[one] for one in set(item.depends_on) - item.turn - item.behind if one in self.items]
-        failed_work = self._below(
-            [one for one in own if one.status in REOPENABLE],
-            lambda one: one.is_owned or one.status in REOPENABLE,
-            lambda one: one.depends_on if _has_fallen(one) else one.taken,
+        failed = [one for one in own if one.status in REOPENABLE]
+        failed += self._below(
+            failed,
+            lambda one: one.status in REOPENABLE,
+            lambda one: set(one.depends_on) - one.taken if one.reason == "DependencyFailedError" else (),
         )
+        failed_work = self._below(failed, lambda one: one.is_owned or one.status != "completed")
         return any(one.is_active for one in own) or any(
             one is not item and self._is_at_work(one) for one in failed_work
         )
@@ -1461,10 +1463,6 @@ def _dead_reason(item: Item) -> str | None:
     return {"DependencyFailedError": "dependency", "TaskInterruptedError": "interrupted"}.get(
         item.reason, by_attempts
     )
-
-
-def _has_fallen(item: Item) -> bool:
-    return item.status in REOPENABLE and item.reason == "DependencyFailedError"
 
 
 def _is_last_run(item: Item, attempt: int) -> bool:

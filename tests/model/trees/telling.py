@@ -336,7 +336,8 @@ class _Telling:
             return
         tree = [records[job]]
         for record in tree:
-            tree += [records[one] for one in record.output_ids if records[one].is_owned]
+            below = map(records.get, record.output_ids)
+            tree += [one for one in below if one.is_owned or one.status is not TaskStatus.COMPLETED]
             is_due = (record.next_attempt_at or self._clock.now()) <= self._clock.now()
             is_ready = record.status is TaskStatus.PENDING and is_due and not record.held
             if is_ready or record.status is TaskStatus.RUNNING:

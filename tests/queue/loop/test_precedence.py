@@ -6,10 +6,12 @@ from datetime import timedelta
 
 import pytest
 
-from durable_queue import ManualGate, ReasonKind, TaskContext, task
+from durable_queue import ManualGate, ReasonKind, TaskContext, TaskStatus, task
 from durable_queue.testing import FAKE_START, advance, crash
-from tests.queue.common import HOUR, RUN, atomic_only, counted_calls, memory_only, statuses, tries
+from tests.queue.common import DAY, HOUR, RUN, atomic_only, counted_calls, memory_only, statuses, tries
+from tests.queue.handlers import fail
 from tests.settling import settle
+from tests.support import Work
 
 
 class Program:
@@ -88,6 +90,32 @@ async def test_a_cleanup_waits_for_the_parts_that_run(program, steps):
 
     await program.end("a")
     assert program.log[-1] == "cleanup"
+
+
+@pytest.mark.parametrize("kind", ["key", "deduplication_key"])
+async def test_a_cleanup_waits_for_a_part_with_a_key(program, kind):
+    """S4.10."""
+    await program.begin(program.part.bind("a").options(**{kind: "a"}))
+    assert program.log == ["broken", "a"]
+
+    await program.end("a")
+    assert program.log[-1] == "cleanup"
+
+
+@memory_only
+async def test_many_waiting_cleanups_do_not_hide_a_part_of_their_own_type(program, monkeypatch):
+    """S4.10, S14.4."""
+    monkeypatch.setattr("durable_queue._core.claims.MAX_SKIPPED", 2)
+    await program.begin(program.part.bind("a"))
+    program.gates["undo"].set()
+    for _ in range(5):
+        options = {"depends_on": [program.job_id], "on_dependency_failure": RUN, "priority": 1}
+        await program.queue.enqueue(program.part.bind("undo"), **options)
+
+    await program.queue.enqueue(program.part.bind("other"))
+    await settle()
+
+    assert program.log == ["broken", "a", "other"]
 
 
 async def test_a_cleanup_does_not_pass_ready_parts_whatever_its_priority(make_queue):
@@ -182,21 +210,46 @@ async def test_a_cached_cleanup_waits_too(program):
     assert (await program.queue.wait(program.cleanup_id)).skipped
 
 
+@task
+async def page(left: int) -> str:
+    return page.bind(left - 1).output if left else "a"
+
+
 @memory_only
-async def test_the_wait_of_a_cleanup_costs_in_proportion_to_the_parts(make_queue):
+@pytest.mark.parametrize("shape", ["wide", "chain", "nested"])
+async def test_the_wait_of_a_cleanup_costs_in_proportion_to_the_parts(make_queue, shape):
     """S4.9, S4.10: the tree is not walked again for each part that ends."""
 
     async def cost_of(size):
         program = Program(make_queue, max_concurrent_tasks=2)
+        program.queue.register(page)
         program.gates["a"].set()
+        parts = [program.part.bind(page.bind(size if shape == "nested" else 0).output)]
+        for _ in range(0 if shape == "nested" else size):
+            parts.append(program.part.bind(parts.pop().output if shape == "chain" else "a"))
         with counted_calls() as calls:
-            await program.begin(*(program.part.bind("a") for _ in range(size)))
+            await program.begin(*parts)
             await program.queue.wait(program.cleanup_id)
         await program.queue.stop()
-        assert program.log.index("cleanup") == size + 1
+        assert program.log[-1] == "cleanup"
         return calls()
 
-    assert await cost_of(160) < 5 * await cost_of(40)
+    assert await cost_of(80) < 5 * await cost_of(20)
+
+
+async def test_a_held_run_does_not_stop_its_schedule(make_queue, clock):
+    """S18.3."""
+    queue = make_queue()
+    queue.register(Work, fail, max_concurrent=1, retry_policy=tries(2, DAY))
+    await queue.start()
+    first = await queue.schedule("hourly", Work(), every=HOUR)
+    await advance(queue, clock, 2 * HOUR)
+    assert len(await queue.get_tasks(status=TaskStatus.RETRY_SCHEDULED)) == 1
+
+    await queue.hold(first.task_id)
+    await queue.drain()
+
+    assert len(await queue.get_tasks(status=TaskStatus.RETRY_SCHEDULED)) == 2
 
 
 @pytest.mark.parametrize(("limit", "hours"), [(1, [1, 1, 2, 5]), (None, [1, 2, 3, 4, 1, 5])])
