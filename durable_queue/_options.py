@@ -24,6 +24,7 @@ from durable_queue._util.checks import (
     storable,
 )
 from durable_queue._util.json_text import JsonText
+from durable_queue._util.tables import plain_scalar
 from durable_queue.errors import (
     PayloadError,
     TaskNotFoundError,
@@ -101,10 +102,12 @@ def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
 def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: bool = False) -> dict[str, Any]:
     """Return a copy of the options, checked by name against a TypedDict."""
     check_option_names(options, allowed)
+    # A priority or a delay may come from a cell of a table.
+    options = {name: plain_scalar(value) for name, value in options.items()}
     if options.get("metadata") is not None:
-        options = {**options, "metadata": check_metadata(options["metadata"], "metadata")}
+        options["metadata"] = check_metadata(options["metadata"], "metadata")
     if "depends_on" not in options:
-        return dict(options)
+        return options
     if isinstance(options["depends_on"], str) or not isinstance(options["depends_on"], Iterable):
         raise TypeError("depends_on must be a list of task ids or node names")
     # Read now: it may be an iterator, and the options may serve several tasks.

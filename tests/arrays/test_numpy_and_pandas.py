@@ -6,7 +6,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from durable_queue import DurableQueue, MemoryQueueStorage, PayloadError, task
+from durable_queue import DurableQueue, FakeQueueClock, MemoryQueueStorage, PayloadError, task
 from durable_queue.serialization import make_converter
 
 
@@ -80,3 +80,15 @@ async def test_other_scalars_are_no_integers(result_of, value):
     """S2.2."""
     with pytest.raises(PayloadError, match=r"\$\.numbers\[0\]: must be"):
         await result_of(total.bind([value]))
+
+
+async def test_the_options_of_a_call_may_be_scalars_of_numpy():
+    @task
+    def send() -> None: ...
+
+    async with DurableQueue(MemoryQueueStorage(), tasks=[send], clock=FakeQueueClock()) as queue:
+        task_id = await queue.enqueue(send.bind().options(priority=np.int64(3)), delay=np.int32(60))
+        record = await queue.get_task(task_id)
+
+    assert (type(record.priority), record.priority) == (int, 3)
+    assert (record.next_attempt_at - record.created_at).total_seconds() == 60
