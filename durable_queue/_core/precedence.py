@@ -97,33 +97,36 @@ class Precedence:
         if self._known:
             self._known = {id_: one for id_, one in self._known.items() if one.basis.isdisjoint(tx.records)}
             for wait in self._known.values():
-                wait.ahead = self._still_ahead(tx, wait)
+                if wait.ahead is None or wait.ahead.task.id in tx.records:
+                    wait.ahead = self._still_ahead(tx, wait)
 
     def begin_claims(self) -> None:
         """Note that a new search for tasks to claim begins."""
         self.holds_back = False
 
-    async def keeps_back(self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]) -> bool:
-        """Return whether a ready task must not be claimed beside the `running` ones."""
+    async def keeps_back(
+        self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
+    ) -> Ahead | None:
+        """Do what `ahead_of` does, for a task that is about to be claimed, and remember the answer."""
         wait = self._known.get(task.id)
-        if wait and wait.basis.isdisjoint(tx.records) and self._still_ahead(tx, wait):
+        if wait and wait.basis.isdisjoint(tx.records) and (ahead := self._still_ahead(tx, wait)):
             self.holds_back = True
-            return True
+            return ahead
         self._known.pop(task.id, None)
         if (wait := await self._search(tx, task, running)) is None:
-            return False
+            return None
+        self.holds_back, ahead = True, wait.ahead
         # The transaction may not be written, so nothing that it has changed is remembered.
         if wait.basis and wait.basis.isdisjoint(tx.records):
-            if wait.ahead and wait.ahead.task.id in tx.records:
+            if ahead and ahead.task.id in tx.records:
                 wait.ahead = None
             self._known[task.id] = wait
-        self.holds_back = True
-        return True
+        return ahead
 
     async def ahead_of(
         self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
     ) -> Ahead | None:
-        """Return the task that a ready one has to wait for, or None."""
+        """Return the task that a ready one has to wait for beside the `running` ones, or None."""
         wait = await self._search(tx, task, running)
         return None if wait is None else wait.ahead
 

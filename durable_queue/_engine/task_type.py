@@ -183,7 +183,7 @@ class TaskType:
         if isinstance(self.codec, FunctionCodec) and task.takes_outputs:
             if results is None:
                 raise PayloadError("the outputs among its arguments are not known yet")
-            arrange = self._in_field_order if self.codec.takes_dicts else None
+            arrange = self.in_field_order if self.codec.takes_dicts else None
             data, facts = filled(task.payload_text, task.payload_facts, results, arrange=arrange)
         else:
             data, facts = json_text.decode(task.payload_text), {}
@@ -212,7 +212,8 @@ class TaskType:
             self.codecs.note_delivered(given[name], self.codec.type_of(name), facts_at(facts, name))
         return self._passing.arguments(given, None if with_defaults else form)
 
-    def _in_field_order(self, output: Any, maker: str) -> Any:
+    def in_field_order(self, output: Any, maker: str) -> Any:
+        """Return the JSON of an output of the type `maker`, with the keys of each class in the order of its fields."""
         found = self.all_types.get(maker)
         return output if found is None else in_field_order(output, found.returns)
 

@@ -31,7 +31,8 @@ async def interruptible(records: StorageBoundary, ids: Sequence[str], group: str
     tx, running = Transaction(records, SystemQueueClock().now()), set()
     for task_id in ids if group is None else [None]:
         running.update((await holding.hold(tx, task_id, group))[1])
-    return [task.id for task in (await tx.get_many(running)).values() if task.hand_off_reference is None]
+    tasks = (await tx.get_many(running)).values()
+    return [task.id for task in tasks if task.hand_off_reference is None and not task.runs_once]
 
 
 async def is_over(records: StorageBoundary, task: StoredTask, preview: Preview) -> bool:

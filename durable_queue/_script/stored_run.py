@@ -115,7 +115,7 @@ class StoredRun:
             return None
         inputs = filter(None, map(self.tasks.get, task.output_ids))
         results = {
-            one.id: (one.result_text, one.result_facts)
+            one.id: (one.result_text, one.result_facts, one.type)
             for one in inputs
             if one.status is TaskStatus.COMPLETED
         }

@@ -68,8 +68,8 @@ def _record(data: dict[str, Any], kind: Any) -> dict[str, Any]:
     return {key: in_field_order(data[key], hints.get(key, Any)) for key in dict.fromkeys(keys)}
 
 
-def _types_in(annotation: Any) -> Iterator[Any]:
-    """Yield the types at every depth of an annotation."""
+def _types_in(annotation: Any, *, in_classes: bool = True) -> Iterator[Any]:
+    """Yield the types at every depth of an annotation; `in_classes`, also those of fields."""
     left = [annotation]
     seen: list[Any] = []
     while left and len(seen) < _MOST_TYPES:
@@ -78,14 +78,15 @@ def _types_in(annotation: Any) -> Iterator[Any]:
                 seen.append(kind)
                 yield kind
                 if is_record(kind) or is_named_tuple(kind):
-                    left += field_types(kind).values()
+                    left += field_types(kind).values() if in_classes else ()
                 elif is_array(kind) or is_mapping(kind):
                     left += get_args(kind) or [Any]
 
 
-def takes_dict(annotation: Any) -> bool:
+def takes_dict(annotation: Any, *, in_classes: bool = True) -> bool:
     """Whether a value that is read with an annotation may have a dict in it."""
-    return any(is_anything(kind) or is_mapping(kind) or is_typed_dict(kind) for kind in _types_in(annotation))
+    kinds = _types_in(annotation, in_classes=in_classes)
+    return any(is_anything(kind) or is_mapping(kind) or is_typed_dict(kind) for kind in kinds)
 
 
 _has_class = cached(lambda annotation: any(map(has_fields, _types_in(annotation))))

@@ -83,6 +83,11 @@ class FunctionCodec:
         """Whether an argument may have a dict in it, and so shows the order of the stored keys."""
         return any(map(takes_dict, self._types.values()))
 
+    @cached_property
+    def dict_parameters(self) -> list[str]:
+        """The parameters that take a dict, or a collection of dicts. A dict in the field of a class does not count."""
+        return [name for name, hint in self._types.items() if takes_dict(hint, in_classes=False)]
+
     def type_of(self, name: str) -> Any:
         """Return the type of an argument: a tuple for ``*args``, and a dict for ``**kwargs``.
 

@@ -16,6 +16,7 @@ from durable_queue._engine.task_type import TaskType
 from durable_queue._util.facts import facts_text
 from durable_queue._util.json_text import unlimited_text
 from durable_queue._util.templates import Results, filled
+from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ class CachedFunctions:
         return CachedCall(
             task=task,
             task_type=task_type,
-            identity=(task.type, older_version, _payload_of(task, results)),
+            identity=(task.type, older_version, _payload_of(task, task_type, results)),
             folder=None if all(map(os.path.isabs, paths)) else os.getcwd(),  # noqa: PTH109 - as text
             state=self._states[key],
             paths=paths,
@@ -114,9 +115,15 @@ def _defaults_of(task_type: TaskType) -> dict[str, object]:
     return {one.name: one.default for one in parameters if one.default is not one.empty}
 
 
-def _payload_of(task: StoredTask, results: Results | None) -> tuple[str | None, str | None]:
+def _payload_of(
+    task: StoredTask, task_type: TaskType, results: Results | None
+) -> tuple[str | None, str | None]:
     """Return the stored form of the arguments, which is the same for a value and for an output that gives it."""
     if results is None:
         return task.payload_text, task.payload_facts
     data, facts = filled(task.payload_text, task.payload_facts, results)
+    if isinstance(task_type.codec, FunctionCodec) and (names := task_type.codec.dict_parameters):
+        # These parameters show the order of an output's fields, so the result may depend on it.
+        arranged, _ = filled(task.payload_text, task.payload_facts, results, arrange=task_type.in_field_order)
+        data |= {name: arranged[name] for name in names if name in data}
     return unlimited_text(data), facts_text(facts)

@@ -11,7 +11,6 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.loop.parts import Parts
 from durable_queue.errors import QueueInUseError
-from durable_queue.health import RunState
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask
 
@@ -29,7 +28,7 @@ async def schedule_function(
     """Create or update the schedule, and return its next run. A standby only finds the one that the consumer has.
 
     Raises:
-        QueueInUseError: another queue is the consumer, and this one is no standby or wants other times.
+        QueueInUseError: another queue is the consumer, and this one lacks ``standby=True`` or wants other times.
     """
     for _ in range(TRIES):
         try:
@@ -38,7 +37,7 @@ async def schedule_function(
                 lambda _: parts.housekeeping.set_factory(rule.name, factory),
             )
         except QueueInUseError as error:
-            if parts.status.state is not RunState.STANDBY:
+            if not parts.options.standby:
                 raise QueueInUseError(
                     f"{error}; a function cannot be sent there, so schedule a task"
                 ) from None

@@ -87,7 +87,10 @@ class Claimer:
             yield from (one.task for one in self._parts.slots.attempts.values() if one not in batch.attempts)
             yield from claimed
 
-        return await self._parts.precedence.keeps_back(tx, task, running())
+        ahead = await self._parts.precedence.keeps_back(tx, task, running())
+        if ahead is not None and ahead.why == "last_run":
+            self._parts.log.waits_for_last_run(task, ahead.task)
+        return ahead is not None
 
     async def _complete_hits(self, tx: Transaction) -> bool:
         """Complete the cached tasks that are next in turn; return whether the next transaction may find more."""

@@ -169,6 +169,25 @@ def test_a_running_task_is_interrupted_even_if_it_is_held_already(cli, service):
     until(lambda: service.get_task(task_id), lambda one: (one.status.value, one.attempts) == ("pending", 0))
 
 
+def test_a_task_that_must_not_run_twice_is_not_said_to_be_interrupted(cli, service):
+    began, may_end = threading.Event(), threading.Event()
+
+    @task(rerun_interrupted=False)
+    def charge() -> None:
+        began.set()
+        may_end.wait(DEADLINE.total_seconds())
+
+    service.register(charge)
+    task_id = service.enqueue(charge.bind())
+    service.start()
+    until(began.is_set)
+
+    said = cli(f"hold q.db {task_id} --interrupt").out
+    may_end.set()
+
+    assert ("running, then held" in said, "asked to stop" in said) == (True, False)
+
+
 def test_keys_are_confidential_and_a_template_is_no_result(cli, site):
     root = site.crawl(2, slow=[0])
     for line in ("export q.db", "list q.db --json", f"show q.db {root}", "why q.db"):

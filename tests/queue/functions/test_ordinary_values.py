@@ -191,6 +191,34 @@ async def test_a_class_that_is_read_as_a_dict_has_the_order_of_its_fields(queue,
     assert repr(await queue.result(record.id, as_type=dict)) == repr(IN_ORDER)
 
 
+@dataclass
+class Swapped:
+    age: float
+    name: str
+
+
+@memory_only
+async def test_the_cache_tells_dicts_apart_whose_classes_have_their_fields_in_another_order(queue):
+    """S22.13, S29.1: both outputs have the same stored text."""
+
+    @task
+    async def person() -> Person:
+        return Person("x", 3.0)
+
+    @task
+    async def swapped() -> Swapped:
+        return Swapped(3.0, "x")
+
+    @task(cache=True)
+    async def header(rows: list[dict]) -> str:
+        return ",".join(rows[0])
+
+    first = await result_of(queue, header.bind([person.bind().output]), header, person, swapped)
+    second = await queue.result(await queue.enqueue(header.bind([swapped.bind().output])))
+
+    assert (first, second) == ("name,age", "age,name")
+
+
 @memory_only
 async def test_a_dict_that_is_returned_in_place_of_a_class_keeps_its_order(queue):
     """S22.13."""

@@ -166,6 +166,15 @@ async def test_what_a_standby_was_told_counts_after_its_take_over(queue, standby
     assert [task.payload["n"] for task in await standby.get_tasks()] == [1, 2]
 
 
+async def test_a_standby_may_declare_a_function_before_its_start(queue, standby):
+    """S19.3."""
+    queue.register(Work, succeed)
+    planned = await queue.schedule("hourly", lambda at: Work(), every=HOUR)
+    await queue.start()
+
+    assert await standby.schedule("hourly", lambda at: Work(), every=HOUR) == planned
+
+
 async def test_a_standby_waits_a_moment_for_the_consumer_to_declare_its_schedule(queue, standby):
     """S19.3: two copies of a program start together."""
     queue.register(Work, succeed)

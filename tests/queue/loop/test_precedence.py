@@ -281,7 +281,9 @@ async def test_the_next_run_waits_for_the_retry_of_an_earlier_one(make_queue, cl
 
 
 @pytest.mark.parametrize("uses_attempts", [False, True])
-async def test_two_tasks_on_their_last_run_after_crashes_do_not_run_at_once(make_queue, uses_attempts):
+async def test_two_tasks_on_their_last_run_after_crashes_do_not_run_at_once(
+    make_queue, caplog, uses_attempts
+):
     """S7.18: no other task waits, and no earlier run does."""
     running, may_end = set(), defaultdict(asyncio.Event)
 
@@ -312,6 +314,7 @@ async def test_two_tasks_on_their_last_run_after_crashes_do_not_run_at_once(make
     await settle()
     assert running == {"hungry", "new"}
     assert "another task that has its last run after interruptions" in str(await queue.explain(healthy))
+    assert sum(f"waits until task {hungry!r} has ended" in line for line in caplog.messages) == 1
 
     await crash(queue)
     await settle()
