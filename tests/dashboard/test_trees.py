@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.command.operate.support import FUTURE
 from tests.command.operate.test_trees import KEY, Site
 from tests.support import Work
 
@@ -73,4 +74,7 @@ def test_a_change_to_all_reaches_a_tree_through_its_root(site, mount, as_inputs)
 
     for verb in ("hold", "release", "cancel", "retry"):
         assert client.change_all(verb).headers["Location"].endswith(f"count={count}"), verb
-    assert site.result(root) == 3
+    pages = site.queue.get_tasks(type="fetch")
+    assert {(one.status.value, one.held, one.next_attempt_at) for one in pages} == {
+        ("pending", False, FUTURE)
+    }
