@@ -71,9 +71,9 @@ def changed_by_json(made: Any, read: Any) -> Any:
     for kind, readers, _, is_key in _places(made, read):
         takes_json = any(map(is_anything, readers))
         if is_key:
-            is_changed = (
-                (takes_json or readers == [str]) and not is_anything(kind) and _classes_of(kind) != {str}
-            )
+            # The member of a plain enum does not equal its text.
+            stays_equal = _classes_of(kind) == {str} and not (takes_json and _is_stored_as_text(kind))
+            is_changed = (takes_json or readers == [str]) and not is_anything(kind) and not stays_equal
         else:
             is_bare = any(each in (dict, list) for each in readers) and kind not in readers
             is_changed = (takes_json or is_bare) and not _is_json(kind)

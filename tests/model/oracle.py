@@ -1230,9 +1230,7 @@ class Oracle:
         return True
 
     def _lets_another_go_first(self, item: Item) -> bool:
-        """S4.10, S7.18, S18.3; an overdue task is cancelled all the same."""
-        if item in self._overdue():
-            return False
+        """S4.10, S7.18, S18.3."""
         running = [self.items[one] for one in self.running]
         if _is_last_run(item, item.attempts + 1) and any(_is_last_run(one, one.attempts) for one in running):
             return True

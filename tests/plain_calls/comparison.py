@@ -42,6 +42,11 @@ def is_of_declared_class(plain, got, value):
     return (given, declared) in value.equals or {(given, "int"), ("int", declared)} <= value.equals
 
 
+def is_enum_as_int(program, where, change):
+    """An `IntEnum` that a parent has declared as an int arrives as the equal int where nothing is declared."""
+    return change == "Level arrives as int" and where in program.untyped_slots
+
+
 def in_any_order(items):
     """A set has no order. Nor does anything here ask whether two values are one object."""
     return sorted(items, key=repr)
@@ -191,6 +196,8 @@ def _differences(program, plain, queued, encrypted):
         value = program.slots.get(where, Value(""))
         if not became_json_with_a_warning(program, where, theirs, warned):
             for change in _changes(ours, theirs, value):
+                if is_enum_as_int(program, where, change):
+                    continue
                 kind = "a value without a type changes in silence" if value.untyped & needy else change
                 yield kind, f"{where}: {ours!r} became {theirs!r}"
 

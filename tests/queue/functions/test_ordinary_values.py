@@ -4,6 +4,7 @@ import json
 import math
 from dataclasses import dataclass
 from datetime import date, datetime
+from enum import Enum
 from typing import Any, TypedDict
 
 import attrs
@@ -189,6 +190,22 @@ async def test_a_class_that_is_read_as_a_dict_has_the_order_of_its_fields(queue,
     [record] = await queue.get_tasks(type="team")
     assert record.result_text.startswith('{"boss":{"age":')
     assert repr(await queue.result(record.id, as_type=dict)) == repr(IN_ORDER)
+
+
+class Color(Enum):
+    RED = "red"
+
+
+@memory_only
+async def test_enum_keys_that_arrive_as_texts_get_a_warning(queue, caplog):
+    """S22.13."""
+
+    @task
+    async def count() -> dict[Color, int]:
+        return {Color.RED: 1}
+
+    assert await result_of(queue, echo.bind(count.bind().output), echo, count) == {"red": 1}
+    assert "gets a value of type Color that is not declared" in caplog.text
 
 
 @dataclass
