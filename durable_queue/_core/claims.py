@@ -119,7 +119,7 @@ async def claim_next(
         if ready and successors and await successors.hold_back(tx):
             break
         expired = []
-        skipped_before = len(skipped)
+        skipped_before, hides_others = len(skipped), False
         for task in ready:
             if task.expires_at is not None and is_expired(task, tx.now):
                 expired.append(task)
@@ -128,6 +128,10 @@ async def claim_next(
             elif keeps_back and may_have_to_wait(task) and await keeps_back(task, claimed):
                 # It does not count towards `MAX_SKIPPED`, because what it waits for may be further back in its type.
                 skipped.add(task.id)
+                hides_others |= keyed is not None and task.type in keyed.types
+            elif hides_others:
+                # Only as many tasks of a key were read as may start, so the next of that key may come before this one.
+                break
             elif (reason := reason_to_park(task)) is None and (limits is None or limits.admits(task)):
                 claimed.append(claim(tx, task))
             else:

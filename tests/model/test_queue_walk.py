@@ -27,6 +27,11 @@ def test_a_task_does_not_outlast_one_that_fell_in_the_same_cascade():
     tell_stories([3781])
 
 
+def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_key():
+    """S4.10, S14.12."""
+    tell_stories([640405])
+
+
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     monkeypatch.setattr(Oracle, "rest", lambda self, noticed, after_fault: 1 / 0)
