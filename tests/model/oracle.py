@@ -228,6 +228,7 @@ class Oracle:
         self._stopping: set[tuple[str, str]] = set()
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
+        self._passed_over: set[str] = set()
 
     def saved(self) -> dict[str, Item]:
         """Return the tasks as they are now, to compare with or to go back to."""
@@ -1067,6 +1068,7 @@ class Oracle:
             after_fault: whether a write may have failed. Its claim is then repeated alone, so such a storage ends the
                 expired tasks before that one only at a later claim (S10.5).
         """
+        self._passed_over.clear()
         may_overlook = after_fault and not self._is_prompt
         overlooked = {item.id for item in self._overdue() if may_overlook and item.id not in noticed}
         active = [item for item in self.items.values() if item.is_active]
@@ -1210,11 +1212,15 @@ class Oracle:
             and item.id not in without
             and item.id not in self._held_back()
             and self._is_within_limits(item.node)
-            and not self._lets_another_go_first(item)
         ]
+        if self._keeps_children:
+            # Such a storage takes several claims in one write, which looks only once at a run that has to wait.
+            self._passed_over |= {one.id for one in ready if one.every and self._lets_another_go_first(one)}
+        ready = [item for item in ready if not self._lets_another_go_first(item)]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
-        first = min(ready, key=lambda item: (-(item.node.priority or 0), item.place))
+        first = min(ready, key=lambda item: (item.id in self._passed_over, _rank(item)))
+        self._passed_over = {one for one in self._passed_over if _rank(self.items[one]) < _rank(first)}
         if first in self._overdue():
             return self._expire([first])
         self._plan_next_run(first)
@@ -1461,6 +1467,11 @@ def _dead_reason(item: Item) -> str | None:
     return {"DependencyFailedError": "dependency", "TaskInterruptedError": "interrupted"}.get(
         item.reason, by_attempts
     )
+
+
+def _rank(item: Item) -> tuple:
+    """S3.1."""
+    return -(item.node.priority or 0), item.place
 
 
 def _is_last_run(item: Item, attempt: int) -> bool:
