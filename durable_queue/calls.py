@@ -29,6 +29,8 @@ T_co = TypeVar("T_co", covariant=True)
 _Default = TypeVar("_Default")
 
 _NO_OPTIONS: Mapping[str, Any] = {}
+# By name, because defining a task function must not load pathlib. Python 3.13 has the classes in a submodule.
+_PATHS = {(module, name) for module in ("pathlib", "pathlib._local") for name in ("PosixPath", "WindowsPath")}
 
 
 class TaskId(PlainString, Generic[T_co]):
@@ -158,10 +160,12 @@ def source_of(output: Output) -> tuple[Call[Any], tuple[object, ...]]:
 
 def snapshot(value: Any) -> Any:
     """Return a copy that later changes of a value do not reach (S1.6)."""
-    if type(value) in SCALARS:
+    kind = type(value)
+    if kind in SCALARS:
         return value
     try:
-        return deepcopy(value)
+        # A path cannot change, but its copy is normalized, which the result of `with_name("./a")` is not.
+        return kind(value) if (kind.__module__, kind.__name__) in _PATHS else deepcopy(value)
     except Exception:  # noqa: BLE001 - if it cannot be stored either, the error then says where and why
         return value
 

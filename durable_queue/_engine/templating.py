@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from durable_queue._engine import notices
@@ -36,11 +37,13 @@ _Path = tuple[str | int, ...]
 _LEAST_PLACE = len('["",""],0,')
 """The fewest bytes that an output takes in a template, beside its id."""
 
+_LEAVES = SCALARS | {type(Path())}
+
 
 def has_outputs(value: object) -> bool:
     """Whether a value holds an output where one may stand."""
-    if type(value) is dict and SCALARS.issuperset(map(type, value.values())):
-        # The arguments of most calls.
+    if type(value) in _LEAVES or (type(value) is dict and _LEAVES.issuperset(map(type, value.values()))):
+        # The result and the arguments of most calls.
         return False
     return any(isinstance(found, Output) for found in placeholders_in(value))
 

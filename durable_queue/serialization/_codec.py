@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
 import cattrs
@@ -22,7 +23,7 @@ from durable_queue._util.tables import is_numpy_scalar, way_out
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import has_fields, origin_of, type_name, type_names
 from durable_queue.serialization._collection_hooks import SCALARS, Inside, Refusal, mismatch, size_with
-from durable_queue.serialization._converter import Converter, configure, scalar_fields
+from durable_queue.serialization._converter import Converter, configure, read_path, scalar_fields, write_path
 from durable_queue.serialization._delivered import Delivered
 from durable_queue.serialization._losses import check_state, hidden_state_test
 from durable_queue.serialization._object_facts import read_with_facts, write_with_facts
@@ -37,6 +38,7 @@ _T = TypeVar("_T")
 _MAX_SHORT_STRING = 2**16
 _MAX_SMALL_NUMBER = 2**64
 _CONTAINERS = frozenset({list, tuple, dict})
+_NATIVE_PATH = type(Path())
 
 
 class _NotJsonError(PayloadError):
@@ -187,9 +189,10 @@ class ClassCodec(Generic[_T]):
                 f"{task_class.__qualname__} has a field that cannot be stored: {error}; "
                 "change its annotation or register a hook on the converter"
             ) from error
-        # A class of JSON scalars skips the hooks as long as each value has exactly its declared type. With the
-        # hooks, `enqueue_all` takes up to a quarter more instructions.
+        # A class of JSON scalars and paths skips the hooks as long as each value has exactly its declared type. With
+        # the hooks, `enqueue_all` takes up to a quarter more instructions.
         self._scalars = scalar_fields(converter, task_class)
+        self._paths = [name for name, kind in (self._scalars or {}).items() if kind is Path]
         self._may_hide_state = None if self._scalars is None else hidden_state_test(task_class)
 
     def write(self, task: _T) -> tuple[JsonText, Facts]:
@@ -204,11 +207,8 @@ class ClassCodec(Generic[_T]):
             value = self._small_scalars(task)
             if value is not None:
                 text = json_text.encode(value, checked=True)
-                again = self.task_class(**value)
+                again = self._from_scalars(value)
                 may_lose_state = self._may_hide_state is not None and self._may_hide_state(task)
-                # Scalars have a single truth value, and this is the usual task.
-                if not may_lose_state and again == task:
-                    return text, facts
             else:
                 size_with(self._unstructure, task)
                 if self._delivered:
@@ -252,7 +252,7 @@ class ClassCodec(Generic[_T]):
             if type(data) is not dict:
                 raise mismatch("an object", data)
             if self._needs_no_hooks(data):
-                return self.task_class(**data)
+                return self._from_scalars(data)
             task: _T = read_with_facts(self._structure, data, self.task_class, facts)
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
@@ -261,24 +261,34 @@ class ClassCodec(Generic[_T]):
         raise PayloadError(*problem)
 
     def _small_scalars(self, task: _T) -> dict[str, Any] | None:
-        """Return the fields of a task that needs neither hooks nor `json_text.check`, or None for any other."""
+        """Return the JSON of a task that needs neither hooks nor `json_text.check`, or None for any other."""
         if self._scalars is None:
             return None
         fields = {}
         for name, kind in self._scalars.items():
-            value = fields[name] = getattr(task, name)
-            if type(fields[name]) is not kind:
+            value = getattr(task, name)
+            if kind is Path and type(value) is _NATIVE_PATH:
+                value = write_path(value)
+            elif type(value) is not kind:
                 return None
-            if not (len(value) < _MAX_SHORT_STRING if kind is str else abs(value) < _MAX_SMALL_NUMBER):
+            if not (len(value) < _MAX_SHORT_STRING if type(value) is str else abs(value) < _MAX_SMALL_NUMBER):
                 return None
+            fields[name] = value
         return fields
+
+    def _from_scalars(self, value: dict[str, Any]) -> _T:
+        if self._paths:
+            value = value.copy()
+            for name in self._paths:
+                value[name] = read_path(Path, value[name])
+        return self.task_class(**value)
 
     def _needs_no_hooks(self, value: dict[str, Any]) -> bool:
         scalars = self._scalars
         if scalars is None or len(value) != len(scalars):
             return False
-        for name in scalars:  # noqa: SIM110  # `all` over a generator takes three times as long
-            if type(value.get(name)) is not scalars[name]:
+        for name, kind in scalars.items():  # noqa: SIM110  # `all` takes three times as long
+            if type(value.get(name)) is not (str if kind is Path else kind):
                 return False
         return True
 

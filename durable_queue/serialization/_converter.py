@@ -166,11 +166,9 @@ def configure(converter: Converter) -> None:
     # cattrs dispatches an enum derived from str to the hook for str.
     for kind in (Enum, str):
         converter.register_unstructure_hook(kind, write_enum)
-    for kind, form in _FORMS.items():
-        converter.register_unstructure_hook(
-            kind, Writer.of(partial(_write, kind, form.write), partial(_measure, kind, form))
-        )
-        converter.register_structure_hook(kind, partial(_read, kind, form))
+    for kind, (read, write) in _FORM_HOOKS.items():
+        converter.register_unstructure_hook(kind, write)
+        converter.register_structure_hook(kind, read)
     # A later factory ranks above an earlier one.
     _register_both(converter, FALLBACKS)
     for reads, reader in (*_READERS, *READERS):
@@ -187,7 +185,7 @@ def _register_both(converter: Converter, factories: Iterable[tuple[Any, Any, Any
 
 
 def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | None:
-    """Return the field types of a class whose hooks would only copy JSON scalars, or None for any other class.
+    """Return the field types of a class whose hooks would only copy JSON scalars and convert paths; else None.
 
     A hook or converter option of the application that could affect the class gives None.
     """
@@ -199,15 +197,21 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
     if not all(field.init and getattr(field, "alias", field.name) == field.name for field in fields):
         return None
     declared = field_types(kind)
-    for hint in declared.values():
-        if hint not in (str, int, float, bool):
+    for field in fields:
+        hint = declared.get(field.name)
+        # With `prefer_attrib_converters`, the converter of a field gets the text and not the path.
+        if hint is Path and getattr(field, "converter", None) is None:
+            built_in: object = _FORM_HOOKS[Path]
+        elif hint in (str, int, float, bool):
+            built_in = converter.scalar_readers.get(hint), _PLAIN[hint]
+        else:
             return None
-        if _hooks_for(converter, hint) != (converter.scalar_readers.get(hint), _PLAIN[hint]):
+        if _hooks_for(converter, hint) != built_in:
             return None
     return dict(sorted(declared.items()))
 
 
-def _hooks_for(converter: Converter, kind: type) -> tuple[Read, Write]:
+def _hooks_for(converter: Converter, kind: Any) -> tuple[Read, Write]:
     return converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
 
 
@@ -281,7 +285,8 @@ def _read_date(kind: Any, text: str) -> Any:
     return kind.fromisoformat(text)
 
 
-def _write_path(path: PurePath) -> str:
+def write_path(path: PurePath) -> str:
+    """Return the string that stands for a path."""
     text = str(path)
     if has_lone_surrogate(text):
         with suppress(UnicodeEncodeError):  # not a valid file name: refused later for its surrogate
@@ -289,7 +294,8 @@ def _write_path(path: PurePath) -> str:
     return text
 
 
-def _read_path(kind: Any, text: str) -> Any:
+def read_path(kind: Any, text: str) -> Any:
+    """Return the path of some class that a string stands for."""
     if text.startswith(_FILE):
         name = os.fsdecode(unquote_to_bytes(text.removeprefix(_FILE)))
         if has_lone_surrogate(name):
@@ -300,7 +306,7 @@ def _read_path(kind: Any, text: str) -> Any:
 _BY_CLASS = _Form(
     str, lambda kind, text: kind(text), min_size=lambda value: 36 if isinstance(value, UUID) else 3
 )
-_PATH = _Form(_write_path, _read_path, min_size=lambda path: len(str(path)))
+_PATH = _Form(write_path, read_path, min_size=lambda path: len(str(path)))
 _FORMS: dict[type, _Form] = {
     UUID: _BY_CLASS,
     Decimal: _BY_CLASS,
@@ -345,6 +351,15 @@ def _read(base: type, form: _Form, value: Any, kind: Any) -> Any:
         made = form.read(kind, value)
         return made if made == plain else plain
     return plain
+
+
+_FORM_HOOKS: dict[type, tuple[Read, Write]] = {
+    kind: (
+        partial(_read, kind, form),
+        Writer.of(partial(_write, kind, form.write), partial(_measure, kind, form)),
+    )
+    for kind, form in _FORMS.items()
+}
 
 
 def _anything(_: Any, __: Any) -> Read:
