@@ -141,7 +141,7 @@ class ValueCodecs:
 
     def note_delivered(self, value: object, annotation: Any, facts: Facts) -> None:
         """Let the application pass on the subclasses in a value that has been read with these facts."""
-        if has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
+        if facts and has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
             note_undeclared(self.delivered, value, annotation)
 
     def read(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
@@ -153,7 +153,7 @@ class ValueCodecs:
         for maker in facts.get(MAKERS, ()):
             annotation = self._narrowed(returns_of(maker), annotation)
         errors = []
-        if any(has_fact(facts_at(facts, step), MAKERS) for step, _ in members_of(data) if facts):
+        if facts and any(has_fact(facts_at(facts, step), MAKERS) for step, _ in members_of(data)):
             holders = [kind for kind in alternatives(annotation) if _holds(kind, data)]
             for kind in sorted(holders, key=partial(_drops_keys, data)):
                 try:
