@@ -26,7 +26,6 @@ from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import StoredTask
 
 
-@attrs.define(kw_only=True, eq=False)
 class WrappedType(TaskType):
     """A type that goes by the parameters of the wrapper, and leaves the other calls to a second type of its name.
 
@@ -36,8 +35,12 @@ class WrappedType(TaskType):
     """
 
     signature: inspect.Signature
-    unwrapped: Unwrapped
-    second_type: Callable[[], TaskType | None]
+
+    def __init__(
+        self, *, unwrapped: Unwrapped, second_type: Callable[[], TaskType | None], **fields: Any
+    ) -> None:
+        super().__init__(**fields)
+        self.unwrapped, self.second_type = unwrapped, second_type
 
     def for_form(self, form: CallForm | None) -> TaskType:
         """Return the type that writes and reads the arguments of a call."""

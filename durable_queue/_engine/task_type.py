@@ -69,7 +69,7 @@ MAX_VERSION = 10_000
 """The highest payload version. `migrate` runs once per version, so dates are not usable as versions."""
 
 
-@attrs.define(kw_only=True, eq=False)
+@attrs.define(kw_only=True, eq=False, repr=False)
 class TaskType:
     """A task class with its handler, or a task function, and the checked options of `DurableQueue.register`.
 
@@ -88,7 +88,7 @@ class TaskType:
     name: str
     codec: ClassCodec[Any] | FunctionCodec
     codecs: ValueCodecs
-    all_types: Mapping[str, TaskType] = attrs.field(repr=False)
+    all_types: Mapping[str, TaskType]
     handler: Callable[..., Any] | None
     signature: inspect.Signature | None = None
     retries: int | None = None

@@ -297,7 +297,7 @@ def member_types(kind: Any) -> dict[str, tuple[Any, bool]]:
     return members
 
 
-@attrs.frozen
+@attrs.define(eq=False, repr=False)
 class _Blank:
     """Has a field to copy, because attrs has no public way to make one."""
 
@@ -369,6 +369,9 @@ def _resolved(
     extras: bool = True,
 ) -> Any:
     """Return an annotation of a module with its strings evaluated and its type variables filled in."""
+    if type(hint) is type:
+        # The usual annotation has nothing to evaluate, and `get_type_hints` is slow to find that out.
+        return hint
     names = ChainMap(
         {each.__name__: each for each in variables if isinstance(each, TypeVar)},
         getattr(sys.modules.get(module), "__dict__", {}),

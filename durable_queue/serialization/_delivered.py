@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import attrs
 
-
-@attrs.define
 class Delivered:
     """The parts of values that the application may pass on although it has not declared them.
 
@@ -14,8 +11,9 @@ class Delivered:
         keys: the undeclared keys that have been read in a typed dict.
     """
 
-    classes: set[type] = attrs.Factory(set)
-    keys: set[str] = attrs.Factory(set)
+    def __init__(self) -> None:
+        self.classes: set[type] = set()
+        self.keys: set[str] = set()
 
     def __bool__(self) -> bool:
         return bool(self.classes or self.keys)

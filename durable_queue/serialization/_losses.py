@@ -30,7 +30,7 @@ from durable_queue.serialization._pydantic import field_value, is_model, is_root
 from durable_queue.serialization._warnings import warn_once
 
 _MISSING = object()
-_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
+_ADDRESS = r" at 0x[0-9a-fA-F]+"
 _BOOKKEEPING = ("__", "_attrs_")
 """How the attributes begin that Python and attrs keep in an instance."""
 
@@ -152,7 +152,7 @@ def _differ(ours: object, theirs: object) -> bool:
 
 
 def _look_of(value: object) -> str:
-    return _ADDRESS.sub("", repr((value, getattr(value, "__dict__", None))))
+    return re.sub(_ADDRESS, "", repr((value, getattr(value, "__dict__", None))))
 
 
 def _paired_parts(ours: Any, theirs: Any) -> Iterable[tuple[object, object]]:

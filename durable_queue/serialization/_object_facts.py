@@ -10,8 +10,6 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeAlias
 
-import attrs
-
 from durable_queue._util.facts import Facts, facts_at, members_of
 
 _Table: TypeAlias = dict[int, tuple[object, Facts]]
@@ -32,12 +30,12 @@ class Written(NamedTuple):
     may_lose_state: bool
 
 
-@attrs.define
 class _Notes:
     """What the hooks have noted during one write."""
 
-    table: _Table
-    may_lose_state: bool = False
+    def __init__(self) -> None:
+        self.table: _Table = {}
+        self.may_lose_state = False
 
 
 _written: ContextVar[_Notes | None] = ContextVar("durable_queue_facts_written", default=None)
@@ -64,7 +62,7 @@ def fact_about(data: object, key: str) -> list[str]:
 
 def write_with_facts(write: Callable[[Any], Any], value: object) -> Written:
     """Call a write hook, and collect what the hooks note meanwhile."""
-    notes = _Notes({})
+    notes = _Notes()
     token = _written.set(notes)
     try:
         data = write(value)

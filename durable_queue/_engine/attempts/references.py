@@ -9,8 +9,8 @@ from typing import NamedTuple
 from durable_queue._util.checks import NAME_LIMIT
 from durable_queue.tasks import StoredTask
 
-_ON_CLUSTER = re.compile(r"dask:\w{16}:")
-_REFERENCE = re.compile(r"dask:(\w{16}):(\w{16}):(\w{16}):(\d+):(.+)", re.DOTALL)
+_ON_CLUSTER = r"dask:\w{16}:"
+_REFERENCE = r"dask:(\w{16}):(\w{16}):(\w{16}):(\d+):(.+)"
 
 
 def default_reference(task: StoredTask) -> str:
@@ -22,7 +22,7 @@ def default_reference(task: StoredTask) -> str:
 
 def is_on_cluster(task: StoredTask) -> bool:
     """Whether a task is handed off to a Dask cluster."""
-    return _ON_CLUSTER.match(task.hand_off_reference or "") is not None
+    return task.hand_off_reference is not None and re.match(_ON_CLUSTER, task.hand_off_reference) is not None
 
 
 class ClusterReference(NamedTuple):
@@ -53,5 +53,5 @@ class ClusterReference(NamedTuple):
     @classmethod
     def parse(cls, name: object) -> ClusterReference | None:
         """Return the parts of a name; None for other hand-offs and datasets."""
-        found = _REFERENCE.fullmatch(name) if isinstance(name, str) else None
+        found = re.fullmatch(_REFERENCE, name, re.DOTALL) if isinstance(name, str) else None
         return cls(found[1], found[2], found[3], int(found[4]), found[5]) if found else None
