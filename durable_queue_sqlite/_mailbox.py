@@ -8,8 +8,6 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Final
 
-import attrs
-
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import StorageClosedError
 from durable_queue.health import Consumer, Outage
@@ -23,12 +21,12 @@ KEPT_ANSWERS: Final = 7 * 24 * 3600
 """After how many seconds an answer that was not collected is taken for that of a killed caller."""
 
 
-@attrs.define(repr=False)
 class _Write:
     """A statement that waits for the connection's thread, and then whether it has changed a row, or its error."""
 
-    run: Callable[[sqlite3.Connection], sqlite3.Cursor]
-    outcome: bool | Exception | None = None
+    def __init__(self, run: Callable[[sqlite3.Connection], sqlite3.Cursor]) -> None:
+        self.run = run
+        self.outcome: bool | Exception | None = None
 
 
 class SqliteMailbox(Mailbox):

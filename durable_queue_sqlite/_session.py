@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-import secrets
+import os
 import sqlite3
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -74,7 +74,7 @@ class Session:
         self.path = path
         self.thread: Thread | None = None
         self.boundary = -(2**63)
-        self.writer = secrets.randbits(31)
+        self.writer = int.from_bytes(os.urandom(4)) >> 1
         self.unreadable: dict[str, CorruptRecordError] = {}
         self.seen = (0, 0)
         self.is_new_consumer = False

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import secrets
 import sqlite3
 import sys
 import time
@@ -102,7 +101,7 @@ class Backup:
         Raises:
             StorageError: there is no place for the copy, or the database cannot be read.
         """
-        part = f"{self._target}.{secrets.token_hex(4)}.part"
+        part = f"{self._target}.{os.urandom(4).hex()}.part"
         try:
             with self._wrapping_errors(part):
                 self._check_place()

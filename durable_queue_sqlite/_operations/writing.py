@@ -29,7 +29,7 @@ SHORT_TEXT: Final = 256 * 1024
 """The most changes, and characters of payloads, results and entries, of a write that takes about a millisecond."""
 
 _SLICE: Final = 512
-"""How many updates are worked on at once. What a slice needs is freed before the garbage collector visits it often."""
+"""How many updates or deletions are worked on at once, so that a large write needs little memory."""
 
 
 def is_short(changes: Sequence[Change]) -> bool:
@@ -72,7 +72,7 @@ def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = Tr
             elif isinstance(change, Answer):
                 request = change.request
                 session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
-        if len(of_tasks) <= _SLICE or Save in kinds or Delete in kinds:
+        if len(of_tasks) <= _SLICE or Save in kinds or {Update, Delete} <= kinds:
             last_row = _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
         else:
             slices = (of_tasks[start : start + _SLICE] for start in range(0, len(of_tasks), _SLICE))

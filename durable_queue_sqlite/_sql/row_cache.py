@@ -9,14 +9,11 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any, Final
 
-import attrs
-
 MAX_ROWS: Final = 1024
 MAX_TEXT: Final = 4 * 1024 * 1024
 """The limit on cached payloads, in characters. They are kept to detect that an update changes one."""
 
 
-@attrs.define
 class Known:
     """What is stored under an id.
 
@@ -29,12 +26,23 @@ class Known:
         payload: the stored text; None if it was not read.
     """
 
-    row: int = 0
-    is_active: bool = False
-    has_edges: bool = False
-    has_result: bool = False
-    fixed: tuple[Any, ...] = ()
-    payload: str | None = None
+    __slots__ = ("fixed", "has_edges", "has_result", "is_active", "payload", "row")
+
+    def __init__(  # noqa: PLR0917 - one is made for each row, and keywords would double the time
+        self,
+        row: int = 0,
+        is_active: bool = False,
+        has_edges: bool = False,
+        has_result: bool = False,
+        fixed: tuple[Any, ...] = (),
+        payload: str | None = None,
+    ) -> None:
+        self.row = row
+        self.is_active = is_active
+        self.has_edges = has_edges
+        self.has_result = has_result
+        self.fixed = fixed
+        self.payload = payload
 
 
 NOTHING: Final = Known()

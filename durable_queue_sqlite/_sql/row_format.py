@@ -14,6 +14,8 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
+import attrs
+
 from durable_queue.errors import CorruptRecordError, StorageError
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import ScheduleRule
@@ -56,7 +58,6 @@ _POLICIES: Final = (
     DependencyFailurePolicy.FAIL,
     DependencyFailurePolicy.RUN,
 )
-_SHORT: Final = 200
 _NEEDS_OUTPUTS: Final = 3
 _ENCRYPTED: Final = 6
 """What is added to the number of a policy; see the migrations."""
@@ -65,6 +66,12 @@ _NO_RETRY: Final = RetryPolicy.none()
 _encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 # The records of one write share a few instants.
 _micros: Final = lru_cache(maxsize=16)(to_micros)
+
+# The tasks of one function, and the children of one parent, mostly have the same text if it has only these keys.
+_SHARED_KEYS: Final = frozenset({"callForm", "inheritsGroup", "isInput", "metadata", "parentId", "skipped"})
+_SHARED_BEGINNINGS: Final = tuple(f'{{"{key}"' for key in _SHARED_KEYS)
+_SHORT: Final = 200
+_DEFAULTS: Final = {field.alias: field.default for field in attrs.fields(StoredTask)}
 
 # Flags and sets of ids that most records lack: by their key, the name and the type of the field.
 _RARE_RELATIONS: Final[dict[str, tuple[str, type]]] = {
@@ -156,39 +163,36 @@ def _relations_of(task: StoredTask) -> str | int:
     if any(values := _rare_relations(task)):
         relations |= _rare_json(_RARE_RELATIONS, values)
     if task.call_form is not None:
-        if len(relations) == (task.parent_id is not None):
-            return _shared_text(task.parent_id, task.call_form)
         relations["callForm"] = task.call_form
-    return _encode_json(relations) if relations else NO_TEXT
+    return _text_of(relations) if relations else NO_TEXT
 
 
 def _rare_json(keys: Iterable[str], values: Iterable[Any]) -> dict[str, Any]:
     return {key: value is True or sorted(value) for key, value in zip(keys, values, strict=True) if value}
 
 
-# Most tasks of a function have no relation but their parent and the form of their call, which many share.
-@lru_cache(maxsize=256)
-def _shared_text(parent_id: str | None, form: tuple[str, ...]) -> str:
-    return _encode_json(
-        {"callForm": form} if parent_id is None else {"parentId": parent_id, "callForm": form}
-    )
+def _text_of(fields: dict[str, Any]) -> str:
+    """Return the JSON of the column `relations` or `details`."""
+    return _shared_text(*fields.items()) if fields.keys() <= _SHARED_KEYS else _encode_json(fields)
 
 
 @lru_cache(maxsize=256)
-def _shared_fields(text: str) -> dict[str, Any]:
-    return {
-        name: value
-        for name, value in _Object(text, "relations").relations().items()
-        if value or name == "call_form"
-    }
+def _shared_text(*fields: tuple[str, Any]) -> str:
+    return _encode_json(dict(fields))
 
 
-def _relation_fields(text: str) -> dict[str, Any]:
-    """Return the fields in the column `relations`; the caller must not change the dict."""
-    # The tasks of one function, and the children of one parent, mostly have the same text.
-    if len(text) < _SHORT and text.startswith(('{"callForm"', '{"parentId"', '{"isInput"')):
-        return _shared_fields(text)
-    return _Object(text, "relations").relations()
+def _fields_in(text: str, column: str) -> dict[str, Any]:
+    """Return the fields in the column `relations` or `details`; the caller must not change the dict."""
+    if len(text) < _SHORT and text.startswith(_SHARED_BEGINNINGS):
+        return _shared_fields(text, column)
+    return _Object(text, column).fields()
+
+
+@lru_cache(maxsize=256)
+def _shared_fields(text: str, column: str) -> dict[str, Any]:
+    fields = _Object(text, column).fields()
+    # Each keyword argument costs time, also one that only repeats the default.
+    return {name: value for name, value in fields.items() if value != _DEFAULTS[name]}
 
 
 def state_columns(task: StoredTask, boundary: int) -> Row:
@@ -244,7 +248,7 @@ def _details_of(task: StoredTask) -> str | None:
         details["schedule"] = task.schedule.to_json()
     if task.result_facts is not None:
         details["resultFacts"] = task.result_facts
-    return _encode_json(details) if details else None
+    return _text_of(details) if details else None
 
 
 def read(row: Row) -> StoredTask:
@@ -287,9 +291,9 @@ def read(row: Row) -> StoredTask:
             _check_utf8(id=task_id, type=type_name, deduplication_key=deduplication_key, group=group)
         created = _instant(created_at, "created_at")
         # Most fields of most rows have their default, and each keyword argument costs time.
-        fields = {} if details is None else _Object(details, "details").details()
+        fields = {} if details is None else {**_fields_in(details, "details")}
         if relations is not None:
-            fields |= _relation_fields(relations)
+            fields |= _fields_in(relations, "relations")
         if limit_key is not None:
             fields["limit_key"] = safe_text(limit_key)
         if retry_policy is not None:
@@ -372,6 +376,8 @@ def _flag(value: int, field: str) -> bool:
     return value == 1
 
 
+# The tasks of one write share a few instants.
+@lru_cache(maxsize=16)
 def _instant(micros: int, field: str) -> datetime:
     try:
         return from_micros(micros)
@@ -414,8 +420,13 @@ class _Object:
         if not isinstance(data, dict):
             raise CorruptRecordError("must be a JSON object", field=column)
         self._data: dict[str, Any] = data
+        self._column = column
 
-    def relations(self) -> dict[str, Any]:
+    def fields(self) -> dict[str, Any]:
+        """Return the fields of the column."""
+        return self._relations() if self._column == "relations" else self._details()
+
+    def _relations(self) -> dict[str, Any]:
         """Return the fields that `_relations_of` has written."""
         metadata = self.take("metadata", str)
         return self._rare(_RARE_RELATIONS) | {
@@ -428,7 +439,7 @@ class _Object:
             "call_form": self.strings("callForm"),
         }
 
-    def details(self) -> dict[str, Any]:
+    def _details(self) -> dict[str, Any]:
         """Return the fields that `_details_of` has written."""
         return self._rare(_RARE_DETAILS) | {
             "idempotency_key": self.take("idempotencyKey", str),

@@ -309,6 +309,8 @@ def migrate(
 ) -> None:
     """Bring a database to the newest version, each migration in one transaction.
 
+    A new database gets all of them in one, which saves a sync for each.
+
     If two processes migrate at once, the second waits for the lock and finds the migration done.
 
     Raises:
@@ -320,16 +322,17 @@ def migrate(
         database.execute("BEGIN IMMEDIATE")
         try:
             version = check_identity(database, path, len(migrations), shared=shared)
-            if version < len(migrations):
-                for statement in migrations[version]:
+            last = min(version + 1, len(migrations)) if version else len(migrations)
+            for number in range(version + 1, last + 1):
+                for statement in migrations[number - 1]:
                     database.execute(statement).fetchall()
                 if shared:
                     database.execute(_MAKE_MIGRATIONS)
-                    database.execute(_ADD_MIGRATION, (version + 1,))
+                    database.execute(_ADD_MIGRATION, (number,))
                 else:
                     # PRAGMA takes no parameters; both values are integers of this module.
                     database.execute(f"PRAGMA application_id = {APPLICATION_ID:d}").fetchall()
-                    database.execute(f"PRAGMA user_version = {version + 1:d}").fetchall()
+                    database.execute(f"PRAGMA user_version = {number:d}").fetchall()
             database.execute("COMMIT")
         except BaseException:
             if database.in_transaction:
