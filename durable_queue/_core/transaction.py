@@ -232,12 +232,12 @@ class Transaction:
         """Return what the write relies on, or None."""
         return self.reads.preconditions(self.records, self._by_key)
 
-    def events(self) -> list[QueueEvent]:
-        """Return the events to publish after the write, in causal order."""
+    def events(self, wanted: tuple[type[QueueEvent], ...] = (QueueEvent,)) -> list[QueueEvent]:
+        """Return the events of some classes, to publish after the write, in causal order."""
         return [
             _event(kind, task, duration, self.now)
             for _, task, kind, duration in self.journal
-            if kind is not None and task is not None
+            if kind is not None and task is not None and issubclass(kind, wanted)
         ]
 
     async def stored_ids(self) -> set[str]:

@@ -82,7 +82,8 @@ class Notifier:
         self.conditions: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._clock = clock
         # Weak, so that a subscriber that never leaves its `with` block can be collected with its buffer.
-        self._subscriptions: set[weakref.ref[Subscription]] = set()
+        # The values are the classes that it wants, because events of other classes need not be made.
+        self._subscriptions: dict[weakref.ref[Subscription], tuple[type[QueueEvent], ...]] = {}
         self.waits: dict[str, set[Waiter]] = {}
         self._on_stored: Callable[[Transaction], None] | None = None
         self.is_closed = False
@@ -106,7 +107,7 @@ class Notifier:
     def publish(self, tx: Transaction) -> None:
         """Deliver the events of a stored transaction, and end the waits for the tasks that it has ended."""
         if self._subscriptions:
-            for event in tx.events():
+            for event in tx.events(sum(list(self._subscriptions.values()), ())):
                 self.emit(event)
         if self._on_stored is not None:
             self._on_stored(tx)
@@ -160,15 +161,18 @@ class Notifier:
         if buffer < 1:
             raise ValueError("buffer must be at least 1")
         subscription = Subscription(wanted, buffer, self._clock.now)
-        self._subscriptions.add(weakref.ref(subscription, self._subscriptions.discard))
+        self._subscriptions[weakref.ref(subscription, self._forget)] = wanted or (QueueEvent,)
         return subscription
+
+    def _forget(self, reference: weakref.ref[Subscription]) -> None:
+        self._subscriptions.pop(reference, None)
 
     def emit(self, event: QueueEvent, kind: type[QueueEvent] | None = None) -> None:
         """Put an event into every buffer that wants its class, or the `kind` that it stands for."""
         for reference in list(self._subscriptions):
             subscription = reference()
             if subscription is None or subscription.has_ended:
-                self._subscriptions.discard(reference)
+                self._forget(reference)
             else:
                 subscription.deliver(event, kind)
 
