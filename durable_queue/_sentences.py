@@ -12,6 +12,7 @@ from typing import Any
 import attrs
 
 from durable_queue._ordering import can_expire
+from durable_queue._times import utc_time
 from durable_queue._util.storage_faults import with_cause
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
@@ -57,11 +58,6 @@ _MEMBER_LABELS = {
     ReasonKind.QUEUE_STOPPING: "ready in a queue that is stopping",
     ReasonKind.STORAGE: "ready while the storage fails",
 }
-
-
-def utc_time(instant: datetime) -> str:
-    """Return an instant of UTC, to the second."""
-    return f"{instant:%Y-%m-%d %H:%M:%S} UTC"
 
 
 @attrs.frozen(kw_only=True)

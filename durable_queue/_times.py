@@ -72,3 +72,8 @@ def later(instant: datetime, delay: timedelta) -> datetime:
         return instant + delay
     except OverflowError:
         return datetime.max.replace(tzinfo=UTC)
+
+
+def utc_time(instant: datetime) -> str:
+    """Return an instant of UTC, to the second."""
+    return f"{instant:%Y-%m-%d %H:%M:%S} UTC"

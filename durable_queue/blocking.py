@@ -13,6 +13,7 @@ from functools import partial, wraps
 from threading import RLock
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
+import durable_queue
 from durable_queue._blocking.completions import each_of
 from durable_queue._blocking.events import BlockingSubscription as BlockingSubscription
 from durable_queue._blocking.exiting import EXIT_SECONDS, close_unclosed, end_if_idle, unclosed
@@ -26,7 +27,6 @@ from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.exports import set_module
 from durable_queue._util.fork import Process
 from durable_queue._util.frames import without_our_frames
-from durable_queue.adaptive import ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock
 from durable_queue.errors import QueueClosedError
@@ -169,7 +169,7 @@ class BlockingQueue:
         )
 
     @property
-    def concurrency_decisions(self) -> list[ConcurrencyDecision]:
+    def concurrency_decisions(self) -> list[durable_queue.ConcurrencyDecision]:
         """See `DurableQueue.concurrency_decisions`."""
         queue = self.asynchronous
         return self._call_or_fall_back(lambda: queue.concurrency_decisions)

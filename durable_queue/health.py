@@ -9,15 +9,11 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import Enum
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
 from durable_queue.clock import SystemQueueClock
-from durable_queue.explanations import Explanation as Explanation
-from durable_queue.explanations import ExplanationReason as ExplanationReason
-from durable_queue.explanations import GroupExplanation as GroupExplanation
-from durable_queue.explanations import ReasonKind as ReasonKind
 from durable_queue.letters import DeadLetter as DeadLetter
 from durable_queue.letters import DeadReason as DeadReason
 from durable_queue.letters import ReplayResult as ReplayResult
@@ -41,6 +37,21 @@ __all__ = [
     "RunState",
     "Survey",
 ]
+
+if TYPE_CHECKING:
+    from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+else:
+
+    def __getattr__(name: str) -> object:
+        # Earlier releases had the classes of explanations here. Most programs never load them.
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from durable_queue import explanations  # noqa: PLC0415
+
+        return getattr(explanations, name)
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
 
 
 class RunState(Enum):

@@ -1,4 +1,10 @@
-"""`DurableQueue`: every public method. A method checks its arguments and hands over to the engine."""
+"""`DurableQueue`: every public method. A method checks its arguments and hands over to the engine.
+
+What few programs use is loaded by the method that needs it, because a script pays for each module at every start.
+Annotations name such classes through the package, which loads them when `typing.get_type_hints` asks.
+"""
+
+# ruff: noqa: PLC0415 - see above
 
 from __future__ import annotations
 
@@ -19,16 +25,14 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack
 
 import cattrs
 
+import durable_queue
 from durable_queue._boundary import check_storage
-from durable_queue._core import explaining, scheduling
-from durable_queue._core.explaining import Situation
+from durable_queue._core import scheduling
 from durable_queue._core.failures import failure_of
 from durable_queue._core.operations import purgeable
-from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.attempts.middleware import Middleware, checked_middleware
 from durable_queue._engine.attempts.runner import Runner
-from durable_queue._engine.calls import operations
 from durable_queue._engine.calls.completions import Completions
 from durable_queue._engine.calls.enqueue import (
     FIRST,
@@ -39,6 +43,7 @@ from durable_queue._engine.calls.enqueue import (
     run_factory,
 )
 from durable_queue._engine.calls.failed import failed_error
+from durable_queue._engine.calls.operation import Operation
 from durable_queue._engine.calls.register import (
     RegisterOptions,
     handler_decorator,
@@ -71,7 +76,6 @@ from durable_queue._util.checks import (
 )
 from durable_queue._util.facts import facts_text
 from durable_queue._util.frames import public_coroutines_without_our_frames, without_our_frames
-from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, TimerHandle
 from durable_queue.errors import (
@@ -79,7 +83,6 @@ from durable_queue.errors import (
     QueueStateError,
 )
 from durable_queue.events import QueueEvent
-from durable_queue.explanations import Explanation, GroupExplanation
 from durable_queue.functions import TaskFunction
 from durable_queue.gates import ManualGate
 from durable_queue.graph import TaskGraph, graph_nodes
@@ -87,8 +90,6 @@ from durable_queue.health import Consumer, ProgressReport, QueueHealth
 from durable_queue.health import DrainResult as DrainResult
 from durable_queue.health import RunState as RunState
 from durable_queue.letters import DeadLetter, DeadReason, ReplayResult
-from durable_queue.limits import RateLimit
-from durable_queue.preview import Preview
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
 from durable_queue.serialization import Task
@@ -104,7 +105,6 @@ __all__ = ["DrainResult", "DurableQueue", "RunState"]
 
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound=QueueEvent)
-_Explained = TypeVar("_Explained", Explanation, GroupExplanation)
 _T = TypeVar("_T")
 _Kind: TypeAlias = str | type | TaskFunction[..., Any, Any]
 
@@ -173,7 +173,7 @@ class DurableQueue:
         # mypy takes a list of different functions for a list of objects.
         tasks: Iterable[object] | ModuleType = (),
         clock: QueueClock | None = None,
-        max_concurrent_tasks: int | AdaptiveConcurrency = 1,
+        max_concurrent_tasks: int | durable_queue.AdaptiveConcurrency = 1,
         storage_retry_delay: Duration = timedelta(seconds=1),
         random_fraction: Callable[[], float] | None = None,
         id_generator: Callable[[], str] | None = None,
@@ -197,7 +197,9 @@ class DurableQueue:
         check_function(random_fraction, "random_fraction")
         check_function(id_generator, "id_generator")
         check_plain(capture, "capture")
-        if not isinstance(max_concurrent_tasks, AdaptiveConcurrency):
+        if type(max_concurrent_tasks) is int or not isinstance(
+            max_concurrent_tasks, durable_queue.AdaptiveConcurrency
+        ):
             check_count(max_concurrent_tasks, "max_concurrent_tasks", at_least=1, at_most=MAX_SLOTS)
         if max_interruptions is not None:
             check_count(max_interruptions, "max_interruptions", at_least=0)
@@ -253,7 +255,7 @@ class DurableQueue:
         timeout: Duration | None = None,
         rerun_interrupted: bool | None = None,
         max_concurrent: int | None = None,
-        rate_limit: RateLimit | None = None,
+        rate_limit: durable_queue.RateLimit | None = None,
         limit_by: Callable[..., object] | None = None,
         requires: Collection[str] = (),
         defer_on: ErrorGates | None = None,
@@ -345,7 +347,7 @@ class DurableQueue:
     def add_rate_limit(
         self,
         name: str,
-        limit: RateLimit,
+        limit: durable_queue.RateLimit,
         *,
         types: Collection[_Kind] | None = None,
         key_of: Callable[[Any], Hashable] | None = None,
@@ -368,7 +370,7 @@ class DurableQueue:
         """
         self._engine.check_open()
         check_name(name, "name")
-        if not isinstance(limit, RateLimit):
+        if not isinstance(limit, durable_queue.RateLimit):
             raise TypeError(f"limit must be a RateLimit, not {type(limit).__name__}")
         check_plain(key_of, "key_of")
         names = None if types is None else self._type_names(types)
@@ -567,6 +569,8 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked. A function cannot be sent there,
                 so only a standby may pass one, for a schedule that the consumer has with the same times.
         """
+        from durable_queue._engine.calls.operations import SetSchedule
+
         self._engine.begin_call()
         check_name(name, "name")
         check_kind(cron, str, "cron", "a string")
@@ -581,7 +585,7 @@ class DurableQueue:
         factory = run_factory(self._engine.drafter, task, options)
         self._engine.undeclared.note_declared(name)
         if isinstance(factory, StoredTask):
-            return _schedule_of(await self._call(operations.SetSchedule(rule, factory, expires_in)), rule)
+            return _schedule_of(await self._call(SetSchedule(rule, factory, expires_in)), rule)
         run = await schedule_function(self._engine, self._engine.dispatcher, rule, factory, expires_in)
         return _schedule_of(run, rule)
 
@@ -594,8 +598,10 @@ class DurableQueue:
         Raises:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import Unschedule
+
         check_name(name, "name")
-        return await self._call(operations.Unschedule(name))
+        return await self._call(Unschedule(name))
 
     async def schedules(self) -> list[Schedule]:
         """Return the schedules, the one that runs next first.
@@ -869,8 +875,10 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import Cancel
+
         check_name(task_id, "task_id")
-        return await self._call(operations.Cancel(task_id, bool(force)))
+        return await self._call(Cancel(task_id, bool(force)))
 
     async def cancel_group(self, group: str) -> int:
         """Cancel the members of a group and their trees; dependents outside follow their policy.
@@ -883,8 +891,10 @@ class DurableQueue:
         Raises:
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import CancelGroup
+
         check_name(group, "group")
-        return await self._call(operations.CancelGroup(group))
+        return await self._call(CancelGroup(group))
 
     async def retry(
         self,
@@ -921,11 +931,11 @@ class DurableQueue:
                 nothing has changed then.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import Retry
+
         check_name(task_id, "task_id")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
-        return await self._call(
-            operations.Retry(task_id, retry_policy, bool(dependents), bool(fresh), bool(causes))
-        )
+        return await self._call(Retry(task_id, retry_policy, bool(dependents), bool(fresh), bool(causes)))
 
     async def retry_group(
         self,
@@ -953,11 +963,13 @@ class DurableQueue:
                 handler of this queue.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import RetryGroup
+
         self._engine.check_can_wait("retry_group")
         check_name(group, "group")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
         since = instant_before(self._engine.clock.now(), newer_than, "newer_than")
-        return await self._call(operations.RetryGroup(group, since, retry_policy))
+        return await self._call(RetryGroup(group, since, retry_policy))
 
     async def replay(
         self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = False
@@ -982,10 +994,12 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage and cannot be asked.
             Exception: what the storage raised; the tasks that were replayed before it stay so.
         """
+        from durable_queue._engine.calls.operations import Replay
+
         check_choice(task_id, reason, "reason")
         if reason is not None:
             check_kind(reason, DeadReason, "reason", "a DeadReason")
-            return await self._call(operations.Replay(reason, bool(dependents), ReplayResult()))
+            return await self._call(Replay(reason, bool(dependents), ReplayResult()))
         await self.retry(task_id or "", dependents=dependents)
         return ReplayResult(replayed=1)
 
@@ -1013,8 +1027,10 @@ class DurableQueue:
             TypeError: neither or both are given.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import Hold
+
         check_id_or_group(task_id, group)
-        return await self._call(operations.Hold(task_id, group, bool(interrupt)))
+        return await self._call(Hold(task_id, group, bool(interrupt)))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
         """Release a task and all that is held with it, even if the task has ended. They keep their place in the order.
@@ -1033,8 +1049,10 @@ class DurableQueue:
             TypeError: neither or both are given.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import Release
+
         check_id_or_group(task_id, group)
-        return await self._call(operations.Release(task_id, group))
+        return await self._call(Release(task_id, group))
 
     async def delete(self, task_id: str) -> None:
         """Delete a terminal task that no task waits for or takes the output of.
@@ -1044,8 +1062,10 @@ class DurableQueue:
             TaskStateError: the task is active or needed.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import DeleteTask
+
         check_name(task_id, "task_id")
-        await self._call(operations.DeleteTask(task_id))
+        await self._call(DeleteTask(task_id))
 
     async def purge(
         self,
@@ -1067,9 +1087,11 @@ class DurableQueue:
             ValueError: a status is not terminal.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import Purge
+
         not_after = instant_before(self._engine.clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
-        return await self._call(operations.Purge(statuses, not_after)) if statuses else 0
+        return await self._call(Purge(statuses, not_after)) if statuses else 0
 
     async def reencrypt(self) -> int:
         """Move all that is stored, plain records too, to the newest key, so that the older keys can go.
@@ -1086,12 +1108,16 @@ class DurableQueue:
             DecryptionError: some texts could not be rewritten; all others are, and the older keys are still needed.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import Reencrypt
+
         if self._engine.encrypting.layer is None:
             raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
-        return await self._call(operations.Reencrypt(self._engine.encrypting.layer.cipher.key_ids[0]))
+        return await self._call(Reencrypt(self._engine.encrypting.layer.cipher.key_ids[0]))
 
-    def preview(self) -> Preview:
+    def preview(self) -> durable_queue.Preview:
         """Return a dry run: its `cancel`, `retry`, `purge` and the like tell what they would change."""
+        from durable_queue.preview import Preview
+
         return Preview(self._engine.storage, self._engine.clock.now())
 
     # Hand-offs
@@ -1114,11 +1140,13 @@ class DurableQueue:
                 read it. The hand-off goes on.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import CompleteHandOff
+
         self._engine.begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
         text, facts = write_result(self._engine.registry.converter, result)
-        report = operations.CompleteHandOff(task_id, reference, text, facts_text(facts))
+        report = CompleteHandOff(task_id, reference, text, facts_text(facts))
         report.given = annotation_for(result)
         return await self._call(report)
 
@@ -1138,6 +1166,8 @@ class DurableQueue:
             HandOffError: the task is not handed off, or under another reference.
             QueueInUseError: another queue consumes the storage and cannot be asked.
         """
+        from durable_queue._engine.calls.operations import FailHandOff
+
         self._engine.begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
@@ -1145,7 +1175,7 @@ class DurableQueue:
         if not isinstance(cause, BaseException):
             raise TypeError(f"error must be an exception or a string, not {type(error).__name__}")
         trace = failure_of(cause, at=self._engine.clock.now(), attempt=0).stack_trace
-        return await self._call(operations.FailHandOff(task_id, reference, cause, trace))
+        return await self._call(FailHandOff(task_id, reference, cause, trace))
 
     async def hand_offs(self) -> list[StoredTask]:
         """Return the tasks that are handed off and not reported yet, oldest first."""
@@ -1336,10 +1366,12 @@ class DurableQueue:
         It also works while the storage fails; the task counts are then None. SQLite takes about 0.2 s to count a
         million unfinished tasks, and other calls wait meanwhile.
         """
-        self._engine.binding.bind()
-        return await self._engine.queries.whole_health(await self._engine.dispatcher.ask(operations.Health()))
+        from durable_queue._engine.calls.operations import Health
 
-    async def explain(self, task_id: str) -> Explanation:
+        self._engine.binding.bind()
+        return await self._engine.queries.whole_health(await self._engine.dispatcher.ask(Health()))
+
+    async def explain(self, task_id: str) -> durable_queue.Explanation:
         """Return why a task is not running, or how it ended.
 
         The reads are not a snapshot: a concurrent change may be missing from the answer.
@@ -1354,9 +1386,16 @@ class DurableQueue:
             TaskNotFoundError: the id is not stored.
             CorruptRecordError: the record cannot be read.
         """
-        return await self._explain(operations.Explain, explaining.explain, check_name(task_id, "task_id"))
+        from durable_queue._core.explaining import explain
+        from durable_queue._engine.calls.operations import Explain
+        from durable_queue._engine.calls.situation import explain_with
 
-    async def explain_group(self, group: str) -> GroupExplanation:
+        check_name(task_id, "task_id")
+        self._engine.binding.bind()
+        reply = await self._engine.dispatcher.ask(Explain(task_id))
+        return await explain_with(reply, self._engine.target, explain, task_id)
+
+    async def explain_group(self, group: str) -> durable_queue.GroupExplanation:
         """Return the progress of a group and what its unfinished members wait for.
 
         It reads the whole group.
@@ -1367,9 +1406,14 @@ class DurableQueue:
         Returns:
             Numbers, the explanations of the first unfinished members, and a sentence, which does not name the group.
         """
-        return await self._explain(
-            operations.ExplainGroup, explaining.explain_group, check_name(group, "group")
-        )
+        from durable_queue._core.explaining import explain_group
+        from durable_queue._engine.calls.operations import ExplainGroup
+        from durable_queue._engine.calls.situation import explain_with
+
+        check_name(group, "group")
+        self._engine.binding.bind()
+        reply = await self._engine.dispatcher.ask(ExplainGroup(group))
+        return await explain_with(reply, self._engine.target, explain_group, group)
 
     @property
     def run_state(self) -> RunState:
@@ -1388,7 +1432,7 @@ class DurableQueue:
         return [*self._engine.lifecycle.retention.timers, *filter(None, polls)]
 
     @property
-    def concurrency_decisions(self) -> list[ConcurrencyDecision]:
+    def concurrency_decisions(self) -> list[durable_queue.ConcurrencyDecision]:
         """How an `AdaptiveConcurrency` has changed the number of slots: the last 100 changes, oldest first."""
         tuner = self._engine.slots.tuner
         return [] if tuner is None else list(tuner.decisions)
@@ -1404,7 +1448,7 @@ class DurableQueue:
         if run_in == "thread":
             return None
         if run_in == "process":
-            from durable_queue._runners.process.pool import ProcessRunner  # noqa: PLC0415 - slow to load
+            from durable_queue._runners.process.pool import ProcessRunner
 
             pools = (runner for runner in self._engine.runners.all if isinstance(runner, ProcessRunner))
             return next(pools, None) or ProcessRunner()
@@ -1419,26 +1463,8 @@ class DurableQueue:
     def _enqueue(self, nodes: Sequence[Node]) -> Awaitable[dict[str, str]]:
         return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_call)
 
-    async def _call(self, operation: operations.Operation[_T]) -> _T:
+    async def _call(self, operation: Operation[_T]) -> _T:
         return await self._engine.dispatcher.call(operation, self._engine.begin_call)
-
-    async def _explain(
-        self,
-        query: Callable[[str], operations.Query[_Explained]],
-        rule: Callable[[Transaction, str, Situation], Awaitable[_Explained]],
-        subject: str,
-    ) -> _Explained:
-        self._engine.binding.bind()
-        reply = await self._engine.dispatcher.ask(query(subject))
-        if reply.answer is not None:
-            return reply.answer
-        # A program that knows no type at all only looks at the file.
-        only_reads = self._engine.storage.consumer_mailbox is not None and not (
-            self._engine.registry.types or self._engine.status.is_started
-        )
-        why = reply.why_unanswered
-        found = await self._engine.queries.explain(rule, subject, is_elsewhere=why is not None or only_reads)
-        return found if why is None else explaining.unanswered(found, why, reply.fault)
 
 
 def engine_of(queue: DurableQueue) -> Engine:

@@ -652,7 +652,6 @@ def _failures(data: object) -> tuple[TaskFailure, ...]:
     return tuple(TaskFailure.from_json(item) for item in data)
 
 
-@attrs.frozen
 class _Field:
     """A field of `StoredTask` that its canonical JSON may leave out.
 
@@ -664,11 +663,19 @@ class _Field:
         write: returns its JSON; None if it is that already.
     """
 
-    name: str
-    key: str
-    default: Any
-    read: Callable[..., Any]
-    write: Callable[[Any], Any] | None = None
+    def __init__(
+        self,
+        name: str,
+        key: str,
+        default: Any,
+        read: Callable[..., Any],
+        write: Callable[[Any], Any] | None = None,
+    ) -> None:
+        self.name = name
+        self.key = key
+        self.default = default
+        self.read = read
+        self.write = write
 
 
 def _nested(convert: Callable[[Any], Any]) -> Callable[..., Any]:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
-
-import attrs
+from typing import NamedTuple
 
 from durable_queue._core.dependencies import (
     Blocked,
@@ -44,8 +43,7 @@ _MAY_BECOME = {status: frozenset({status} if status.is_terminal else TaskStatus)
 """What a dependency may be at the insert. An active one may end, since the consumer evaluates what others insert."""
 
 
-@attrs.define(repr=False)
-class Draft:
+class Draft(NamedTuple):
     """A checked task that is about to be enqueued.
 
     Attributes:

@@ -6,8 +6,6 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
-import attrs
-
 from durable_queue._core import transitions
 from durable_queue._core.admission import NO_CHILDREN, Draft, admit
 from durable_queue._core.concluding import conclude
@@ -40,8 +38,7 @@ _REFUSALS = (
 """What is wrong with new tasks, and not with the storage."""
 
 
-@attrs.frozen(kw_only=True, repr=False)
-class NewTasks:
+class NewTasks(NamedTuple):
     """The tasks that are stored with the outcome of an attempt.
 
     Attributes:
@@ -103,9 +100,7 @@ async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -
         raise NotImplementedError(NO_CHILDREN)
     drafts = new.drafts
     if task.held:
-        drafts = [
-            attrs.evolve(one, record=changed(one.record, held=True, held_with_owner=True)) for one in drafts
-        ]
+        drafts = [one._replace(record=changed(one.record, held=True, held_with_owner=True)) for one in drafts]
     id_of = await admit(
         tx, drafts, new.created_at, ids_may_repeat=new.ids_may_repeat, outputs=new.outputs, spawner=task
     )

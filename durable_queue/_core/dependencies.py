@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from enum import Enum
-
-import attrs
+from typing import NamedTuple
 
 from durable_queue._core import transitions
 from durable_queue._core.batches import Batches
@@ -27,8 +26,7 @@ EDGES_PER_SLICE = 1000
 """How many dependencies a cascade examines between two checkpoints."""
 
 
-@attrs.frozen
-class DependencyState:
+class DependencyState(NamedTuple):
     """What a verdict needs to know of a dependency.
 
     Attributes:
@@ -67,8 +65,7 @@ class Verdict(Enum):
     RELEASE = "release"
 
 
-@attrs.frozen
-class Blocked:
+class Blocked(NamedTuple):
     """The verdict that a dependent is cancelled or failed by its policy.
 
     Attributes:
@@ -84,7 +81,7 @@ def state_for(dependent: StoredTask, state: DependencyState) -> DependencyState:
     """Return what the state of a dependency means for one dependent."""
     # With `deduplicate_running=False` this edge only orders the two tasks, so a failure must not cancel the new one.
     if state.key is not None and state.key == dependent.deduplication_key and state.did_not_complete:
-        return attrs.evolve(state, status=TaskStatus.COMPLETED)
+        return state._replace(status=TaskStatus.COMPLETED)
     return state
 
 

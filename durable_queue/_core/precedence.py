@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
 
-import attrs
-
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.scheduling import GROUP, is_run_of
@@ -36,7 +34,6 @@ class Ahead(NamedTuple):
     why: Why
 
 
-@attrs.define(eq=False, repr=False)
 class _Wait:
     """What a search has found, so that the next claim need not read it again.
 
@@ -46,9 +43,10 @@ class _Wait:
         parts: for a cleanup, the ids of the unfinished tasks of the failed work.
     """
 
-    ahead: Ahead | None
-    basis: set[str]
-    parts: set[str] = attrs.Factory(set)
+    def __init__(self, ahead: Ahead | None, basis: set[str]) -> None:
+        self.ahead = ahead
+        self.basis = basis
+        self.parts: set[str] = set()
 
 
 def may_have_to_wait(task: StoredTask) -> bool:

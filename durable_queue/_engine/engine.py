@@ -24,7 +24,7 @@ from durable_queue._engine.attempts.middleware import check_synchronous
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.handoffs import HandOffs
-from durable_queue._engine.calls.operations import Target
+from durable_queue._engine.calls.operation import Target
 from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.tree_counts import TreeCounts
 from durable_queue._engine.calls.waits import Waits
@@ -55,7 +55,8 @@ class Engine(Parts):
         self.queries = Queries(self, writer)
         self.hand_offs = HandOffs(self, writer)
         self.waits = Waits(self, writer, worker)
-        self.dispatcher = Dispatcher(self, writer, Target(self, self.queries, self.hand_offs, self.waits))
+        self.target = Target(self, writer, self.queries, self.hand_offs, self.waits)
+        self.dispatcher = Dispatcher(self, writer, self.target)
         self._host = EngineHost(self, self.hand_offs)
 
         self.lifecycle = Lifecycle(self, writer, worker, self.dispatcher, self.waits)

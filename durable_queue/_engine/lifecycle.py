@@ -33,8 +33,6 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
-import attrs
-
 from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
 from durable_queue._engine.binding import Binding
@@ -59,7 +57,6 @@ from durable_queue.health import RunState
 logger = logging.getLogger("durable_queue")
 
 
-@attrs.define(eq=False, repr=False)
 class _Stop:
     """A stop that is under way. All callers of `stop` share it.
 
@@ -70,10 +67,12 @@ class _Stop:
         dropped: the ids of the tasks whose outcomes will not be written.
     """
 
-    task: asyncio.Task[list[str]] = attrs.field(init=False)
-    grace_timers: list[TimerHandle] = attrs.Factory(list)
-    is_grace_over: bool = False
-    dropped: list[str] = attrs.Factory(list)
+    task: asyncio.Task[list[str]]
+
+    def __init__(self) -> None:
+        self.grace_timers: list[TimerHandle] = []
+        self.is_grace_over = False
+        self.dropped: list[str] = []
 
 
 class Lifecycle:

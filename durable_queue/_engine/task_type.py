@@ -13,6 +13,7 @@ from typing import Any
 
 import attrs
 
+import durable_queue
 from durable_queue._core.failures import leaves_of
 from durable_queue._engine import notices
 from durable_queue._engine.arguments import Passing, taking_arguments
@@ -48,7 +49,6 @@ from durable_queue.errors import (
     PayloadError,
     TaskCancelledError,
 )
-from durable_queue.limits import RateLimit
 from durable_queue.outcomes import Completed
 from durable_queue.retry import RetryPolicy
 from durable_queue.serialization._annotations import is_anything, type_name
@@ -98,7 +98,7 @@ class TaskType:
     timeout: timedelta | None = None
     rerun_interrupted: bool | None = None
     max_concurrent: int | None = None
-    rate_limit: RateLimit | None = None
+    rate_limit: durable_queue.RateLimit | None = None
     limit_by: Callable[..., object] | None = None
     requires: Collection[str] = ()
     defer_on: ErrorGates = attrs.field(factory=dict)
@@ -137,7 +137,8 @@ class TaskType:
                 raise ValueError("timeout must be above zero")
         if self.max_concurrent is not None:
             check_count(self.max_concurrent, "max_concurrent", at_least=1)
-        check_kind(self.rate_limit, RateLimit, "rate_limit", "a RateLimit")
+        if self.rate_limit is not None:
+            check_kind(self.rate_limit, durable_queue.RateLimit, "rate_limit", "a RateLimit")
         check_plain(self.limit_by, "limit_by")
         if self.limit_by is not None and self.max_concurrent is None and self.rate_limit is None:
             raise ValueError(

@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
 
-import attrs
-
-from durable_queue._compat.explanations import with_all_fields
-from durable_queue._core.family import Family
-from durable_queue._sentences import Style, describe_children, record_fields, render, utc_time
+from durable_queue._times import utc_time
 from durable_queue._util import templates
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import PayloadError
-from durable_queue.explanations import Explanation
 from durable_queue.health import Consumer
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
@@ -25,18 +19,15 @@ ENCRYPTED = "(encrypted)"
 """Stands for contents that cannot be read."""
 
 SHORT_ID_LENGTH = 8
-SHORT_ID = re.compile("[0-9a-f]" * SHORT_ID_LENGTH)
 
-_GENERATED_ID = re.compile(r"[0-9a-f-]{32,36}")
+_GENERATED_ID = r"[0-9a-f-]{32,36}"
 # Controls, line and paragraph separators, marks that reorder text, and surrogates.
-_INVISIBLE = re.compile(
-    r"[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
-)
+_INVISIBLE = r"[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 
 
 def visible(text: str) -> str:
     r"""Return a string on one line, with control characters written as escapes such as ``\n`` and ``\x1b``."""
-    return _INVISIBLE.sub(lambda found: ascii(found[0])[1:-1], text)
+    return text if text.isprintable() else re.sub(_INVISIBLE, lambda found: ascii(found[0])[1:-1], text)
 
 
 def quoted(text: str) -> str:
@@ -51,7 +42,7 @@ def _escape(code: int) -> str:
 
 def short_id(task_id: str) -> str:
     """Return the end of a generated id, whose beginning is the time; an id that the application chose stays whole."""
-    return task_id[-SHORT_ID_LENGTH:] if _GENERATED_ID.fullmatch(task_id) else task_id
+    return task_id[-SHORT_ID_LENGTH:] if re.fullmatch(_GENERATED_ID, task_id) else task_id
 
 
 def label(task: StoredTask) -> str:
@@ -104,11 +95,6 @@ def describe_count(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count:,} {noun}s"
 
 
-def describe_family(family: Family) -> str:
-    """Return what a task waits for: ``11 of 36 children`` or ``its input``."""
-    return describe_children(family.size, family.statuses, are_inputs=family.is_of_inputs)
-
-
 def describe_duration(duration: timedelta, *, with_zero: bool = True) -> str:
     """Return a duration in at most two units: ``0.4 s``, ``2 min 5 s``, ``3 d 4 h``; ``1 h 0 min`` `with_zero`."""
     seconds = max(0.0, duration.total_seconds())
@@ -139,14 +125,3 @@ def describe_time(instant: datetime, *, with_date: bool = False, with_seconds: b
 def describe_stopped(consumer: Consumer) -> str:
     """Return, in lower case, why nothing runs beside a consumer that `is_stopped`."""
     return f"process {consumer.pid} has stopped its queue, but keeps the lock until a handler ends"
-
-
-def describe_explanation(explanation: Explanation, tasks: Mapping[str, StoredTask], style: Style) -> str:
-    """Return the sentences of an explanation in a style, in local time and without calls in Python.
-
-    `tasks` has the records of its `named_ids`, for the answer of an earlier release. Where they do not suffice, the
-    result is the sentence of that release.
-    """
-    whole = with_all_fields(explanation, tasks, record_fields)
-    style = attrs.evolve(style, format_time=describe_time, shows_calls=False)
-    return visible(explanation.sentence if whole is None else render(whole, style))

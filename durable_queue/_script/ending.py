@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 import attrs
 
-from durable_queue._operator.display import describe_count, describe_explanation, label
+from durable_queue._operator.display import describe_count, label
+from durable_queue._operator.explained import describe_explanation
 from durable_queue._script.failures import FailureList
 from durable_queue._script.messages import Messages, advice, is_on_terminal, say
 from durable_queue._script.stored_run import StoredRun

@@ -8,8 +8,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import PurePath
 
-import attrs
-
 from durable_queue._engine.caching.sentences import listed
 from durable_queue._engine.registry import Registry
 from durable_queue._operator.display import describe_count, describe_time, label, short_id, visible
@@ -110,7 +108,6 @@ def _began(root: StoredTask) -> str:
     return describe_time(root.created_at, with_seconds=False)
 
 
-@attrs.frozen
 class Messages:
     """The messages that name tasks.
 
@@ -120,9 +117,10 @@ class Messages:
         is_confidential: whether the queue encrypts, so that no argument is shown.
     """
 
-    registry: Registry
-    file: str
-    is_confidential: bool
+    def __init__(self, registry: Registry, file: str, *, is_confidential: bool) -> None:
+        self.registry = registry
+        self.file = file
+        self.is_confidential = is_confidential
 
     def foreign_storage(self, task: StoredTask) -> QueueStateError:
         """Return the error for a storage with a task that is not of a run."""

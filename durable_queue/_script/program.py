@@ -51,7 +51,9 @@ class Program:
 
     def record_of(self, function: str) -> FunctionRecord:
         """Return the record of a function as it is now."""
-        return FunctionRecord(dict(self.outlines[function].digests), bool(self._types[function].cache))
+        return FunctionRecord(
+            dict(self.outlines[function].digests), was_cached=bool(self._types[function].cache)
+        )
 
     def new_policies(self, tasks: Iterable[StoredTask], record: Record) -> dict[str, RetryPolicy]:
         """Return, by id, the new retry policy of each task whose function has declared another than it does now."""

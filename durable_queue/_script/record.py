@@ -11,8 +11,6 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-import attrs
-
 from durable_queue._options import OWN_METADATA
 from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
 from durable_queue.tasks import StoredTask
@@ -24,7 +22,6 @@ _LARGE_FILE = 8_000_000
 """The size in bytes from which a file is compared by its size and its time, and is not read."""
 
 
-@attrs.define
 class FunctionRecord:
     """What a function was when its tasks finished. A task has finished once its function has returned.
 
@@ -36,13 +33,20 @@ class FunctionRecord:
             before that, or None if the variable did not exist.
     """
 
-    digests: dict[str, str]
-    was_cached: bool
-    has_spawned: bool = False
-    assigned: dict[str, dict[str, str | None]] = attrs.Factory(dict)
+    def __init__(
+        self,
+        digests: dict[str, str],
+        *,
+        was_cached: bool,
+        has_spawned: bool = False,
+        assigned: dict[str, dict[str, str | None]] | None = None,
+    ) -> None:
+        self.digests = digests
+        self.was_cached = was_cached
+        self.has_spawned = has_spawned
+        self.assigned = assigned or {}
 
 
-@attrs.define
 class Record:
     """The record of one run.
 
@@ -54,17 +58,18 @@ class Record:
         files: by path, a digest of the files among the root's arguments, and of the modules that it imports itself.
     """
 
-    folder: str
-    process: str
-    policies: dict[str, RetryPolicy]
-    functions: dict[str, FunctionRecord] = attrs.Factory(dict)
-    files: dict[str, str] = attrs.Factory(dict)
+    def __init__(self, folder: str, process: str, policies: dict[str, RetryPolicy]) -> None:
+        self.folder = folder
+        self.process = process
+        self.policies = policies
+        self.functions: dict[str, FunctionRecord] = {}
+        self.files: dict[str, str] = {}
 
     def to_text(self) -> str:
         """Return the value of the entry."""
-        data = attrs.asdict(self, recurse=False) | {
+        data = vars(self) | {
             "policies": {name: policy_to_json(policy) for name, policy in self.policies.items()},
-            "functions": {name: attrs.asdict(function) for name, function in self.functions.items()},
+            "functions": {name: vars(function) for name, function in self.functions.items()},
         }
         return json.dumps(data, separators=(",", ":"))
 
@@ -73,15 +78,13 @@ def record_in(root: StoredTask) -> Record | None:
     """Return the record of a run; None if there is none that can be read, as in a run of release 0.4.0."""
     try:
         data = json.loads(root.metadata[OWN_METADATA])
-        return Record(
-            data["folder"],
-            data["process"],
-            {name: policy_from_json(policy) for name, policy in data["policies"].items()},
-            {name: FunctionRecord(**function) for name, function in data["functions"].items()},
-            data["files"],
-        )
+        policies = {name: policy_from_json(policy) for name, policy in data["policies"].items()}
+        record = Record(data["folder"], data["process"], policies)
+        record.functions = {name: FunctionRecord(**function) for name, function in data["functions"].items()}
+        record.files = data["files"]
     except (KeyError, TypeError, ValueError):
         return None
+    return record
 
 
 def digest_of_file(path: str) -> str | None:

@@ -4,27 +4,26 @@ Each change of the storage is one write: deleting the last run, enqueueing the r
 returned. A crash between two of them therefore leaves a whole run or none.
 """
 
+# ruff: noqa: PLC0415 - a run that begins anew and succeeds does not load what the others need
+
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from durable_queue._core.reopening import reopen_together
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._operator.display import visible
 from durable_queue._script import marks, messages
-from durable_queue._script.ending import Ending, explanation_of
 from durable_queue._script.functions import register_functions
 from durable_queue._script.internals import Internals
 from durable_queue._script.messages import Messages, say
 from durable_queue._script.program import Program
 from durable_queue._script.progress import Progress, Tick, showing
 from durable_queue._script.recording import Recorder
-from durable_queue._script.resuming import GoingOn, Resuming
 from durable_queue._script.storages import storage_for
 from durable_queue._script.stored_run import StoredRun, has_finished
 from durable_queue._script.waiting import Waiting
@@ -33,6 +32,9 @@ from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call, Output, declaration_of
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageError, TaskFailedError
 from durable_queue.tasks import StoredTask, TaskStatus
+
+if TYPE_CHECKING:
+    from durable_queue._script.resuming import GoingOn
 
 T = TypeVar("T")
 
@@ -43,6 +45,9 @@ _REFUSED_OPTIONS = {
 
 _FIRST_TASKS = 20
 """How many tasks are looked at before the queue is started, which would recover the tasks of an application."""
+
+_PAGE = 100
+"""How many tasks of the last run are in memory at once."""
 
 
 def run_to_end(
@@ -127,22 +132,46 @@ class Session:
         first = [*queue.get_tasks(limit=_FIRST_TASKS), *queue.get_tasks(status=TaskStatus.RUNNING)]
         self._refuse_foreign(task for task in first if not task.is_encrypted)
         queue.start(paused=True)
-        last = StoredRun(queue.get_tasks(), self._registry)
-        self._refuse_foreign(last.tasks.values())
-        if not fresh and (orphan := last.orphan_of(identity)):
-            raise self._messages.outputs_are_deleted(orphan)
-        program, root = Program(self._registry), last.unfinished_root
-        if root is not None and not fresh:
-            resuming = Resuming(last, root, program, self._messages, self._internals)
-            if going_on := resuming.decide(identity):
-                return self._go_on(going_on, program, call, progress)
-        if last.tasks:
-            self._internals.forget(last.tasks)
+        program = Program(self._registry)
+        if not fresh and (going_on := self._going_on(identity, program)):
+            return self._go_on(going_on, program, call, progress)
+        self._forget_last_run()
         root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
         self._internals.call_before_writes(
             Recorder(program.new_record(), program, call, root_id, ()).before_write
         )
         return self._finish(root_id, progress)
+
+    def _going_on(self, identity: marks.Identity, program: Program) -> GoingOn | None:
+        """Return how the call goes on with the last run; None if it begins anew."""
+        # The root is the oldest task. If its run has returned, the other tasks do not matter.
+        oldest = StoredRun(self._queue.get_tasks(limit=1), self._registry)
+        if not oldest.tasks or (oldest.root and not oldest.unfinished_root):
+            return None
+        last = StoredRun(self._queue.get_tasks(), self._registry)
+        self._refuse_foreign(last.tasks.values())
+        if orphan := last.orphan_of(identity):
+            raise self._messages.outputs_are_deleted(orphan)
+        if (root := last.unfinished_root) is None:
+            return None
+        from durable_queue._script.resuming import Resuming
+
+        return Resuming(last, root, program, self._messages, self._internals).decide(identity)
+
+    def _forget_last_run(self) -> None:
+        """Delete all tasks, unless one of them is not of a run."""
+        # This goes round again only if somebody has deleted single tasks, whose ids then count as well.
+        while total := sum(self._queue.counts().values()):
+            ids: set[str] = set()
+            after = None
+            while len(ids) < total and (page := self._queue.get_tasks(limit=_PAGE, after=after)):
+                self._refuse_foreign(page)
+                # A task whose output the run takes is of the run too. So most tasks of a wide run are never read.
+                ids.update(id_ for task in page for id_ in (task.id, *task.output_ids))
+                after = page[-1]
+            if not ids:
+                return
+            self._internals.forget(ids)
 
     def _refuse_foreign(self, tasks: Iterable[StoredTask]) -> None:
         for task in tasks:
@@ -150,6 +179,8 @@ class Session:
                 raise self._messages.foreign_storage(task)
 
     def _go_on(self, going_on: GoingOn, program: Program, call: Call[Any], progress: Progress) -> Any:
+        from durable_queue._core.reopening import reopen_together
+
         last, root, not_taken_up = going_on.run, going_on.root, going_on.not_taken_up
         to_retry = [task.id for task in last.to_retry()]
         policies = program.new_policies(last.uncompleted(), going_on.record)
@@ -183,6 +214,8 @@ class Session:
             self._work(tick)
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
+            from durable_queue._script.ending import Ending
+
             run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
             Ending(run, self._queue, self._messages, not_taken_up).report()
         result = self._queue.result(root_id)
@@ -210,5 +243,7 @@ class Session:
     def _explain_wait(self, task: StoredTask) -> None:
         """Say once why nothing runs, so that a long wait does not look like a hang."""
         if not self._has_explained_wait and task.hand_off_reference is None:
+            from durable_queue._script.ending import explanation_of
+
             self._has_explained_wait = True
             say(explanation_of(task, self._queue))

@@ -9,7 +9,6 @@ from collections.abc import Coroutine, Mapping
 from concurrent.futures import Future
 from typing import Any
 
-import attrs
 import cattrs
 
 from durable_queue._blocking.loop_thread import LoopThread
@@ -68,8 +67,9 @@ class LoneBackend(LocalBackend):
         Backend.__init__(self, task)
         queue = DurableQueue(_OneTaskStorage(step_results), clock=clock, converter=converter)
         # The queue is only there to assemble them.
-        services = engine_of(queue).services
-        self.services = attrs.evolve(services, is_started=lambda: True, threads=SingleUseThreads())
+        self.services = engine_of(queue).services
+        self.services.is_started = lambda: True
+        self.services.use_threads(SingleUseThreads())
         self.new_steps = {}
         self.step_results = step_results
         self.reports: list[ProgressReport] = []

@@ -11,6 +11,7 @@ from itertools import accumulate
 import jinja2
 
 from durable_queue._operator import display
+from durable_queue._operator.explained import describe_family
 from durable_queue._sentences import describe_statuses
 from durable_queue._util.storage_faults import describe_failed_write
 from durable_queue.tasks import TaskStatus
@@ -43,7 +44,7 @@ def environment() -> jinja2.Environment:
         HEIGHT=_layout.HEIGHT,
     )
     templates.filters.update(
-        children=display.describe_family,
+        children=describe_family,
         counted=display.describe_count,
         duration=_duration,
         failed_write=describe_failed_write,

@@ -12,6 +12,7 @@ from starlette.exceptions import HTTPException
 from durable_queue._core.family import ancestors_of, families_of, tops_of
 from durable_queue._operator import display
 from durable_queue._operator.advising import advise
+from durable_queue._operator.explained import describe_explanation
 from durable_queue._operator.finding import Finder, QueueRecords
 from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
@@ -121,7 +122,7 @@ class Pages:
         return {
             "task": task,
             "undecrypted": display.why_undecrypted(queue, task),
-            "sentence": explanation and display.describe_explanation(explanation, graph.tasks, style),
+            "sentence": explanation and describe_explanation(explanation, graph.tasks, style),
             "cause": cause,
             "explanation": explanation,
             "ancestors": await ancestors_of(records, task),

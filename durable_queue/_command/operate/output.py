@@ -21,13 +21,13 @@ from durable_queue._operator.display import (
     SHORT_ID_LENGTH,
     describe_count,
     describe_duration,
-    describe_family,
     describe_time,
     label,
     message_of,
     result_of,
     visible,
 )
+from durable_queue._operator.explained import describe_family
 from durable_queue._operator.states import STATUSES, cause_id, is_parked_parent
 
 MAX_NAMED = 3

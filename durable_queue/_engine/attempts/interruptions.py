@@ -24,7 +24,6 @@ _SIGNAL_STATUSES = (-2, -15, 130, 143, 0xC000013A)
 """How a program ends by SIGINT or SIGTERM: as Python reports it, as a shell does, and Ctrl+C on Windows."""
 
 
-@attrs.define
 class Interruptions:
     """Judges the failures of one queue's handlers.
 
@@ -36,10 +35,11 @@ class Interruptions:
             Only that thread sees the signal, and a handler whose subprocess has died may return before it wakes.
     """
 
-    rule_for: Callable[[StoredTask], Interrupted]
-    is_signalled: bool = False
-    is_ctrl_c: bool = False
-    ask_main_thread: Callable[[], Awaitable[None]] | None = None
+    def __init__(self, rule_for: Callable[[StoredTask], Interrupted]) -> None:
+        self.rule_for = rule_for
+        self.is_signalled = False
+        self.is_ctrl_c = False
+        self.ask_main_thread: Callable[[], Awaitable[None]] | None = None
 
     def notice_signal(self, *, is_ctrl_c: bool) -> None:
         """Note that a signal is about to stop the queue."""

@@ -10,7 +10,6 @@ from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-import attrs
 import cattrs
 
 from durable_queue._boundary import StorageBoundary
@@ -53,13 +52,13 @@ SHORTEST_POSTPONEMENT = timedelta(seconds=1)
 """A postponement uses up no attempt, so only this keeps it from being a busy loop."""
 
 
-@attrs.frozen
 class PatientReader:
     """Reads records, and waits out failures of the storage as long as a condition holds."""
 
-    storage: StorageBoundary
-    faults: Faults
-    while_: Callable[[], bool]
+    def __init__(self, storage: StorageBoundary, faults: Faults, while_: Callable[[], bool]) -> None:
+        self.storage = storage
+        self.faults = faults
+        self.while_ = while_
 
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         """Return the readable tasks among these ids, by id."""
@@ -68,23 +67,26 @@ class PatientReader:
         return await self.faults.retry("get_many", read, while_=self.while_, unless=(MemoryError,))
 
 
-@attrs.define
 class Services:
     """What all attempts of one worker share."""
 
-    storage: StorageBoundary
-    clock: QueueClock
-    faults: Faults
-    limiter: Limiter
-    progress: ProgressBoard
-    drafter: Drafter
-    encrypting: Encrypting
-    is_started: Callable[[], bool]
-    threads: HandlerThreads = attrs.Factory(HandlerThreads)
-    _step_store: StepStore | None = None
-    cache: Cache = attrs.field(init=False)
-
-    def __attrs_post_init__(self) -> None:
+    def __init__(
+        self,
+        storage: StorageBoundary,
+        clock: QueueClock,
+        faults: Faults,
+        *,
+        limiter: Limiter,
+        progress: ProgressBoard,
+        drafter: Drafter,
+        encrypting: Encrypting,
+        is_started: Callable[[], bool],
+    ) -> None:
+        self.storage, self.clock, self.faults = storage, clock, faults
+        self.limiter, self.progress, self.drafter, self.encrypting = limiter, progress, drafter, encrypting
+        self.is_started = is_started
+        self.threads = HandlerThreads()
+        self._step_store: StepStore | None = None
         self.cache = Cache(
             self.storage,
             self.drafter.registry,
@@ -119,12 +121,12 @@ class Services:
             raise EffectDoneError(task.id, markers[task.id])
 
 
-@attrs.define
 class _NewStep:
     """A step that has not been awaited yet, and where its function runs if that is a plain one."""
 
-    name: str
-    threads: Threads
+    def __init__(self, name: str, threads: Threads) -> None:
+        self.name = name
+        self.threads = threads
 
 
 class LocalBackend(Backend):

@@ -1,19 +1,19 @@
 """Where an operation runs: here if the consumer lock is free or ours, else by a request to its holder."""
 
+# ruff: noqa: PLC0415 - most programs neither send nor get a request
+
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import durable_queue.mailbox
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
-from durable_queue._engine.calls.bodies import Bodies
-from durable_queue._engine.calls.operations import OPERATIONS, Operation, Progress, Query, Target
-from durable_queue._engine.calls.replies import Reply
+from durable_queue._engine.calls.operation import Operation, Query, Target
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer
@@ -26,6 +26,10 @@ from durable_queue.errors import (
 )
 from durable_queue.health import ProgressReport
 from durable_queue.mailbox import Mailbox, Request, Stopwatch
+
+if TYPE_CHECKING:
+    from durable_queue._engine.calls.bodies import Bodies
+    from durable_queue._engine.calls.replies import Reply
 
 T = TypeVar("T")
 
@@ -91,6 +95,8 @@ class Dispatcher:
 
     async def ask(self, query: Query[T]) -> Reply[T]:
         """Return who else consumes the store, and its answer if that comes in time."""
+        from durable_queue._engine.calls.replies import Reply
+
         mailbox, consumer = self._storage.consumer_mailbox, None
         if mailbox is None or self._parts.lock.is_ours:
             return Reply()
@@ -120,6 +126,8 @@ class Dispatcher:
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each running task, wherever it runs."""
+        from durable_queue._engine.calls.operations import Progress
+
         reports = (await self.ask(Progress())).answer
         self._progress = reports or {}, Stopwatch(self._parts.clock)
         return self._parts.progress.latest() if reports is None else dict(reports)
@@ -140,6 +148,8 @@ class Dispatcher:
         return self._progress[0].get(task_id)
 
     async def _send(self, operation: Operation[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
+        from durable_queue._engine.calls.bodies import Bodies
+
         bodies = await self._writer.read(Bodies.for_caller(operation, self._parts.encrypting))
         asking = self._mailbox.ask(
             operation.name,
@@ -214,6 +224,8 @@ class Dispatcher:
             self._failure = error
 
     async def _take(self) -> None:
+        from durable_queue._engine.calls.operations import OPERATIONS
+
         while True:
             self._has_untaken = False
             for request in await self._writer.change(lambda _: self._mailbox.take()):
@@ -223,6 +235,8 @@ class Dispatcher:
                 return
 
     async def _carry_out(self, request_id: str) -> None:
+        from durable_queue._engine.calls.bodies import Bodies
+
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
             bodies = Bodies.for_consumer(request, self._parts.encrypting)
             if bodies.lacks_key and not self._status.is_started:

@@ -11,16 +11,15 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, ClassVar, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 import attrs
 
 from durable_queue._core import cancelling, explaining, holding, operations, reopening, scheduling
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.calls.handoffs import HandOffs
-from durable_queue._engine.calls.queries import Queries
-from durable_queue._engine.calls.waits import Waits
+from durable_queue._engine.calls.operation import Operation, Query, Target
+from durable_queue._engine.calls.situation import explain_here
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
@@ -36,52 +35,8 @@ from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
 
-T = TypeVar("T")
-
 MAX_LEFT = 10
 """How many of the texts that it could not rewrite a rotation names."""
-
-
-@attrs.frozen(eq=False, repr=False)
-class Target:
-    """The queue in which an operation runs."""
-
-    parts: Parts
-    queries: Queries
-    hand_offs: HandOffs
-    waits: Waits
-
-
-class Operation(Generic[T]):
-    """A checked call; a subclass is an attrs class whose fields are the arguments.
-
-    Attributes:
-        name: what a request calls it.
-        answer_type: `T`, by which the answer to a request is decoded.
-        has_contents: whether its arguments or its answer hold what a queue with keys encrypts.
-    """
-
-    name: ClassVar[str]
-    answer_type: ClassVar[Any]
-    has_contents: ClassVar[bool] = False
-
-    async def run(self, target: Target, caller: Caller) -> T | Operation[T]:
-        """Make at most one transaction, and return the answer or what remains to be done."""
-        return await caller.change(self.decide, lambda _: self.written(target.parts))
-
-    async def decide(self, tx: Transaction) -> T | Operation[T]:
-        """Put the changes into the transaction, for an operation that does not override `run`."""
-        raise NotImplementedError
-
-    def written(self, parts: Parts) -> None:
-        """Update what is in memory, once the transaction is stored."""
-
-    async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
-        """Do what only the caller's process can, before the operation is sent."""
-
-
-class Query(Operation[T]):
-    """An operation that reads what a started queue has in memory."""
 
 
 @attrs.define(repr=False, eq=False)
@@ -413,7 +368,7 @@ class Explain(Query[Explanation]):
     task_id: str
 
     async def run(self, target: Target, caller: Caller) -> Explanation:
-        return await target.queries.explain(explaining.explain, self.task_id)
+        return await explain_here(target, explaining.explain, self.task_id)
 
 
 @attrs.define(repr=False, eq=False)
@@ -424,7 +379,7 @@ class ExplainGroup(Query[GroupExplanation]):
     group: str
 
     async def run(self, target: Target, caller: Caller) -> GroupExplanation:
-        return await target.queries.explain(explaining.explain_group, self.group)
+        return await explain_here(target, explaining.explain_group, self.group)
 
 
 @attrs.define(repr=False, eq=False)

@@ -1,34 +1,25 @@
-"""The methods that read many tasks or describe the queue: lists, dead letters, health and explanations."""
+"""The methods that read many tasks or describe the queue: lists, dead letters and health."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Awaitable, Callable, Collection
-from datetime import datetime, timedelta
-from functools import partial
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Collection
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from durable_queue._core.explaining import Situation
-from durable_queue._core.failures import parked_failure, reason_of, status_of
-from durable_queue._core.transaction import Transaction
-from durable_queue._engine.calls.replies import Reply
-from durable_queue._engine.limits.limiter import Obstacle
-from durable_queue._engine.limits.rates import microseconds
-from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
+from durable_queue._core.failures import reason_of, status_of
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._ordering import order_key
 from durable_queue._util.storage_faults import fault_of, with_cause
-from durable_queue.clock import later
-from durable_queue.explanations import ExplanationReason, ReasonKind
 from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
 from durable_queue.storage import PAGE_SIZE, TaskFilter
-from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+from durable_queue.tasks import StoredTask, TaskStatus
 
-T = TypeVar("T")
+if TYPE_CHECKING:
+    from durable_queue._engine.calls.replies import Reply
 
 
 class Queries:
@@ -103,75 +94,6 @@ class Queries:
             size = min(2 * size, PAGE_SIZE)
         return found
 
-    async def explain(
-        self,
-        rule: Callable[[Transaction, str, Situation], Awaitable[T]],
-        subject: str,
-        *,
-        is_elsewhere: bool = False,
-    ) -> T:
-        """Explain a task or a group; `is_elsewhere` if another program runs it, so the types here say nothing."""
-        situation = self._situation()
-        if is_elsewhere:
-            situation = attrs.evolve(
-                situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
-            )
-        return await self._writer.read(
-            rule(Transaction(self._parts.storage, situation.now), subject, situation)
-        )
-
-    def _situation(self) -> Situation:
-        parts = self._parts
-        now = parts.clock.now()
-        limits = parts.slots.limits()
-
-        def obstacles(task: StoredTask) -> list[ExplanationReason]:
-            found = limits.obstacles(parts.keyed.known(task))
-            return [_reason(obstacle, now, microseconds(parts.clock)) for obstacle in found]
-
-        def failure_if_parked(task: StoredTask) -> TaskFailure | None:
-            reason = parts.registry.reason_to_park(task)
-            return None if reason is None else parked_failure(task, reason, at=now)
-
-        return Situation(
-            now=now,
-            run_state=parts.status.state,
-            slots=parts.slots.count,
-            free_slots=parts.slots.count - parts.failed.slots_used,
-            running=parts.slots.attempts.keys(),
-            storage=self._common_failure(),
-            has_handler=parts.registry.has_handler,
-            parked_failure=failure_if_parked,
-            obstacles=obstacles,
-            ahead_of=partial(parts.precedence.ahead_of, running=[one.task for one in parts.slots.running]),
-            has_keyed_rate=parts.limiter.has_keyed_rate,
-            outage=parts.outages.reason_for,
-            refused_writes=self._refused_writes(),
-        )
-
-    def _common_failure(self) -> ExplanationReason | None:
-        """Return the failure of the storage that concerns every task; not one that other tasks pass by."""
-        faults, refused = self._parts.faults, self._parts.failed.by_task.values()
-        if faults.consecutive and not faults.is_for_task:
-            return _storage_reason(faults.consecutive, faults.fault)
-        has_all_slots = len(refused) >= self._parts.slots.count
-        for single in refused:
-            if has_all_slots or single.failures < MAX_WRITE_FAILURES:
-                return _storage_reason(single.failures, single.fault)
-        return None
-
-    def _refused_writes(self) -> dict[str, ExplanationReason]:
-        """Return, by task id, the failure that keeps a claim or an outcome unwritten."""
-        faults, refused = self._parts.faults, {}
-        if faults.consecutive and not faults.is_for_task:
-            ended = (id_ for id_, attempt in self._parts.slots.attempts.items() if not attempt.is_running)
-            refused = dict.fromkeys(
-                ended, _storage_reason(faults.consecutive, faults.fault, is_for_task=True)
-            )
-        for task_id, single in self._parts.failed.by_task.items():
-            refused[task_id] = _storage_reason(single.failures, single.fault, is_for_task=True)
-        return refused
-
     def health(self) -> QueueHealth:
         """Return the state of the queue as far as it is in memory."""
         parts = self._parts
@@ -220,22 +142,3 @@ class Queries:
             return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}, None
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             return {}, fault_of(error)
-
-
-def _storage_reason(failures: int, fault: str, *, is_for_task: bool = False) -> ExplanationReason:
-    return ExplanationReason(
-        kind=ReasonKind.STORAGE, count=failures, storage_fault=fault, is_for_task=is_for_task
-    )
-
-
-def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationReason:
-    until = (
-        None if obstacle.until == math.inf else later(now, timedelta(microseconds=obstacle.until - monotonic))
-    )
-    return ExplanationReason(
-        kind=obstacle.kind,
-        name=obstacle.name,
-        count=obstacle.most,
-        until=until,
-        is_for_key=obstacle.is_for_key,
-    )

@@ -19,7 +19,6 @@ from durable_queue._engine.notifier import Waiter
 from durable_queue._util.pause import Pause
 from durable_queue.clock import within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
-from durable_queue.explanations import ReasonKind
 from durable_queue.health import DrainResult, RunState
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox, Stopwatch
 from durable_queue.storage import TaskFilter, pages
@@ -106,7 +105,7 @@ class Waits:
                     if (
                         retries
                         and task.attempts
-                        and all(one.kind is not ReasonKind.GATE for one in limits.obstacles(task))
+                        and all(one.kind != "gate" for one in limits.obstacles(task))
                     ):
                         return True
         return False

@@ -6,17 +6,20 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from heapq import nsmallest
+from typing import TYPE_CHECKING
 
 from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._engine.limits.keys import find_key, key_of
-from durable_queue._engine.limits.lanes import Lanes
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import NO_LIMIT
 from durable_queue._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.clock import EPOCH
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._engine.limits.lanes import Lanes
 
 
 class KeyedReady:
@@ -96,6 +99,8 @@ class KeyedReady:
             return None
         lanes = self.lanes.get(name)
         if lanes is None or lanes.is_empty:
+            from durable_queue._engine.limits.lanes import Lanes  # noqa: PLC0415 - most programs have no limit keys
+
             lanes = self.lanes[name] = Lanes(name)
         if await lanes.refresh(tx):
             return lanes

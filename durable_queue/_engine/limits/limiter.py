@@ -11,30 +11,31 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from datetime import timedelta
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from durable_queue._engine.limits.rates import Rate, RateKeys, keys_of, microseconds
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock, TimerHandle
-from durable_queue.explanations import ReasonKind
 from durable_queue.gates import ManualGate
-from durable_queue.limits import RateLimit
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue.limits import RateLimit
 
 
 class Obstacle(NamedTuple):
     """One limit, gate or rate that keeps a task from starting.
 
     Attributes:
-        kind: which of them.
+        kind: which of them, as the value of a `ReasonKind`.
         name: the name of the gate, the rate or a shared limit.
         most: how many tasks of the type may run at once, for a limit.
         until: when it ends, in `microseconds`; infinity if that does not depend on time.
         is_for_key: whether it is a limit of the type that counts for each key of `limit_by`.
     """
 
-    kind: ReasonKind
+    kind: Literal["gate", "limit", "rate"]
     name: str | None
     most: int | None
     until: float
@@ -147,24 +148,24 @@ class ClaimLimits:
         if task_type is not None:
             for gate in sorted(task_type.gates):
                 if not self._gates[gate].is_open:
-                    yield Obstacle(ReasonKind.GATE, gate, None, math.inf)
+                    yield Obstacle("gate", gate, None, math.inf)
             most = task_type.max_concurrent
             if most is not None and task_type.limit_by is None:
                 if self._running[name] >= most:
-                    yield Obstacle(ReasonKind.LIMIT, None, most, math.inf)
+                    yield Obstacle("limit", None, most, math.inf)
             elif (
                 most is not None
                 and limit_key not in (None, NO_LIMIT)
                 and self._running_by_key[name, limit_key] >= most
             ):
-                yield Obstacle(ReasonKind.LIMIT, None, most, math.inf, is_for_key=True)
+                yield Obstacle("limit", None, most, math.inf, is_for_key=True)
         for limit, (most, types) in self._shared.items():
             if name in types and sum(self._running[one] for one in types) >= most:
-                yield Obstacle(ReasonKind.LIMIT, limit, most, math.inf)
+                yield Obstacle("limit", limit, most, math.inf)
         for rate, key in keys:
             until = rate.free_at(key, self._taken[rate.name, key], self.now)
             if until > self.now:
-                yield Obstacle(ReasonKind.RATE, rate.name, None, until, rate.is_by_limit_key)
+                yield Obstacle("rate", rate.name, None, until, rate.is_by_limit_key)
 
 
 class Start:

@@ -7,12 +7,14 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Hashable
 from datetime import timedelta
 from operator import eq
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from durable_queue._engine.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock
-from durable_queue.limits import RateLimit
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue.limits import RateLimit
 
 logger = logging.getLogger("durable_queue")
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-import attrs
-
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue.tasks import StoredTask
@@ -14,7 +12,6 @@ OUTCOMES_PER_WRITE = 256
 """How many outcomes share one write at most."""
 
 
-@attrs.define(eq=False, repr=False)
 class Batch:
     """The worker's part of one transaction.
 
@@ -26,11 +23,20 @@ class Batch:
         fault: the fault behind the latest of these failures.
     """
 
-    attempts: list[Attempt]
-    claimed: Sequence[StoredTask] = ()
-    is_single: bool = False
-    failures: int = 0
-    fault: str = "other"
+    def __init__(
+        self,
+        attempts: list[Attempt],
+        claimed: Sequence[StoredTask] = (),
+        *,
+        is_single: bool = False,
+        failures: int = 0,
+        fault: str = "other",
+    ) -> None:
+        self.attempts = attempts
+        self.claimed = claimed
+        self.is_single = is_single
+        self.failures = failures
+        self.fault = fault
 
 
 class Batching:

@@ -6,8 +6,6 @@ import math
 from collections.abc import Collection, Iterable
 from datetime import datetime
 
-import attrs
-
 from durable_queue._core.claims import ReadyCache
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
@@ -31,13 +29,13 @@ CLOCK_SETBACK = 3600.0
 """Seconds by which the clock must go back before tasks are planned again; less only makes waits a little longer."""
 
 
-@attrs.define(eq=False, repr=False)
 class _Taken:
     """The work of the transaction under way, which has to be done again if that is not written."""
 
-    is_replanning: bool
-    to_review: list[str] = attrs.Factory(list)
-    deadlines: list[tuple[datetime, str]] = attrs.Factory(list)
+    def __init__(self, *, is_replanning: bool) -> None:
+        self.is_replanning = is_replanning
+        self.to_review: list[str] = []
+        self.deadlines: list[tuple[datetime, str]] = []
 
 
 class Housekeeping:
@@ -132,7 +130,7 @@ class Housekeeping:
     async def run(self, tx: Transaction) -> list[StoredTask]:
         """Put a batch of all that is due into the transaction, and return the tasks that this has ended."""
         timers = self._timers
-        taken = self._taken = _Taken(self._is_replanning)
+        taken = self._taken = _Taken(is_replanning=self._is_replanning)
         if timers.begin_housekeeping():
             await self._poll(tx)
         if self._types_checked != (registrations := self._registry.registrations):

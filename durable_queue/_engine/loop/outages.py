@@ -5,15 +5,17 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from durable_queue._engine.attempts.references import is_on_cluster
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue.clock import QueueClock
-from durable_queue.explanations import ExplanationReason, ReasonKind
 from durable_queue.health import Outage
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue.explanations import ExplanationReason
 
 logger = logging.getLogger("durable_queue")
 
@@ -97,6 +99,8 @@ class Outages:
 
     def reason_for(self, task: StoredTask) -> ExplanationReason | None:
         """Return the outage that affects a task."""
+        from durable_queue.explanations import ExplanationReason, ReasonKind  # noqa: PLC0415 - most programs ask for none
+
         if task.id in self._unwatched:
             return ExplanationReason(kind=ReasonKind.HANDED_OFF, outage=_UNWATCHED)
         for name, runner in self._runners.items():

@@ -10,9 +10,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
-import attrs
 import cattrs
 
 from durable_queue._boundary import StorageBoundary
@@ -44,16 +43,15 @@ from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue._engine.task_log import TaskLog
-from durable_queue.adaptive import AdaptiveConcurrency
 from durable_queue.clock import QueueClock
 from durable_queue.storage import QueueStorage
 
 if TYPE_CHECKING:
+    from durable_queue.adaptive import AdaptiveConcurrency
     from durable_queue.encryption import Keys
 
 
-@attrs.frozen(kw_only=True, eq=False, repr=False)
-class Options:
+class Options(NamedTuple):
     """The arguments of a `DurableQueue`, after they have been checked."""
 
     clock: QueueClock
@@ -115,7 +113,14 @@ class Parts(ABC):
         self.interruptions = Interruptions(registry.interruption_of)
         self.progress = ProgressBoard(clock, notifier.emit, lambda: self.slots.attempts)
         self.services = Services(
-            storage, clock, faults, limiter, self.progress, drafter, encrypting, lambda: status.is_started
+            storage,
+            clock,
+            faults,
+            limiter=limiter,
+            progress=self.progress,
+            drafter=drafter,
+            encrypting=encrypting,
+            is_started=lambda: status.is_started,
         )
         self.slots = slots = Slots(
             options.max_concurrent_tasks,

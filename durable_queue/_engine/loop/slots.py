@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
@@ -20,15 +21,17 @@ from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.limits.meter import Meter
-from durable_queue._engine.limits.tuner import SlotTuner
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue._engine.task_log import log_not_interrupted
-from durable_queue.adaptive import AdaptiveConcurrency
 from durable_queue.clock import TimerHandle
 from durable_queue.tasks import StoredTask, TaskStatus
+
+if TYPE_CHECKING:
+    from durable_queue._engine.limits.tuner import SlotTuner
+    from durable_queue.adaptive import AdaptiveConcurrency
 
 SUSPENSION = timedelta(seconds=1)
 """How long nothing is claimed once the program seems to exit. A task that was claimed then would lose an attempt."""
@@ -65,10 +68,14 @@ class Slots:
         prepare_exit: Callable[[Attempt], Awaitable[bool]],
         wake: Callable[[], None],
     ) -> None:
-        self.count, self.most = (wanted, wanted) if isinstance(wanted, int) else (wanted.min, wanted.max)
-        self.tuner = (
-            None if isinstance(wanted, int) else SlotTuner(wanted, services.clock, meter, self._set_count)
-        )
+        self.tuner: SlotTuner | None = None
+        if isinstance(wanted, int):
+            self.count = self.most = wanted
+        else:
+            from durable_queue._engine.limits import tuner  # noqa: PLC0415 - most programs fix the number
+
+            self.count, self.most = wanted.min, wanted.max
+            self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_count)
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
         self.requeued: list[str] = []

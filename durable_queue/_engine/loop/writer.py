@@ -33,8 +33,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, TypeVar
 
-import attrs
-
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.faults import is_locked
@@ -67,16 +65,22 @@ _ABANDONED = "the queue was stopped or lost its lock before the storage had answ
 _CLOSED = "the queue was closed before the storage had answered"
 
 
-@attrs.define(repr=False, eq=False)
 class _Call:
     """A public call on its way through a transaction; see `Writer.submit`."""
 
-    decide: Callable[[Transaction], Awaitable[Any]]
-    future: asyncio.Future[Any]
-    needs_consumer: bool
-    on_written: Callable[[Any], object] | None
-    answer: Any = None
-    locked_since: float | None = None
+    def __init__(
+        self,
+        decide: Callable[[Transaction], Awaitable[Any]],
+        future: asyncio.Future[Any],
+        needs_consumer: bool,
+        on_written: Callable[[Any], object] | None,
+    ) -> None:
+        self.decide = decide
+        self.future = future
+        self.needs_consumer = needs_consumer
+        self.on_written = on_written
+        self.answer: Any = None
+        self.locked_since: float | None = None
 
 
 class Writer:

@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 from durable_queue import Explanation, ExplanationReason, ReasonKind, TaskStatus
-from durable_queue._operator.display import describe_explanation
+from durable_queue._operator.explained import describe_explanation
 from durable_queue._sentences import Style
 from durable_queue_sqlite._sql.schema import MIGRATIONS
 from tests.command.operate.support import ROOT, task

@@ -1,0 +1,133 @@
+"""Explains a task or a group with what this queue has in memory; the rules are in `_core/explaining.py`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from datetime import datetime, timedelta
+from functools import partial
+from typing import TypeVar
+
+import attrs
+
+from durable_queue._core.explaining import Situation, unanswered
+from durable_queue._core.failures import parked_failure
+from durable_queue._core.transaction import Transaction
+from durable_queue._engine.calls.operation import Target
+from durable_queue._engine.calls.replies import Reply
+from durable_queue._engine.limits.limiter import Obstacle
+from durable_queue._engine.limits.rates import microseconds
+from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
+from durable_queue._engine.loop.parts import Parts
+from durable_queue.clock import later
+from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+from durable_queue.tasks import StoredTask, TaskFailure
+
+_Explained = TypeVar("_Explained", Explanation, GroupExplanation)
+
+
+async def explain_with(
+    reply: Reply[_Explained],
+    target: Target,
+    rule: Callable[[Transaction, str, Situation], Awaitable[_Explained]],
+    subject: str,
+) -> _Explained:
+    """Return the explanation that the consumer has sent, or else the best one that this queue can give."""
+    if reply.answer is not None:
+        return reply.answer
+    parts, why = target.parts, reply.why_unanswered
+    # A program that knows no type at all only looks at the file.
+    only_reads = parts.storage.consumer_mailbox is not None and not (
+        parts.registry.types or parts.status.is_started
+    )
+    found = await explain_here(target, rule, subject, is_elsewhere=why is not None or only_reads)
+    return found if why is None else unanswered(found, why, reply.fault)
+
+
+async def explain_here(
+    target: Target,
+    rule: Callable[[Transaction, str, Situation], Awaitable[_Explained]],
+    subject: str,
+    *,
+    is_elsewhere: bool = False,
+) -> _Explained:
+    """Explain a task or a group; `is_elsewhere` if another program runs it, so the types here say nothing."""
+    situation = _situation(target.parts)
+    if is_elsewhere:
+        situation = attrs.evolve(
+            situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
+        )
+    return await target.writer.read(
+        rule(Transaction(target.parts.storage, situation.now), subject, situation)
+    )
+
+
+def _situation(parts: Parts) -> Situation:
+    now = parts.clock.now()
+    limits = parts.slots.limits()
+
+    def obstacles(task: StoredTask) -> list[ExplanationReason]:
+        found = limits.obstacles(parts.keyed.known(task))
+        return [_reason(obstacle, now, microseconds(parts.clock)) for obstacle in found]
+
+    def failure_if_parked(task: StoredTask) -> TaskFailure | None:
+        reason = parts.registry.reason_to_park(task)
+        return None if reason is None else parked_failure(task, reason, at=now)
+
+    return Situation(
+        now=now,
+        run_state=parts.status.state,
+        slots=parts.slots.count,
+        free_slots=parts.slots.count - parts.failed.slots_used,
+        running=parts.slots.attempts.keys(),
+        storage=_common_failure(parts),
+        has_handler=parts.registry.has_handler,
+        parked_failure=failure_if_parked,
+        obstacles=obstacles,
+        ahead_of=partial(parts.precedence.ahead_of, running=[one.task for one in parts.slots.running]),
+        has_keyed_rate=parts.limiter.has_keyed_rate,
+        outage=parts.outages.reason_for,
+        refused_writes=_refused_writes(parts),
+    )
+
+
+def _common_failure(parts: Parts) -> ExplanationReason | None:
+    """Return the failure of the storage that concerns every task; not one that other tasks pass by."""
+    faults, refused = parts.faults, parts.failed.by_task.values()
+    if faults.consecutive and not faults.is_for_task:
+        return _storage_reason(faults.consecutive, faults.fault)
+    has_all_slots = len(refused) >= parts.slots.count
+    for single in refused:
+        if has_all_slots or single.failures < MAX_WRITE_FAILURES:
+            return _storage_reason(single.failures, single.fault)
+    return None
+
+
+def _refused_writes(parts: Parts) -> dict[str, ExplanationReason]:
+    """Return, by task id, the failure that keeps a claim or an outcome unwritten."""
+    faults, refused = parts.faults, {}
+    if faults.consecutive and not faults.is_for_task:
+        ended = (id_ for id_, attempt in parts.slots.attempts.items() if not attempt.is_running)
+        refused = dict.fromkeys(ended, _storage_reason(faults.consecutive, faults.fault, is_for_task=True))
+    for task_id, single in parts.failed.by_task.items():
+        refused[task_id] = _storage_reason(single.failures, single.fault, is_for_task=True)
+    return refused
+
+
+def _storage_reason(failures: int, fault: str, *, is_for_task: bool = False) -> ExplanationReason:
+    return ExplanationReason(
+        kind=ReasonKind.STORAGE, count=failures, storage_fault=fault, is_for_task=is_for_task
+    )
+
+
+def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationReason:
+    until = (
+        None if obstacle.until == math.inf else later(now, timedelta(microseconds=obstacle.until - monotonic))
+    )
+    return ExplanationReason(
+        kind=ReasonKind(obstacle.kind),
+        name=obstacle.name,
+        count=obstacle.most,
+        until=until,
+        is_for_key=obstacle.is_for_key,
+    )
