@@ -16,6 +16,7 @@ from typing import NamedTuple
 from durable_queue._caching.code_objects import attributes_of
 from durable_queue._util.json_text import SCALARS
 
+_COLLECTIONS = (list, tuple, set, frozenset, deque)
 _WITHOUT_PATHS = (str, bytes, int, float, date, time, timedelta, PurePath, type, FunctionType, ModuleType)
 _MOST_NAMES = 100
 _EXECUTABLE = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
@@ -49,7 +50,7 @@ def paths_in(root: object) -> list[str]:
 def paths_among(values: Iterable[object]) -> list[str]:
     """Return each `Path` among some values, once. One that begins with ``~`` also stands for its expansion."""
     paths = [os.fspath(value) for value in values if isinstance(value, Path)]
-    return list(dict.fromkeys([*paths, *map(os.path.expanduser, paths)]))
+    return list(dict.fromkeys([*paths, *map(os.path.expanduser, paths)])) if paths else []
 
 
 def parts_of(root: object) -> list[object]:
@@ -69,7 +70,7 @@ def parts_of(root: object) -> list[object]:
 def _members_of(value: object) -> Iterable[object]:
     if isinstance(value, Mapping):
         return [*value.keys(), *value.values()]
-    if isinstance(value, list | tuple | set | frozenset | deque):
+    if isinstance(value, _COLLECTIONS):
         return value
     return () if isinstance(value, _WITHOUT_PATHS) else attributes_of(value).values()
 
@@ -113,6 +114,8 @@ def states_of(paths: Iterable[str]) -> list[FileState]:
 
 
 def _state_of(path: str) -> FileState:
+    if (found := _regular_file_without_links(path)) is not None:
+        return FileState(path, os.path.abspath(path), found.st_size, found.st_mtime_ns)  # noqa: PTH100 - as text
     resolved = os.path.realpath(path)
     try:
         found = os.stat(path)  # noqa: PTH116 - making a Path takes longer than the call
@@ -123,9 +126,25 @@ def _state_of(path: str) -> FileState:
     return FileState(path, resolved, found.st_size, found.st_mtime_ns)
 
 
+def _regular_file_without_links(path: str) -> os.stat_result | None:
+    """Return the status of a file if its real path is just its absolute path, which is far quicker to get."""
+    # On Windows `realpath` also corrects the spelling, and elsewhere it drops one of two leading slashes.
+    if os.name != "posix" or path.startswith("//"):
+        return None
+    end = 0
+    try:
+        while (end := path.find("/", end + 1)) > 0:
+            if stat.S_ISLNK(os.lstat(path[:end]).st_mode):
+                return None
+        found = os.lstat(path)
+    except OSError:
+        return None
+    return found if stat.S_ISREG(found.st_mode) else None
+
+
 def are_unchanged(states: list[FileState]) -> bool:
     """Whether some files are still in these states; False if that cannot be told."""
     try:
-        return states_of(state.path for state in states) == states
+        return [_state_of(state.path) for state in states] == states
     except (OSError, ValueError):
         return False
