@@ -14,11 +14,8 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
-from itertools import takewhile
+from functools import cache, partial
 from typing import NamedTuple, TypeVar, cast
-
-import attrs
 
 from durable_queue._caching import names
 from durable_queue._caching.entries import Result, results_in, text_of
@@ -52,13 +49,11 @@ SLOW_DISK = 1.0
 """The seconds that a transaction waits for the states of files. After a longer wait, each attempt looks for itself."""
 
 
-@attrs.frozen(eq=False, repr=False)
 class Miss:
     """A call that has to run, the watch on its files, and whether a setting differed before the call."""
 
-    call: CachedCall
-    watch: Watch
-    drift: Degree
+    def __init__(self, call: CachedCall, watch: Watch, drift: Degree) -> None:
+        self.call, self.watch, self.drift = call, watch, drift
 
 
 class Comparison(NamedTuple):
@@ -116,6 +111,7 @@ class Cache:
         self._reports = Reports(self.say)
         self._drift = Drift(self._registry, self._hooks)
         self._prefetched: dict[str, CachedCall] = {}
+        self._prefetched_ids_by_name: dict[str, list[str]] = {}
         self._handed_off: dict[str, Miss] = {}
 
     def note_type(self, task_type: TaskType) -> None:
@@ -145,7 +141,7 @@ class Cache:
             await self._with_retries("get_entries", partial(self._read_entries, [call]))
         self._reports.looked_up(call)
         drift = self._drift.of_settings(call)
-        [found] = await self._find([call])
+        [found] = await self._find([call]) if call.results else [None]
         if found is not None and (outcome := self._outcome_of(call, found)):
             return outcome
         if self._reports.wants_reason(call):
@@ -216,8 +212,8 @@ class Cache:
         """End the turn of a call, once the storage has all that this call will put into its entry."""
         self.turns.give_back(call)
         self._drift.end_call(call, has_returned=False)
-        for task_id in [task_id for task_id, one in self._prefetched.items() if one.name == call.name]:
-            del self._prefetched[task_id]
+        for task_id in self._prefetched_ids_by_name.pop(call.name, ()):
+            self._prefetched.pop(task_id, None)
 
     # A call on a cluster
 
@@ -238,10 +234,12 @@ class Cache:
 
     def may_hit(self, task: StoredTask) -> bool:
         """Whether a ready task is worth a place in `leading_hits`: it can be judged alone, and has not missed."""
+        return self._may_hit(task, self._prefetched_for(task))
+
+    def _may_hit(self, task: StoredTask, call: CachedCall | None) -> bool:
         task_type = self._registry.types.get(task.type)
         if task_type is None or not task_type.cache or task_type.gates or task.takes_outputs:
             return False
-        call = self._prefetched_for(task)
         has_missed = call is not None and (call.has_missed or self.turns.is_taken(call))
         return not (has_missed or self._is_disk_slow) and self._registry.reason_to_park(task) is None
 
@@ -252,9 +250,10 @@ class Cache:
         """
         if self._prefetched_for(tasks[0]) is None:
             await self._prefetch(tasks)
-        calls = []
-        for task in takewhile(self.may_hit, tasks):
-            if (call := self._prefetched_for(task)) is None:
+        calls, working_directory = [], cache(os.getcwd)
+        for task in tasks:
+            call = self._prefetched_for(task, working_directory)
+            if call is None or not self._may_hit(task, call):
                 break
             calls.append(call)
         for call in {call.state: call for call in calls}.values():
@@ -277,7 +276,8 @@ class Cache:
         return hits
 
     async def _prefetch(self, tasks: Sequence[StoredTask]) -> None:
-        calls = {}
+        # Each system call lets a handler's thread take over. `_prefetched_for` notices if the directory changes.
+        calls, working_directory = {}, cache(os.getcwd)
         for task in filter(self.may_hit, tasks):
             task_type = self._registry.types[task.type]
             if task.type != tasks[0].type and not self._functions.has_taken(task_type):
@@ -285,17 +285,22 @@ class Cache:
                 continue
             # The attempt of such a task fails it, with the reason.
             with suppress(Exception):
-                calls[task.id] = self._functions.call_of(task, task_type, task_type.decode(task), None)
+                arguments = task_type.decode(task)
+                calls[task.id] = self._functions.call_of(task, task_type, arguments, None, working_directory)
         await self._read_entries(list(calls.values()))
-        self._prefetched = calls
+        self._prefetched, self._prefetched_ids_by_name = calls, {}
+        for task_id, call in calls.items():
+            self._prefetched_ids_by_name.setdefault(call.name, []).append(task_id)
 
-    def _prefetched_for(self, task: StoredTask) -> CachedCall | None:
+    def _prefetched_for(
+        self, task: StoredTask, working_directory: Callable[[], str] = os.getcwd
+    ) -> CachedCall | None:
         call = self._prefetched.get(task.id)
         if call is None or call.task_type is not self._registry.types.get(task.type):
             return None
         # A key gives its id to the next task that has it, whose arguments may be others.
-        is_same = _payload_of(call.task) == _payload_of(task)
-        return call if is_same and (call.folder is None or call.folder == os.getcwd()) else None  # noqa: PTH109 - as text
+        is_same = call.task is task or _payload_of(call.task) == _payload_of(task)
+        return call if is_same and (call.folder is None or call.folder == working_directory()) else None
 
     # A run that may go on
 

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING
-
-import attrs
 
 from durable_queue._caching.entries import Result, entry_name
 from durable_queue._caching.files import parts_of, paths_among
 from durable_queue._caching.states import State
 from durable_queue._engine.task_type import TaskType
 from durable_queue._util.facts import facts_text
-from durable_queue._util.json_text import unlimited_text
+from durable_queue._util.json_text import SCALARS, unlimited_text
 from durable_queue._util.templates import Results, filled
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import StoredTask
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
     from durable_queue._caching.variables import Place
 
 
-@attrs.define(eq=False, repr=False, kw_only=True)
 class CachedCall:
     """A task of a cached function.
 
@@ -38,19 +36,22 @@ class CachedCall:
         has_missed: whether it is known that none of them fits.
     """
 
-    task: StoredTask
-    task_type: TaskType
-    identity: tuple[object, ...]
-    folder: str | None
-    name: str = attrs.field(init=False)
-    state: State
-    paths: Sequence[str]
-    results: Sequence[Result] = ()
-    stored_at: datetime | None = None
-    has_missed: bool = False
-
-    def __attrs_post_init__(self) -> None:
-        self.name = self.name_in(self.folder)
+    def __init__(
+        self,
+        task: StoredTask,
+        task_type: TaskType,
+        *,
+        identity: tuple[object, ...],
+        folder: str | None,
+        state: State,
+        paths: Sequence[str],
+    ) -> None:
+        self.task, self.task_type, self.state, self.paths = task, task_type, state, paths
+        self.identity, self.folder = identity, folder
+        self.name = self.name_in(folder)
+        self.results: Sequence[Result] = ()
+        self.stored_at: datetime | None = None
+        self.has_missed = False
 
     def name_in(self, folder: str | None) -> str:
         """Return the name that its entry has in a working directory."""
@@ -65,6 +66,7 @@ class CachedFunctions:
 
     def __init__(self) -> None:
         self._codes: dict[TaskType | type, Code] = {}
+        self._defaults: dict[TaskType, dict[str, object]] = {}
         self._states: dict[tuple[object, ...], State] = {}
         self._blanks: dict[Place, object] = {}
 
@@ -73,11 +75,16 @@ class CachedFunctions:
         return task_type in self._codes
 
     def call_of(
-        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+        self,
+        task: StoredTask,
+        task_type: TaskType,
+        arguments: object,
+        results: Results | None,
+        working_directory: Callable[[], str] = os.getcwd,
     ) -> CachedCall:
         """Return the call of a task, given its decoded arguments and the results that are filled into those."""
         given, function = vars(arguments), self._code_of(task_type)
-        left_out = {name: value for name, value in _defaults_of(task_type).items() if name not in given}
+        left_out = {name: value for name, value in self._defaults[task_type].items() if name not in given}
         parts = parts_of([*given.values(), *left_out.values()])
         paths = paths_among(parts)
         # An argument may be of a subclass that the function's code never names.
@@ -91,10 +98,10 @@ class CachedFunctions:
         # Without this, each `version` would keep an entry of its own.
         older_version = None if task.payload_version == task_type.version else task.payload_version
         return CachedCall(
-            task=task,
-            task_type=task_type,
+            task,
+            task_type,
             identity=(task.type, older_version, _payload_of(task, task_type, results)),
-            folder=None if all(map(os.path.isabs, paths)) else os.getcwd(),  # noqa: PTH109 - as text
+            folder=None if all(map(os.path.isabs, paths)) else working_directory(),
             state=self._states[key],
             paths=paths,
         )
@@ -104,7 +111,8 @@ class CachedFunctions:
             from durable_queue._caching.code import Code  # noqa: PLC0415 - most programs cache nothing
 
             if isinstance(source, TaskType):
-                self._codes[source] = Code(source.handler, _defaults_of(source), self._blanks)
+                self._defaults[source] = _defaults_of(source)
+                self._codes[source] = Code(source.handler, self._defaults[source], self._blanks)
             else:
                 self._codes[source] = Code(source, {}, self._blanks)
         return self._codes[source]
@@ -121,9 +129,13 @@ def _payload_of(
     """Return the stored form of the arguments, which is the same for a value and for an output that gives it."""
     if results is None:
         return task.payload_text, task.payload_facts
-    data, facts = filled(task.payload_text, task.payload_facts, results)
-    if isinstance(task_type.codec, FunctionCodec) and (names := task_type.codec.dict_parameters):
-        # These parameters show the order of an output's fields, so the result may depend on it.
-        arranged, _ = filled(task.payload_text, task.payload_facts, results, arrange=task_type.in_field_order)
-        data |= {name: arranged[name] for name in names if name in data}
+    fill = partial(filled, task.payload_text, task.payload_facts, results)
+    # These parameters show the order of an output's fields, so the result may depend on it.
+    ordered = task_type.codec.dict_parameters if isinstance(task_type.codec, FunctionCodec) else ()
+    data, facts = fill(arrange=task_type.in_field_order if ordered else None)
+    if ordered and (
+        others := [name for name in data if name not in ordered and type(data[name]) not in SCALARS]
+    ):
+        as_stored, _ = fill()
+        data |= {name: as_stored[name] for name in others}
     return unlimited_text(data), facts_text(facts)
