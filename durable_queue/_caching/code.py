@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
-import sys
-from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from hashlib import sha256
 from pathlib import Path
 
 from durable_queue._caching import names
@@ -19,14 +16,12 @@ from durable_queue._caching.code_definitions import default_of
 from durable_queue._caching.code_objects import is_a
 from durable_queue._caching.earlier import EarlierCode
 from durable_queue._caching.files import paths_among
-from durable_queue._caching.parts import Kind, Part, Parts
+from durable_queue._caching.parts import PYTHON_VERSION, Kind, Part, Parts, digest_of_texts, digests_by_name
 from durable_queue._caching.reach import Reach, reach_of
 from durable_queue._caching.settings import Settings
 from durable_queue._caching.variables import Place
 
 logger = logging.getLogger("durable_queue")
-
-PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 
 _LARGE = 20_000
 """The `Part.size` from which one more digest takes a noticeable time."""
@@ -61,7 +56,7 @@ class Code:
         given = {parameter: default_of(parameter, value) for parameter, value in (defaults or {}).items()}
         parts = parts_of_function(root, given.values(), {} if blanks is None else blanks)
         self.scope = parts.scope
-        self.digest = _digest([PYTHON_VERSION, parts.whole])
+        self.digest = digest_of_texts([PYTHON_VERSION, parts.whole])
         self.parts = {names.PYTHON: PYTHON_VERSION} | digests_by_name(parts.found)
         first_digests = {part.name: part.digest for part in reversed(parts.found)}
         self.defaults = {parameter: (one.name, first_digests[one.name]) for parameter, one in given.items()}
@@ -114,18 +109,6 @@ def _same_in_each_process(parts: Parts) -> dict[str, str]:
 def changes_by(functions: Iterable[object]) -> Changes:
     """Return what some functions and their helpers change."""
     return Changes(code for function in functions for code in Parts(function).own_code)
-
-
-def _digest(texts: Iterable[str]) -> str:
-    return sha256(" ".join(texts).encode()).hexdigest()[:32]
-
-
-def digests_by_name(parts: Iterable[Part]) -> dict[str, str]:
-    """Return one digest for each name among some parts."""
-    digests = defaultdict(set)
-    for part in parts:
-        digests[part.name].add(part.digest)
-    return {name: _digest(sorted(found))[:16] for name, found in digests.items()}
 
 
 def _is_data_of_instance(part: Part, parts: Parts) -> bool:

@@ -33,7 +33,7 @@ if sys.version_info >= (3, 14):
 Description = tuple[str | bytes, tuple[Any, ...]]
 """A label, and the values that are described in their turn."""
 
-_BOOKKEEPING = re.compile(
+_BOOKKEEPING = (
     # Line numbers, addresses, and what Python or a library derives from the rest, often on first use.
     r"__(module|dict|weakref|firstlineno|static_attributes|slotnames|signature|annotat\w+|attrs_props)__"
     r"|__pydantic_(?!fields__|decorators__)\w+|_abc_\w+|_value2member_map_|_(un)?hashable_values_\w*"
@@ -122,7 +122,7 @@ def _defaults_of(function: FunctionType) -> dict[str, object]:
 
 
 def _members_of(kind: type) -> list[tuple[str, Any]]:
-    body = {key: value for key, value in body_of(kind).items() if not _BOOKKEEPING.fullmatch(key)}
+    body = {key: value for key, value in body_of(kind).items() if not re.fullmatch(_BOOKKEEPING, key)}
     name = name_of(kind).rpartition(".")[2]
     if "__dataclass_fields__" in body and str(body["__doc__"]).startswith(f"{name}("):
         # This docstring is generated, and shows the addresses of defaults.

@@ -35,8 +35,15 @@ def is_a(value: object, kinds: Any) -> bool:
 def loaded(*names: str) -> tuple[type, ...]:
     """Return those of these classes whose module is imported. The others can have no instances."""
     places = (name.rpartition(".") for name in names)
-    found = (attributes_of(sys.modules.get(module)).get(name) for module, _, name in places)
+    found = (
+        _globals_of(sys.modules.get(module)).get(name) for module, _, name in places if module in sys.modules
+    )
     return tuple(one for one in found if is_a(one, type))  # type: ignore[misc]
+
+
+def _globals_of(module: object) -> dict[str, Any]:
+    # A module of another class may be lazy, and would then be imported by `vars`.
+    return vars(module) if type(module) is types.ModuleType else attributes_of(module)
 
 
 def body_of(kind: type) -> dict[str, Any]:

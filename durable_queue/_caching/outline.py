@@ -19,20 +19,19 @@ from types import MethodType
 from typing import Any
 
 from durable_queue._caching import names
-from durable_queue._caching.code import PYTHON_VERSION, digests_by_name
 from durable_queue._caching.code_definitions import Description
 from durable_queue._caching.code_instructions import imports_of
 from durable_queue._caching.code_loads import Loads, Name
 from durable_queue._caching.code_objects import attributes_of, body_of, is_a, lineage_of, module_of, name_of
 from durable_queue._caching.large_values import BoundedParts, LargeValues
-from durable_queue._caching.parts import Kind
+from durable_queue._caching.parts import PYTHON_VERSION, Kind, digests_by_name
 from durable_queue._caching.reach import REFLECTION
 from durable_queue._caching.scope import Scope
 from durable_queue._caching.variables import Variable
 from durable_queue._methods import BoundTaskMethod, TaskMethod
 from durable_queue.calls import Declaration
 
-_SPECIAL = re.compile(r"[^_].*_|__(call|contains|enter|exit|getattr|getitem|iter|len)__")
+_SPECIAL = r"[^_].*_|__(call|contains|enter|exit|getattr|getitem|iter|len)__"
 """The members of an instance's class that always count. Its constructor has run already, and the other special methods
 of a dataclass would name every field."""
 
@@ -85,7 +84,7 @@ class Outline(BoundedParts):
         if declaration := self._other_task(value):
             return f"task {declaration}", ()
         if self._is_class_of_instance(value):
-            special = [member for name, member in sorted(body_of(value).items()) if _SPECIAL.fullmatch(name)]
+            special = [one for name, one in sorted(body_of(value).items()) if re.fullmatch(_SPECIAL, name)]
             return f"class {name_of(value)}", (*lineage_of(value)[1:], *special)
         return super()._describe(value)
 

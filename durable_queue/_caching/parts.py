@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections import deque
+import sys
+from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from functools import cached_property, partial
@@ -25,6 +26,8 @@ from durable_queue._caching.scope import Scope
 from durable_queue._caching.variables import Place, Variable, environment_passed_on
 from durable_queue._caching.walk import Walk
 from durable_queue._util.json_text import SCALARS
+
+PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 
 _WITHOUT_IDENTITY = {*SCALARS, tuple, CodeType}
 _COLLECTIONS = {list, dict, set}
@@ -261,6 +264,19 @@ class Parts(Walk):
         self.found.append(part := Part(name, kind, variable))
         self._waiting.append(part)
         return part
+
+
+def digest_of_texts(texts: Iterable[str]) -> str:
+    """Return one digest for some texts in their order."""
+    return hashlib.sha256(" ".join(texts).encode()).hexdigest()[:32]
+
+
+def digests_by_name(parts: Iterable[Part]) -> dict[str, str]:
+    """Return one digest for each name among some parts."""
+    digests = defaultdict(set)
+    for part in parts:
+        digests[part.name].add(part.digest)
+    return {name: digest_of_texts(sorted(found))[:16] for name, found in digests.items()}
 
 
 def _attribute_of(instance: object, name: str) -> object:

@@ -7,7 +7,6 @@ So a function that reads ``self.template`` does not depend on the file ``self.re
 from __future__ import annotations
 
 import os
-import re
 from collections import ChainMap, UserDict, UserList, defaultdict
 from collections.abc import Iterable, Mapping
 from functools import cached_property, partial, partialmethod, singledispatchmethod
@@ -37,7 +36,10 @@ _WRAPPERS = (
 )
 """Classes that use their attributes without the application's code naming them."""
 
-_IMPLICIT = re.compile(r"__(call|get|getattr|getitem|iter|enter|exit|fspath|wrapped)__|_value_|_member_map_")
+_IMPLICIT = {
+    *("__call__", "__get__", "__getattr__", "__getitem__", "__iter__", "__enter__", "__exit__", "__fspath__"),
+    *("__wrapped__", "_value_", "_member_map_"),
+}
 """The attributes that Python itself looks up when the code uses an object."""
 
 CONSTRUCTORS = ("__new__", "__init__", "__post_init__", "__attrs_post_init__", "model_post_init")
@@ -164,11 +166,7 @@ class _Search:
             if name in CONSTRUCTORS:
                 # It names every attribute, and has run already unless the code reaches the class itself.
                 continue
-            if (
-                name in self._allowed
-                or _IMPLICIT.fullmatch(name)
-                or (self._allows_all and not name.startswith("__"))
-            ):
+            if name in self._allowed or name in _IMPLICIT or (self._allows_all and not name.startswith("__")):
                 self._left.append(value)
             else:
                 self._set_aside[name].append(value)
