@@ -375,7 +375,9 @@ class SqliteQueueStorage(QueueStorage):
         ended = frozenset(ids)
         if (found := self._open_connection().cached_dependents(ended)) is not None:
             return sorted(found, key=reading.place_of)
-        return await self._run("get_judgeable", reading.get_judgeable, ended)
+        return await self._run(
+            "get_judgeable", reading.get_judgeable, ended, is_short=len(ended) <= _SHORT_IDS
+        )
 
     async def get_blocked_by(self, ids: Collection[str]) -> list[StoredTask]:
         """Return exactly the waiting dependents that do not tolerate the failure of one of these ids."""

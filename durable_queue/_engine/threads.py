@@ -20,9 +20,16 @@ from typing import Any
 
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
+from durable_queue.clock import SystemQueueClock
 
 IDLE_SECONDS = 10.0
 """How long a thread without work is kept."""
+
+MAX_HEAD_START = 0.005
+"""The most seconds that one thread runs jobs alone. Python lets a thread that computes keep the GIL as long."""
+
+MAX_PAUSE = 64
+"""The most rounds that go without a head start, after it has been of no use several times in a row."""
 
 
 class Returned:
@@ -151,10 +158,13 @@ class WaitingThread(Threads):
 class HandlerThreads(Threads):
     """Runs functions in daemon threads; the caller bounds how many at once.
 
-    Each waiting job has an idle thread, but only one of those is being woken at a time. It gets the GIL as soon as the
-    running job blocks or has used up its turn; then it delivers the outcomes so far, takes a job and wakes the next. So
-    no job or outcome waits for another job, while short ones run back to back, and their outcomes reach the event loop
-    together and share a commit. Threads exit after `IDLE_SECONDS` without work.
+    Each waiting job has an idle thread, but only one of those is being woken at a time. It delivers the outcomes so
+    far, takes a job and wakes the next. Threads exit after `IDLE_SECONDS` without work.
+
+    Short jobs are quickest back to back in one thread: several threads would pass the GIL around at every system call,
+    and their outcomes would not share a commit. So the first thread of a round has a head start. A round begins with a
+    job that finds no other. The head start is half the time that the threads have just waited for the queue, so it is
+    only worth jobs that take less time than their own bookkeeping.
     """
 
     def __init__(self) -> None:
@@ -164,6 +174,9 @@ class HandlerThreads(Threads):
         self._ended: list[Job] = []
         self._idle = 0
         self._is_waking = False
+        self._now = SystemQueueClock().monotonic
+        self._round = self._pause = self._paused_until = 0
+        self._round_ended_at = self._head_start = 0.0
 
     async def catch_up(self) -> None:
         """Return once every function so far has begun, and the outcomes of those that ended at once are delivered."""
@@ -172,12 +185,23 @@ class HandlerThreads(Threads):
 
     def _submit(self, job: Job) -> None:
         with self._condition:
+            if len(self._unfinished) == 1:
+                self._begin_round()
             if self._idle > len(self._jobs):
                 self._jobs.append(job)
                 self._wake_one()
                 return
         # If no thread can be started, the attempt fails.
         threading.Thread(target=self._serve, args=([job],), name="durable_queue handler", daemon=True).start()
+
+    def _begin_round(self) -> None:
+        if self._head_start > 0:
+            self._pause = 0
+        self._round += 1
+        waited = self._now() - self._round_ended_at if self._round > self._paused_until else 0.0
+        self._head_start = min(waited / 2, MAX_HEAD_START)
+        # A thread may still be waiting out the head start of the last round.
+        self._is_waking = False
 
     def _wake_one(self) -> None:
         if not self._is_waking:
@@ -197,9 +221,11 @@ class HandlerThreads(Threads):
             is_needed = True
             if not self._jobs:
                 self._idle += 1
+                self._round_ended_at = self._now()
                 while is_needed and not self._jobs:
                     self._deliver()
                     is_needed = self._condition.wait(IDLE_SECONDS)
+                    self._give_head_start()
                     self._is_waking = False
                 self._idle -= 1
                 self._deliver()
@@ -207,6 +233,15 @@ class HandlerThreads(Threads):
                 held.append(self._jobs.popleft())
                 if self._jobs:
                     self._wake_one()
+
+    def _give_head_start(self) -> None:
+        """Let the thread that runs a job finish the round alone, if it is quick."""
+        if self._head_start > 0 and len(self._unfinished) > len(self._jobs):
+            this_round = self._round
+            self._condition.wait(self._head_start)
+            if self._round == this_round and self._unfinished:
+                self._head_start, self._paused_until = 0.0, this_round + self._pause
+                self._pause = min(2 * self._pause + 1, MAX_PAUSE)
 
     def _deliver(self) -> None:
         ended, self._ended = self._ended, []

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
@@ -98,10 +98,8 @@ class Internals:
 
         async def drain() -> DrainResult:
             self._answer()
-            draining = asyncio.ensure_future(
-                queue.drain() if is_fake else queue.drain(within=within, timeout=timeout)
-            )
-            asked = asyncio.ensure_future(self._is_asked.wait())
+            draining = asyncio.Task(queue.drain() if is_fake else queue.drain(within=within, timeout=timeout))
+            asked = asyncio.Task(self._is_asked.wait())
             try:
                 while not await self._ends_soon(draining, asked):
                     if is_fake and self.is_storage_failing:
@@ -113,7 +111,8 @@ class Internals:
                 draining.cancel()
                 asked.cancel()
 
-        return self._queue.call(drain())
+        # Not `call` or `ensure_future`, whose tasks count as the application's and keep the loop from writing itself.
+        return cast(DrainResult, self._queue._open().call(drain))  # noqa: SLF001 - the purpose of this class
 
     async def _ask_caller(self) -> None:
         """Wake the caller's thread, and wait for its next visit. A pending Ctrl+C raises there before that."""
