@@ -128,9 +128,7 @@ class Session:
             register_functions(queue, self._registry, call)
         # First, so that a call which cannot be stored leaves the last run as it is.
         identity = marks.identity_of(call, self._registry, self._clock)
-        # A task that does not decrypt is left to `start`, whose error names the missing key.
-        first = [*queue.get_tasks(limit=_FIRST_TASKS), *queue.get_tasks(status=TaskStatus.RUNNING)]
-        self._refuse_foreign(task for task in first if not task.is_encrypted)
+        self._check_before_start()
         queue.start(paused=True)
         program = Program(self._registry)
         if not fresh and (going_on := self._going_on(identity, program)):
@@ -141,6 +139,14 @@ class Session:
             Recorder(program.new_record(), program, call, root_id, ()).before_write
         )
         return self._finish(root_id, progress)
+
+    def _check_before_start(self) -> None:
+        first = [
+            *self._queue.get_tasks(limit=_FIRST_TASKS),
+            *self._queue.get_tasks(status=TaskStatus.RUNNING),
+        ]
+        # A task that does not decrypt is left to `start`, whose error names the missing key.
+        self._refuse_foreign(task for task in first if not task.is_encrypted)
 
     def _going_on(self, identity: marks.Identity, program: Program) -> GoingOn | None:
         """Return how the call goes on with the last run; None if it begins anew."""

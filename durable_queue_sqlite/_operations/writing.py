@@ -29,7 +29,7 @@ SHORT_TEXT: Final = 256 * 1024
 """The most changes, and characters of payloads, results and entries, of a write that takes about a millisecond."""
 
 _SLICE: Final = 512
-"""How many updates or deletions are worked on at once, so that a large write needs little memory."""
+"""How many records are worked on at once, so that a large write needs little memory."""
 
 
 def is_short(changes: Sequence[Change]) -> bool:
@@ -189,22 +189,25 @@ class _Writer:
             return False
 
     def _insert(self, tasks: list[tuple[Known, StoredTask]], first_row: int) -> None:
+        self._edges += [(row, task) for row, (_, task) in enumerate(tasks, first_row) if task.depends_on]
+        if self._edges:
+            self._check_consumer()
+        for start in range(0, len(tasks), _SLICE):
+            part = tasks[start : start + _SLICE]
+            self._insert_rows(part, first_row + start, is_cached=len(tasks) - start <= MAX_ROWS)
+
+    def _insert_rows(self, tasks: list[tuple[Known, StoredTask]], first_row: int, *, is_cached: bool) -> None:
         boundary, writer = self._session.boundary, self._session.writer
         rows: list[Row] = []
         payloads: list[Row] = []
         results: list[Row] = []
-        first_cached = first_row + len(tasks) - MAX_ROWS
         for row, (old, task) in enumerate(tasks, first_row):
             rows.append((row, task.id, *fixed_columns(task), *state_columns(task, boundary), writer))
             payloads.append((row, task.payload_text))
             if task.result_text is not None:
                 results.append((row, task.result_text))
-            if task.depends_on:
-                self._edges.append((row, task))
-            if row >= first_cached:
+            if is_cached:
                 self._remember(old, row, task)
-        if self._edges:
-            self._check_consumer()
         self._write_rows(sql.INSERT_TASKS, rows)
         self._write_rows(sql.INSERT_PAYLOADS, payloads)
         self._write_rows(sql.PUT_RESULTS, results)
