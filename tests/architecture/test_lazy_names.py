@@ -124,6 +124,41 @@ print(get_args(get_type_hints(run)["storage"])[-1].__name__)
 
 
 @pytest.mark.slow
+def test_annotations_of_the_queue_resolve_before_their_classes_are_loaded():
+    program = """
+from typing import get_args, get_type_hints as hints
+from durable_queue import BlockingQueue, DurableQueue
+for queue in DurableQueue, BlockingQueue:
+    print(hints(queue.explain)["return"].__name__, hints(queue.add_rate_limit)["limit"].__name__)
+    print(get_args(hints(queue.concurrency_decisions.fget)["return"])[0].__name__)
+    for name, method in vars(queue).items():
+        if callable(method) and not name.startswith("_"):
+            hints(method)
+"""
+    assert fresh(program) == ["Explanation", "RateLimit", "ConcurrencyDecision"] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("module", ["durable_queue_sqlite", "durable_queue.health"])
+def test_other_modules_show_the_names_that_they_load_late(module):
+    program = f"""
+import pickle, {module} as module
+print(*(name for name in module.__all__ if name not in dir(module)))
+print(*(name for name in module.__all__ if getattr(module, name).__name__ != name))
+print(*(name for name in module.__all__ if not pickle.loads(f"c{module}\\n{{name}}\\n.".encode())))
+print(hasattr(module, "Missing"))
+"""
+    assert fresh(program) == ["False"]
+
+
+@pytest.mark.slow
+def test_the_modules_of_the_sqlite_adapter_are_attributes_of_its_package():
+    program = "import durable_queue_sqlite as p; print(p.effects.__name__, p.enqueuer.__name__, p.read_only.__name__)"
+
+    assert fresh(program) == [f"durable_queue_sqlite.{name}" for name in ("effects", "enqueuer", "read_only")]
+
+
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="forks, which is much quicker than starting Python")
 @pytest.mark.parametrize(
     "modules",

@@ -44,6 +44,7 @@ with BlockingQueue(SqliteQueueStorage("queue.db")) as queue:
         print(error)
     queue.register(Add, add)
     print(queue.wait(queue.enqueue(Add([1, 2]))).result)
+    print(queue.cancel(later := queue.enqueue(Add([]), delay=60)), queue.explain(later).status)
     print(*(asyncio.run(status_of(dashboard(queue), path)) for path in ("/", "/static/page.css")))
 
 print(run(squares.bind(4), "script.db", progress=True))
@@ -66,7 +67,7 @@ def test_a_frozen_program_runs_tasks_and_a_script_and_serves_the_dashboard(tmp_p
     assert done.returncode == 0, done.stderr
     refusal, *answers = done.stdout.splitlines()
     assert 'use "thread" in a frozen program' in refusal
-    assert answers == ["3", "200 200", "[0, 1, 4, 9]"]
+    assert answers == ["3", "True cancelled", "200 200", "[0, 1, 4, 9]"]
     assert "5/5" in done.stderr
     bundled = {path.name for path in (tmp_path / "dist" / "app" / "_internal").iterdir()}
     assert bundled & {"IPython", "pandas", "PySide6"} == set()

@@ -97,6 +97,16 @@ def records(path):
     return asyncio.run(read())
 
 
+def test_a_new_file_gets_its_whole_schema_in_one_commit(path):
+    statements = []
+    with other_connection(path) as database:
+        database.set_trace_callback(statements.append)
+        schema.migrate(database, str(path))
+
+    assert statements.count("COMMIT") == 1
+    assert_sound(path, NEWEST)
+
+
 def test_an_old_file_is_brought_up_step_by_step(old):
     """S10.10: each migration runs once, in order; tasks, states, payloads, results, edges and order stay."""
     before, rows = records(old), content(old)

@@ -1,0 +1,137 @@
+"""What a script loads and reads. Counts stand for times here, which `make bench` measures."""
+
+import subprocess
+import sys
+
+import pytest
+
+from durable_queue import BlockingQueue, QueueStateError, TaskContext, run, task
+from durable_queue._core import transaction
+from durable_queue._script import session
+from durable_queue_sqlite import _connection
+from durable_queue_sqlite._sql import row_format
+from tests.script.functions import each, upper
+
+WORDS = list("abcdefghij")
+
+
+@task
+def spawner_at_the_end(words: list[str]) -> list[str]:
+    return [*(upper.bind(word).output for word in words), last.bind().output]
+
+
+@task
+def last() -> str:
+    TaskContext.current().spawn(upper.bind("spawned"))
+    return "last"
+
+
+@pytest.fixture
+def short_pages(monkeypatch):
+    monkeypatch.setattr(session, "_PAGE", 2)
+    monkeypatch.setattr(session, "_FIRST_TASKS", 2)
+
+
+def stored(store):
+    reader = BlockingQueue(store)
+    try:
+        return reader.get_tasks()
+    finally:
+        reader.close()
+
+
+@pytest.mark.medium
+def test_a_script_that_succeeds_loads_nothing_for_operators_or_for_failures():
+    unused = [
+        "durable_queue._core.explaining",
+        "durable_queue._engine.calls.operations",
+        "durable_queue._script.ending",
+        "durable_queue._script.resuming",
+        "durable_queue.adaptive",
+        "durable_queue.explanations",
+        "durable_queue.limits",
+        "durable_queue.memory",
+        "durable_queue.transactional",
+        "sortedcontainers",
+    ]
+    program = f"""
+import sys
+from durable_queue import run, task
+
+@task
+def add(a: int, b: int) -> int:
+    return a + b
+
+print(*(run(add.bind(1, 2), "one.db") for _ in range(2)), *(name for name in {unused} if name in sys.modules))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+
+    assert done.stdout.split() == ["3", "3"], done.stderr
+
+
+@pytest.mark.usefixtures("short_pages")
+@pytest.mark.parametrize("fresh", [False, True])
+def test_the_children_of_a_returned_run_are_deleted_unread(monkeypatch, fresh):
+    run(each.bind(WORDS), "run.db")
+    read, ids = row_format.read, set()
+    monkeypatch.setattr(row_format, "read", lambda row: ids.add(row[1]) or read(row))
+
+    assert run(upper.bind("next"), "run.db", fresh=fresh) == "NEXT"
+
+    # The old root, the one child that shares its page, and the new root.
+    assert len(ids) == 3
+
+
+@pytest.mark.usefixtures("short_pages")
+@pytest.mark.parametrize("deletes_a_child", [False, True])
+def test_nothing_of_the_last_run_is_left(store, deletes_a_child):
+    """The id of a deleted child must not stand in for a spawned task that was not read yet."""
+    run(spawner_at_the_end.bind(WORDS), store)
+    if deletes_a_child:
+        child = stored(store)[5]
+        with BlockingQueue(store) as operator:
+            operator.delete(child.id)
+
+    run(upper.bind("next"), store)
+
+    assert [one.result for one in stored(store)] == ["NEXT"]
+
+
+@pytest.mark.usefixtures("short_pages")
+def test_a_task_of_an_application_keeps_the_whole_last_run(store):
+    """S30.7: also if it lies behind children that are not read otherwise."""
+    run(each.bind(WORDS), store)
+    application = BlockingQueue(store, tasks=[upper])
+    application.enqueue(upper.bind("theirs"))
+    application.close()
+    before = stored(store)
+
+    with pytest.raises(QueueStateError, match="queue of an application"):
+        run(upper.bind("ours"), store)
+
+    assert stored(store) == before
+
+
+def test_events_that_nobody_wants_are_not_made(monkeypatch):
+    made, event = [], transaction._event
+    monkeypatch.setattr(transaction, "_event", lambda kind, *rest: made.append(kind) or event(kind, *rest))
+
+    run(each.bind(WORDS), "run.db", progress=False)
+
+    assert made == []
+
+
+def test_the_loop_of_a_script_commits_without_the_storage_s_thread(monkeypatch):
+    """S13.13: the wait of `run` is no coroutine of the application."""
+    monkeypatch.setattr(_connection, "FAST_COMMIT", 3600)
+    submit, submitted = _connection.Connection._submit, []
+    monkeypatch.setattr(
+        _connection.Connection,
+        "_submit",
+        lambda self, call: submitted.append(repr(call)) or submit(self, call),
+    )
+
+    run(each.bind(WORDS), "run.db")
+
+    # Only the write that marks the run as returned.
+    assert [one for one in submitted if one in ("<apply>", "<get_judgeable>")] == ["<apply>"]
