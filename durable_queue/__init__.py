@@ -116,6 +116,7 @@ _NAMES_BY_MODULE = {
     "capabilities": "",
     "changes": "Delete Save Update",
     "clock": "FakeQueueClock QueueClock SystemQueueClock",
+    "effects": "",
     "errors": """
         CorruptRecordError DecryptionError DependencyCycleError DependencyFailedError DuplicateTaskTypeError
         DurableQueueError EffectDoneError EncryptionError HandOffError HandOffExpiredError PayloadError
@@ -147,7 +148,9 @@ _NAMES_BY_MODULE = {
     "serialization": "Task",
     "signals": "stop_on_signals",
     "storage": "Capability ForwardingStorage QueueStorage",
+    "submission": "",
     "tasks": "DependencyFailurePolicy StoredTask TaskFailure TaskStatus",
+    "transactional": "",
 }
 """What `__getattr__` can load. The public modules among these are attributes of the package too."""
 

@@ -136,13 +136,14 @@ class BlockingQueue:
     """
 
     asynchronous: DurableQueue
+    _asynchronous_class = DurableQueue
 
     @_constructor(DurableQueue.__init__)
     def __init__(self, storage: QueueStorage, **options: Any) -> None:
         self._clock: QueueClock = options.get("clock") or SystemQueueClock()
         self._stop_grace: Duration | None = options.get("stop_grace")
         with without_our_frames:
-            self.asynchronous = DurableQueue(storage, **{**options, "clock": self._clock})
+            self.asynchronous = self._asynchronous_class(storage, **{**options, "clock": self._clock})
         self._storage = storage
         self._variables = contextvars.copy_context()
         self._is_closed = False

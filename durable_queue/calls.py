@@ -164,7 +164,7 @@ def snapshot(value: Any) -> Any:
     if kind in SCALARS:
         return value
     try:
-        # A path cannot change, but its copy is normalized, which the result of `with_name("./a")` is not.
+        # A path cannot change. But on Python 3.11 `with_name("./a")` makes one that only its copy normalizes.
         return kind(value) if (kind.__module__, kind.__name__) in _PATHS else deepcopy(value)
     except Exception:  # noqa: BLE001 - if it cannot be stored either, the error then says where and why
         return value

@@ -51,7 +51,7 @@ else:
         return getattr(explanations, name)
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})
+        return sorted({*globals(), *__all__} - {"TYPE_CHECKING", "__dir__", "__getattr__"})
 
 
 class RunState(Enum):

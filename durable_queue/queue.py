@@ -1,6 +1,6 @@
 """`DurableQueue`: every public method. A method checks its arguments and hands over to the engine.
 
-What few programs use is loaded by the method that needs it, because a script pays for each module at every start.
+What few scripts use is imported by the method that needs it, because a script pays for each module at every start.
 Annotations name such classes through the package, which loads them when `typing.get_type_hints` asks.
 """
 
@@ -197,6 +197,7 @@ class DurableQueue:
         check_function(random_fraction, "random_fraction")
         check_function(id_generator, "id_generator")
         check_plain(capture, "capture")
+        # An int is tested first, so that it does not load the other class.
         if type(max_concurrent_tasks) is int or not isinstance(
             max_concurrent_tasks, durable_queue.AdaptiveConcurrency
         ):
@@ -227,6 +228,7 @@ class DurableQueue:
             standby=standby,
             log_tracebacks=log_tracebacks,
         )
+        self._load_ahead()
         self._engine = Engine(storage, options, owner=self)
         check_kind(gates, Mapping, "gates", "a dict of gates by name")
         with without_our_frames:
@@ -1438,6 +1440,13 @@ class DurableQueue:
         return [] if tuner is None else list(tuner.decisions)
 
     # Shared by the methods
+
+    def _load_ahead(self) -> None:
+        """Load what the methods import late. A service may run out of descriptors, or outlive its installation."""
+        import durable_queue._engine.calls.bodies
+        import durable_queue._engine.limits.lanes
+        import durable_queue.limits
+        import durable_queue.preview  # noqa: F401
 
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
         self._engine.accept_type(task_type, None if task_type.handler is None else self._runner_for(run_in))

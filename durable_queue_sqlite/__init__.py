@@ -25,7 +25,10 @@ else:
             import durable_queue_sqlite.read_only as module  # noqa: PLC0415
         else:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(module, name, module)
+        return getattr(module, name) if name in __all__ else module
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__} - {"TYPE_CHECKING"})
+        return sorted(
+            {*globals(), *__all__, "effects", "enqueuer", "read_only"}
+            - {"TYPE_CHECKING", "__dir__", "__getattr__"}
+        )

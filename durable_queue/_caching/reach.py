@@ -37,8 +37,9 @@ _WRAPPERS = (
 """Classes that use their attributes without the application's code naming them."""
 
 _IMPLICIT = {
-    *("__call__", "__get__", "__getattr__", "__getitem__", "__iter__", "__enter__", "__exit__", "__fspath__"),
-    *("__wrapped__", "_value_", "_member_map_"),
+    *(f"__{name}__" for name in ("call", "get", "getattr", "getitem", "iter", "enter", "exit", "fspath", "wrapped")),
+    "_value_",
+    "_member_map_",
 }
 """The attributes that Python itself looks up when the code uses an object."""
 

@@ -64,6 +64,10 @@ class Draft(NamedTuple):
     outputs: Sequence[str] = ()
     turn: Turn = NO_TURN
 
+    def __repr__(self) -> str:
+        # The name may be confidential (S1.8).
+        return f"<Draft of {self.record!r}>"
+
 
 NO_CHILDREN = (
     "this storage does not declare Capability.CHILDREN, which returned outputs, output_or and spawn need; "

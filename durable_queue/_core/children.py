@@ -57,6 +57,10 @@ class NewTasks(NamedTuple):
     ids_may_repeat: bool
     result_facts: str | None = None
 
+    def __repr__(self) -> str:
+        # The template may be confidential (S1.8).
+        return f"<{len(self.drafts)} new tasks>"
+
 
 class Ending(NamedTuple):
     """The outcome of an attempt, and the tasks to store with it."""

@@ -107,7 +107,9 @@ class Notifier:
     def publish(self, tx: Transaction) -> None:
         """Deliver the events of a stored transaction, and end the waits for the tasks that it has ended."""
         if self._subscriptions:
-            for event in tx.events(sum(list(self._subscriptions.values()), ())):
+            # Copied first, because the garbage collector may remove a subscription at any time.
+            wanted = sum(list(self._subscriptions.values()), ())
+            for event in tx.events(wanted):
                 self.emit(event)
         if self._on_stored is not None:
             self._on_stored(tx)

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import contextvars
 import queue
+import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
@@ -25,8 +26,8 @@ from durable_queue.clock import SystemQueueClock
 IDLE_SECONDS = 10.0
 """How long a thread without work is kept."""
 
-MAX_HEAD_START = 0.005
-"""The most seconds that one thread runs jobs alone. Python lets a thread that computes keep the GIL as long."""
+MAX_HEAD_START = 0.005 if getattr(sys, "_is_gil_enabled", lambda: True)() else 0.0
+"""The most seconds that one thread runs jobs alone. This equals Python's default switch interval."""
 
 MAX_PAUSE = 64
 """The most rounds that go without a head start, after it has been of no use several times in a row."""
@@ -155,28 +156,61 @@ class WaitingThread(Threads):
         self._jobs.put(job)
 
 
+class _HeadStart:
+    """How long the first thread of a round may run its jobs alone. A round lasts until no job is left.
+
+    Short jobs are quickest back to back in one thread. Several threads would pass the GIL around at every system call,
+    and their outcomes would not share a commit.
+
+    The head start is half the gap since the last round, in which the queue has stored that round's outcomes. So it is
+    long enough only for jobs that take less time than their own bookkeeping. Each time that it is too short, more
+    rounds go without one.
+
+    Attributes:
+        round: the number of the latest round.
+        seconds: the head start in that round; 0 without one, or once it is over.
+    """
+
+    def __init__(self) -> None:
+        self.round, self.seconds = 0, 0.0
+        self._now = SystemQueueClock().monotonic
+        self._gap_began = 0.0
+        self._pause = self._paused_until = 0
+
+    def begin_round(self) -> None:
+        self.round += 1
+        gap = self._now() - self._gap_began if self.round > self._paused_until else 0.0
+        self.seconds = min(gap / 2, MAX_HEAD_START)
+
+    def end_round(self) -> None:
+        self._gap_began = self._now()
+
+    def note_enough(self) -> None:
+        self._pause = 0
+
+    def note_too_short(self) -> None:
+        self.seconds, self._paused_until = 0.0, self.round + self._pause
+        self._pause = min(2 * self._pause + 1, MAX_PAUSE)
+
+
 class HandlerThreads(Threads):
     """Runs functions in daemon threads; the caller bounds how many at once.
 
-    Each waiting job has an idle thread, but only one of those is being woken at a time. It delivers the outcomes so
-    far, takes a job and wakes the next. Threads exit after `IDLE_SECONDS` without work.
-
-    Short jobs are quickest back to back in one thread: several threads would pass the GIL around at every system call,
-    and their outcomes would not share a commit. So the first thread of a round has a head start. A round begins with a
-    job that finds no other. The head start is half the time that the threads have just waited for the queue, so it is
-    only worth jobs that take less time than their own bookkeeping.
+    Each waiting job has an idle thread, but only one of those is being woken at a time. That thread waits out the
+    running thread's head start. Then it delivers the outcomes so far, takes a job and wakes the next. So no job or
+    outcome waits for another job to end, while short ones run back to back and share a commit. Threads exit after
+    `IDLE_SECONDS` without work.
     """
 
     def __init__(self) -> None:
         super().__init__()
+        # It guards all that follows.
         self._condition = threading.Condition(threading.Lock())
         self._jobs: deque[Job] = deque()
         self._ended: list[Job] = []
-        self._idle = 0
+        self._idle = self._running = 0
         self._is_waking = False
-        self._now = SystemQueueClock().monotonic
-        self._round = self._pause = self._paused_until = 0
-        self._round_ended_at = self._head_start = 0.0
+        self._head_start = _HeadStart()
 
     async def catch_up(self) -> None:
         """Return once every function so far has begun, and the outcomes of those that ended at once are delivered."""
@@ -185,8 +219,10 @@ class HandlerThreads(Threads):
 
     def _submit(self, job: Job) -> None:
         with self._condition:
-            if len(self._unfinished) == 1:
-                self._begin_round()
+            if not (self._running or self._jobs):
+                self._head_start.begin_round()
+                # The thread that was woken last may still be waiting out the head start of the last round.
+                self._is_waking = False
             if self._idle > len(self._jobs):
                 self._jobs.append(job)
                 self._wake_one()
@@ -194,21 +230,14 @@ class HandlerThreads(Threads):
         # If no thread can be started, the attempt fails.
         threading.Thread(target=self._serve, args=([job],), name="durable_queue handler", daemon=True).start()
 
-    def _begin_round(self) -> None:
-        if self._head_start > 0:
-            self._pause = 0
-        self._round += 1
-        waited = self._now() - self._round_ended_at if self._round > self._paused_until else 0.0
-        self._head_start = min(waited / 2, MAX_HEAD_START)
-        # A thread may still be waiting out the head start of the last round.
-        self._is_waking = False
-
     def _wake_one(self) -> None:
         if not self._is_waking:
             self._is_waking = True
             self._condition.notify()
 
     def _serve(self, held: list[Job]) -> None:
+        with self._condition:
+            self._running += 1
         # In a list, so that no name refers to a finished job, which holds the handler's arguments.
         while held:
             held[0].run()
@@ -218,30 +247,33 @@ class HandlerThreads(Threads):
         """Replace a job that has run by the next one, or by none if the thread is to exit."""
         with self._condition:
             self._ended.append(held.pop())
+            self._running -= 1
             is_needed = True
             if not self._jobs:
                 self._idle += 1
-                self._round_ended_at = self._now()
+                if not self._running:
+                    self._head_start.end_round()
                 while is_needed and not self._jobs:
                     self._deliver()
                     is_needed = self._condition.wait(IDLE_SECONDS)
-                    self._give_head_start()
+                    if self._running and self._head_start.seconds > 0:
+                        self._wait_out_head_start()
                     self._is_waking = False
                 self._idle -= 1
                 self._deliver()
             if self._jobs:
                 held.append(self._jobs.popleft())
+                self._running += 1
                 if self._jobs:
                     self._wake_one()
 
-    def _give_head_start(self) -> None:
-        """Let the thread that runs a job finish the round alone, if it is quick."""
-        if self._head_start > 0 and len(self._unfinished) > len(self._jobs):
-            this_round = self._round
-            self._condition.wait(self._head_start)
-            if self._round == this_round and self._unfinished:
-                self._head_start, self._paused_until = 0.0, this_round + self._pause
-                self._pause = min(2 * self._pause + 1, MAX_PAUSE)
+    def _wait_out_head_start(self) -> None:
+        head_start, this_round = self._head_start, self._head_start.round
+        self._condition.wait(head_start.seconds)
+        if self._running and head_start.round == this_round:
+            head_start.note_too_short()
+        else:
+            head_start.note_enough()
 
     def _deliver(self) -> None:
         ended, self._ended = self._ended, []

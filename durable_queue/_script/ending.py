@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import attrs
-
 from durable_queue._operator.display import describe_count, label
-from durable_queue._operator.explained import describe_explanation
 from durable_queue._script.failures import FailureList
 from durable_queue._script.messages import Messages, advice, is_on_terminal, say
 from durable_queue._script.stored_run import StoredRun
-from durable_queue._sentences import Style
 from durable_queue.blocking import BlockingQueue
 from durable_queue.errors import QueueStateError, TaskFailedError
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
@@ -19,10 +15,12 @@ from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 def explanation_of(task: StoredTask, queue: BlockingQueue) -> str:
     """Return in words why a task does not run."""
+    from durable_queue._operator.explained import describe_explanation  # noqa: PLC0415 - most runs explain nothing
+    from durable_queue._sentences import Style  # noqa: PLC0415
+
     return describe_explanation(queue.explain(task.id), {}, Style(names={task.id: label(task)}))
 
 
-@attrs.frozen
 class Ending:
     """The end of a run in which not every task has completed.
 
@@ -30,10 +28,13 @@ class Ending:
         not_taken_up: the sentences about the changes that the run has ignored.
     """
 
-    run: StoredRun
-    queue: BlockingQueue
-    messages: Messages
-    not_taken_up: Sequence[str]
+    def __init__(
+        self, run: StoredRun, queue: BlockingQueue, messages: Messages, not_taken_up: Sequence[str]
+    ) -> None:
+        self.run = run
+        self.queue = queue
+        self.messages = messages
+        self.not_taken_up = not_taken_up
 
     def report(self) -> None:
         """List the failures, and raise unless the root and all spawned tasks have completed."""

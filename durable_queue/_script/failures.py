@@ -7,8 +7,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import PurePath
 
-import attrs
-
 from durable_queue._operator.display import describe_count, label, short_id, visible
 from durable_queue._script.messages import Messages
 from durable_queue._script.stored_run import StoredRun
@@ -32,7 +30,6 @@ _OF_ANOTHER_LOOP = (
 """asyncio has no class for these errors, so only their texts tell them from any other RuntimeError."""
 
 
-@attrs.frozen
 class FailureList:
     """Some failed tasks of a run.
 
@@ -41,10 +38,11 @@ class FailureList:
         tasks: oldest first; at least one.
     """
 
-    heading: str
-    tasks: Sequence[StoredTask]
-    run: StoredRun
-    messages: Messages
+    def __init__(self, heading: str, tasks: Sequence[StoredTask], run: StoredRun, messages: Messages) -> None:
+        self.heading = heading
+        self.tasks = tasks
+        self.run = run
+        self.messages = messages
 
     def text(self, *, with_data: bool) -> str:
         """Return the list.

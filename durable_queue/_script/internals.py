@@ -6,7 +6,7 @@ An application has no use for these: it neither forgets active tasks nor disowns
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -18,8 +18,8 @@ from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock
 from durable_queue.errors import QueueClosedError
 from durable_queue.health import DrainResult
-from durable_queue.queue import engine_of
-from durable_queue.tasks import StoredTask
+from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.tasks import StoredTask, TaskStatus
 
 T = TypeVar("T")
 
@@ -30,6 +30,21 @@ _ANSWER_WITHIN = 1.0
 """The seconds that an attempt waits for the thread which has called `run`."""
 
 
+class _AsynchronousQueue(DurableQueue):
+    def _load_ahead(self) -> None:
+        """Load nothing: a script is short-lived, and would pay for these modules at every start."""
+
+
+class ScriptQueue(BlockingQueue):
+    """The queue of one call of `run`."""
+
+    _asynchronous_class = _AsynchronousQueue
+
+    def call_as_library(self, function: Callable[[], Awaitable[T]]) -> T:
+        """Do what `call` does, but let the event loop go on making short calls to the storage itself (S13.13)."""
+        return cast(T, self._open().call(function))
+
+
 class Internals:
     """The private side of a queue.
 
@@ -38,7 +53,7 @@ class Internals:
         clock: its clock.
     """
 
-    def __init__(self, queue: BlockingQueue) -> None:
+    def __init__(self, queue: ScriptQueue) -> None:
         self._queue, self._engine = queue, engine_of(queue.asynchronous)
         self.registry, self.clock = self._engine.registry, self._engine.clock
         # An attempt sets the first to wake the caller's thread. That thread's next visit to the loop sets the second.
@@ -52,6 +67,16 @@ class Internals:
     def write(self, rule: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run a rule in one transaction, and return its answer."""
         return self._queue.call(self._engine.writer.change(rule))
+
+    def ids_if_all_completed(self) -> Collection[str]:
+        """Return the ids of all tasks without reading their records; none unless all of them have completed."""
+        counts = self._queue.counts()
+        total = sum(counts.values())
+        if not total or counts[TaskStatus.COMPLETED] < total:
+            return ()
+        ids = self._queue.call(self._engine.storage.get_ids_ending("", total + 1))
+        # A task may have been added meanwhile, and an adapter need not expect an empty suffix.
+        return ids if len(ids) == total else ()
 
     def forget(self, ids: Iterable[str]) -> None:
         """Delete tasks of any status in one write."""
@@ -98,6 +123,7 @@ class Internals:
 
         async def drain() -> DrainResult:
             self._answer()
+            # A task from `ensure_future` would count as the application's.
             draining = asyncio.Task(queue.drain() if is_fake else queue.drain(within=within, timeout=timeout))
             asked = asyncio.Task(self._is_asked.wait())
             try:
@@ -111,8 +137,7 @@ class Internals:
                 draining.cancel()
                 asked.cancel()
 
-        # Not `call` or `ensure_future`, whose tasks count as the application's and keep the loop from writing itself.
-        return cast(DrainResult, self._queue._open().call(drain))  # noqa: SLF001 - the purpose of this class
+        return self._queue.call_as_library(drain)
 
     async def _ask_caller(self) -> None:
         """Wake the caller's thread, and wait for its next visit. A pending Ctrl+C raises there before that."""

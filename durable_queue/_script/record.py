@@ -25,6 +25,8 @@ _LARGE_FILE = 8_000_000
 class FunctionRecord:
     """What a function was when its tasks finished. A task has finished once its function has returned.
 
+    All of its attributes are stored, under their names.
+
     Attributes:
         digests: see `Outline`.
         was_cached: whether it was cached for all of these tasks.
@@ -67,9 +69,12 @@ class Record:
 
     def to_text(self) -> str:
         """Return the value of the entry."""
-        data = vars(self) | {
+        data = {
+            "folder": self.folder,
+            "process": self.process,
             "policies": {name: policy_to_json(policy) for name, policy in self.policies.items()},
             "functions": {name: vars(function) for name, function in self.functions.items()},
+            "files": self.files,
         }
         return json.dumps(data, separators=(",", ":"))
 

@@ -4,11 +4,11 @@ Each change of the storage is one write: deleting the last run, enqueueing the r
 returned. A crash between two of them therefore leaves a whole run or none.
 """
 
-# ruff: noqa: PLC0415 - a run that begins anew and succeeds does not load what the others need
+# ruff: noqa: PLC0415 - most runs begin anew, and need not load what resumes one
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
@@ -18,8 +18,9 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._operator.display import visible
 from durable_queue._script import marks, messages
+from durable_queue._script.ending import Ending, explanation_of
 from durable_queue._script.functions import register_functions
-from durable_queue._script.internals import Internals
+from durable_queue._script.internals import Internals, ScriptQueue
 from durable_queue._script.messages import Messages, say
 from durable_queue._script.program import Program
 from durable_queue._script.progress import Progress, Tick, showing
@@ -28,7 +29,6 @@ from durable_queue._script.storages import storage_for
 from durable_queue._script.stored_run import StoredRun, has_finished
 from durable_queue._script.waiting import Waiting
 from durable_queue._util.checks import check_kind
-from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call, Output, declaration_of
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageError, TaskFailedError
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -62,7 +62,7 @@ def run_to_end(
     """Do what `run` promises."""
     _check_arguments(call, fresh, progress, options)
     opened, file = storage_for(storage)
-    queue = BlockingQueue(opened, tasks=() if tasks is None else tasks, **options)
+    queue = ScriptQueue(opened, tasks=() if tasks is None else tasks, **options)
     session = Session(queue, file, options)
     try:
         return cast(T, session.run(call, finds_functions=tasks is None, fresh=fresh, progress=progress))
@@ -110,7 +110,7 @@ class Session:
         options: those that the queue was made with.
     """
 
-    def __init__(self, queue: BlockingQueue, file: str, options: Mapping[str, Any]) -> None:
+    def __init__(self, queue: ScriptQueue, file: str, options: Mapping[str, Any]) -> None:
         self._internals = Internals(queue)
         self._registry, self._clock = self._internals.registry, self._internals.clock
         self._registry.leave_to_others(marks.why_foreign)
@@ -165,19 +165,23 @@ class Session:
         return Resuming(last, root, program, self._messages, self._internals).decide(identity)
 
     def _forget_last_run(self) -> None:
-        """Delete all tasks, unless one of them is not of a run."""
-        # This goes round again only if somebody has deleted single tasks, whose ids then count as well.
-        while total := sum(self._queue.counts().values()):
-            ids: set[str] = set()
-            after = None
-            while len(ids) < total and (page := self._queue.get_tasks(limit=_PAGE, after=after)):
-                self._refuse_foreign(page)
-                # A task whose output the run takes is of the run too. So most tasks of a wide run are never read.
-                ids.update(id_ for task in page for id_ in (task.id, *task.output_ids))
-                after = page[-1]
-            if not ids:
-                return
+        if ids := self._ids_of_last_run():
             self._internals.forget(ids)
+
+    def _ids_of_last_run(self) -> Collection[str]:
+        """Return the ids of all tasks; raise if one of them is not of a run."""
+        completed = self._internals.ids_if_all_completed()
+        ids, unchecked, after = list[str](), set(completed), None
+        while page := self._queue.get_tasks(limit=_PAGE, after=after):
+            self._refuse_foreign(page)
+            ids += (task.id for task in page)
+            after = page[-1]
+            # A run starts no other program's task, so the outputs that it has taken are from its own tasks.
+            # Most tasks of a wide run therefore need not be read.
+            unchecked.difference_update(id_ for task in page for id_ in (task.id, *task.output_ids))
+            if completed and not unchecked:
+                return completed
+        return ids
 
     def _refuse_foreign(self, tasks: Iterable[StoredTask]) -> None:
         for task in tasks:
@@ -220,8 +224,6 @@ class Session:
             self._work(tick)
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
-            from durable_queue._script.ending import Ending
-
             run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
             Ending(run, self._queue, self._messages, not_taken_up).report()
         result = self._queue.result(root_id)
@@ -249,7 +251,5 @@ class Session:
     def _explain_wait(self, task: StoredTask) -> None:
         """Say once why nothing runs, so that a long wait does not look like a hang."""
         if not self._has_explained_wait and task.hand_off_reference is None:
-            from durable_queue._script.ending import explanation_of
-
             self._has_explained_wait = True
             say(explanation_of(task, self._queue))

@@ -13,7 +13,7 @@ import cattrs
 
 from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.backend import Backend
-from durable_queue._engine.attempts.local import LocalBackend
+from durable_queue._engine.attempts.local import LocalBackend, Services
 from durable_queue._engine.threads import Returned
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.json_text import JsonText
@@ -67,8 +67,17 @@ class LoneBackend(LocalBackend):
         Backend.__init__(self, task)
         queue = DurableQueue(_OneTaskStorage(step_results), clock=clock, converter=converter)
         # The queue is only there to assemble them.
-        self.services = engine_of(queue).services
-        self.services.is_started = lambda: True
+        engine = engine_of(queue)
+        self.services = Services(
+            engine.storage,
+            clock,
+            engine.faults,
+            limiter=engine.limiter,
+            progress=engine.progress,
+            drafter=engine.drafter,
+            encrypting=engine.encrypting,
+            is_started=lambda: True,
+        )
         self.services.use_threads(SingleUseThreads())
         self.new_steps = {}
         self.step_results = step_results

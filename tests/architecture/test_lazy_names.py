@@ -89,6 +89,7 @@ def test_the_modules_of_the_queue_are_attributes_of_the_package():
     names = """
         adaptive blocking calls capabilities changes clock errors events explanations functions gates graph health
         letters limits mailbox memory outcomes preview queue retry schedules serialization signals storage tasks
+        effects submission transactional
     """.split()  # noqa: SIM905 - shorter than a list
     # `__getattr__` itself, because loading one module makes attributes of those that it imports.
     loaded = [durable_queue.__getattr__(name).__name__ for name in names]

@@ -106,7 +106,7 @@ def test_only_the_edges_of_the_library_know_about_earlier_releases():
 
     assert importers == {
         "_boundary",
-        "_operator.display",
+        "_operator.explained",
         "mailbox",
         "storage._forwarding",
         "storage._interface",

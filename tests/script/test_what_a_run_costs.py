@@ -2,13 +2,15 @@
 
 import subprocess
 import sys
+from importlib.util import find_spec
 
 import pytest
 
 from durable_queue import BlockingQueue, QueueStateError, TaskContext, run, task
 from durable_queue._core import transaction
 from durable_queue._script import session
-from durable_queue_sqlite import _connection
+from durable_queue._script.internals import Internals
+from durable_queue_sqlite import SqliteQueueStorage, _connection
 from durable_queue_sqlite._sql import row_format
 from tests.script.functions import each, upper
 
@@ -26,6 +28,19 @@ def last() -> str:
     return "last"
 
 
+@task
+def shares_a_key(words: list[str]) -> list[str]:
+    return [with_theirs.bind().output, *(upper.bind(word).output for word in words)]
+
+
+@task
+def with_theirs() -> str:
+    application = BlockingQueue(SqliteQueueStorage("run.db"), tasks=[upper])
+    application.enqueue(upper.bind("theirs"), key="shared")
+    application.close()
+    return upper.bind("theirs").options(key="shared").output
+
+
 @pytest.fixture
 def short_pages(monkeypatch):
     monkeypatch.setattr(session, "_PAGE", 2)
@@ -41,11 +56,10 @@ def stored(store):
 
 
 @pytest.mark.medium
-def test_a_script_that_succeeds_loads_nothing_for_operators_or_for_failures():
+def test_a_script_that_succeeds_loads_nothing_for_operators_or_for_resuming():
     unused = [
         "durable_queue._core.explaining",
         "durable_queue._engine.calls.operations",
-        "durable_queue._script.ending",
         "durable_queue._script.resuming",
         "durable_queue.adaptive",
         "durable_queue.explanations",
@@ -54,6 +68,7 @@ def test_a_script_that_succeeds_loads_nothing_for_operators_or_for_failures():
         "durable_queue.transactional",
         "sortedcontainers",
     ]
+    assert all(map(find_spec, unused))
     program = f"""
 import sys
 from durable_queue import run, task
@@ -69,6 +84,32 @@ print(*(run(add.bind(1, 2), "one.db") for _ in range(2)), *(name for name in {un
     assert done.stdout.split() == ["3", "3"], done.stderr
 
 
+@pytest.mark.medium
+def test_any_other_queue_needs_no_module_once_it_is_made():
+    """A service may have run out of descriptors by the time of its first request, or its release may be deleted."""
+    program = """
+import sys
+from durable_queue import BlockingQueue, task
+from durable_queue_sqlite import SqliteQueueStorage
+
+@task(max_concurrent=1, limit_by=lambda a: a)
+def same(a: int) -> int:
+    return a
+
+with BlockingQueue(SqliteQueueStorage("queue.db"), tasks=[same]) as service:
+    loaded = set(sys.modules)
+    operator = BlockingQueue(SqliteQueueStorage("queue.db"))
+    service.result(service.enqueue(same.bind(1)))
+    later = service.enqueue(same.bind(2), delay=60)
+    operator.explain(later), operator.health(), service.preview()
+    print(operator.cancel(later), *(name for name in sys.modules.keys() - loaded if "durable_queue" in name))
+    operator.close()
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+
+    assert done.stdout.split() == ["True"], done.stderr
+
+
 @pytest.mark.usefixtures("short_pages")
 @pytest.mark.parametrize("fresh", [False, True])
 def test_the_children_of_a_returned_run_are_deleted_unread(monkeypatch, fresh):
@@ -82,34 +123,61 @@ def test_the_children_of_a_returned_run_are_deleted_unread(monkeypatch, fresh):
     assert len(ids) == 3
 
 
+def delete_a_child(store):
+    child = stored(store)[5]
+    with BlockingQueue(store) as operator:
+        operator.delete(child.id)
+
+
 @pytest.mark.usefixtures("short_pages")
-@pytest.mark.parametrize("deletes_a_child", [False, True])
-def test_nothing_of_the_last_run_is_left(store, deletes_a_child):
-    """The id of a deleted child must not stand in for a spawned task that was not read yet."""
+@pytest.mark.parametrize("lacks_a_child", [False, True])
+def test_the_whole_last_run_is_deleted_in_one_write(store, lacks_a_child, monkeypatch):
+    """S30.2: the id of a deleted child must not stand in for a spawned task that was not read yet."""
     run(spawner_at_the_end.bind(WORDS), store)
-    if deletes_a_child:
-        child = stored(store)[5]
-        with BlockingQueue(store) as operator:
-            operator.delete(child.id)
+    if lacks_a_child:
+        delete_a_child(store)
+    before, writes, forget = sorted(one.id for one in stored(store)), [], Internals.forget
+    monkeypatch.setattr(
+        Internals, "forget", lambda self, ids: writes.append(sorted(ids)) or forget(self, ids)
+    )
 
     run(upper.bind("next"), store)
 
+    assert writes == [before]
     assert [one.result for one in stored(store)] == ["NEXT"]
 
 
 @pytest.mark.usefixtures("short_pages")
-def test_a_task_of_an_application_keeps_the_whole_last_run(store):
+@pytest.mark.parametrize("lacks_a_child", [False, True])
+@pytest.mark.parametrize("has_completed", [False, True])
+def test_a_task_of_an_application_keeps_the_whole_last_run(store, lacks_a_child, has_completed):
     """S30.7: also if it lies behind children that are not read otherwise."""
     run(each.bind(WORDS), store)
-    application = BlockingQueue(store, tasks=[upper])
-    application.enqueue(upper.bind("theirs"))
-    application.close()
+    if lacks_a_child:
+        delete_a_child(store)
+    with BlockingQueue(store, tasks=[upper]) as application:
+        theirs = application.enqueue(upper.bind("theirs"), delay=0 if has_completed else 3600)
+        if has_completed:
+            application.wait(theirs)
     before = stored(store)
 
     with pytest.raises(QueueStateError, match="queue of an application"):
         run(upper.bind("ours"), store)
 
     assert stored(store) == before
+
+
+@pytest.mark.usefixtures("short_pages")
+def test_a_task_of_an_application_is_kept_although_the_run_waits_for_its_output():
+    """S30.7: the two calls have one key."""
+    with pytest.raises(QueueStateError, match="cannot go on"):
+        run(shares_a_key.bind(WORDS), "run.db")
+    before = stored(SqliteQueueStorage("run.db"))
+
+    with pytest.raises(QueueStateError, match="queue of an application"):
+        run(upper.bind("ours"), "run.db", fresh=True)
+
+    assert stored(SqliteQueueStorage("run.db")) == before
 
 
 def test_events_that_nobody_wants_are_not_made(monkeypatch):

@@ -6,6 +6,8 @@ import copy
 import dataclasses
 import json
 import math
+import os
+import sys
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from unittest.mock import Mock
 
@@ -50,8 +52,9 @@ class Moving:
 
 TEXTS = ["", "a", "/a/../b", "//a", "a//b/", "é😀", 'a"\\\n\0', "a\udcff", "a\ud800", "x" * 2**16]
 URIS = ["file://a", "file://a%FF", "file:///a%20b"]
-UNNORMALIZED = Path("a/..b").with_suffix("") if Path("..b").suffix else Path("a")
-PATHS = [*map(Path, TEXTS + URIS), UNNORMALIZED]
+# Only Python 3.11 takes such a name, and the path then differs from its own copy.
+UNNORMALIZED = [Path("a/b").with_name("./c")] if sys.version_info < (3, 12) and os.name == "posix" else []
+PATHS = [*map(Path, TEXTS + URIS), *UNNORMALIZED]
 OTHERS = ["a", b"a", 1, None, Tagged("a"), PurePosixPath("a"), PureWindowsPath("a/b")]
 SIZES = [0.5, 1, True, math.nan, math.inf, 10**700, "1"]
 

@@ -276,7 +276,7 @@ class Cache:
         return hits
 
     async def _prefetch(self, tasks: Sequence[StoredTask]) -> None:
-        # Each system call lets a handler's thread take over. `_prefetched_for` notices if the directory changes.
+        # The directory is read once, because each system call releases the GIL. `_prefetched_for` notices a change.
         calls, working_directory = {}, cache(os.getcwd)
         for task in filter(self.may_hit, tasks):
             task_type = self._registry.types[task.type]

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import threading
+from functools import partial
 from itertools import count
 
 import pytest
@@ -12,12 +13,13 @@ from tests.waiting import DEADLINE, eventually
 
 
 @pytest.fixture
-async def pool():
+async def pool(monkeypatch):
     """Four idle threads, whose rounds always seem to be long apart."""
+    monkeypatch.setattr(threads, "MAX_HEAD_START", 0.005)
     pool = threads.HandlerThreads()
-    pool._now = lambda: 0.0
+    pool._head_start._now = lambda: 0.0
     await meet(pool)
-    pool._now = count(10 * DEADLINE, 10 * DEADLINE).__next__
+    pool._head_start._now = count(10 * DEADLINE, 10 * DEADLINE).__next__
     return pool
 
 
@@ -49,16 +51,27 @@ async def test_short_jobs_with_system_calls_share_a_thread(pool, monkeypatch):
     assert len(set(await in_one_round(pool, look))) == 1
 
 
-async def test_jobs_that_wait_are_seldom_kept_for_a_head_start(pool):
-    """Each time that it is of no use, the pause until the next one is about twice as long."""
-    rounds_with_one, begin_round = [], pool._begin_round
+@pytest.mark.parametrize("has_lone_jobs", [False, True])
+async def test_jobs_that_wait_are_seldom_kept_for_a_head_start(pool, has_lone_jobs):
+    """A job that is alone in its round does not show that a head start is of use."""
+    misses, note = [], pool._head_start.note_too_short
+    pool._head_start.note_too_short = lambda: misses.append(note())
 
-    def note_round():
-        begin_round()
-        rounds_with_one.append(pool._head_start > 0)
-
-    pool._begin_round = note_round
-    for _ in range(20):
+    for _ in range(30):
         assert sorted(await meet(pool)) == [0, 1, 2, 3]
+        if has_lone_jobs:
+            await pool.run(lambda: None)
+            await eventually(lambda: pool._idle == 4)
 
-    assert [number for number, has_one in enumerate(rounds_with_one) if has_one] == [0, 1, 3, 7, 15]
+    assert 3 <= len(misses) <= 8
+
+
+async def test_an_outcome_arrives_while_the_next_job_of_its_thread_waits(pool):
+    submitted, over = threading.Event(), threading.Event()
+    short, long = (asyncio.ensure_future(pool.run(partial(one.wait, DEADLINE))) for one in (submitted, over))
+    await asyncio.sleep(0)
+    submitted.set()
+
+    assert await short
+    over.set()
+    assert await long
