@@ -12,7 +12,7 @@ import attrs
 
 from durable_queue.errors import PAYLOAD_NOTE, FailureKind
 
-_EARLIER_PAYLOAD_TRACE = re.compile(
+_EARLIER_PAYLOAD_TRACE = (
     r", in (?:_run|_remember|_collect)\n(?:    .*\n)*"
     r"  File \".*(?:registry|serialization)\.py\", line \d+, in (?:decode|encode_result)\n"
 )
@@ -35,7 +35,7 @@ def guess_kind(error_type: str, error: str, trace: str | None, cause_task_id: st
     if trace is None:
         return _KINDS_WITHOUT_TRACE.get(error_type, "error")
     if error_type == "PayloadError" and (
-        trace.endswith(PAYLOAD_NOTE) or _EARLIER_PAYLOAD_TRACE.search(trace)
+        trace.endswith(PAYLOAD_NOTE) or re.search(_EARLIER_PAYLOAD_TRACE, trace)
     ):
         return "payload"
     return "error"
