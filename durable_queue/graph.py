@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Any, Unpack
 
+import attrs
+
 from durable_queue._engine.drafting import Node
 from durable_queue._options import EnqueueOptions, NodeOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_name
@@ -70,14 +72,14 @@ def graph_nodes(graph: TaskGraph, key: str | None, group: str | None) -> Sequenc
     if group is not None:
         check_name(group, "group")
         nodes = [
-            node._replace(options=node.options | {"group": group})
+            attrs.evolve(node, options=node.options | {"group": group})
             if node.options.get("group") is None
             else node
             for node in nodes
         ]
     if key is not None:
         check_name(key, "key")
-        nodes = [node._replace(id=_keyed_id(key, node)) for node in nodes]
+        nodes = [attrs.evolve(node, id=_keyed_id(key, node)) for node in nodes]
     return nodes
 
 

@@ -7,7 +7,9 @@ from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from os import urandom
-from typing import Any, NamedTuple
+from typing import Any
+
+import attrs
 
 from durable_queue._core.admission import Draft
 from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
@@ -35,7 +37,8 @@ _UUID7_RANDOM = (2**80 - 1) & ~(0xF << 76 | 0b11 << 62)
 _BLANK = StoredTask(id="-", type="-", created_at=EPOCH)
 
 
-class Node(NamedTuple):
+@attrs.define
+class Node:
     """A task of one call of the queue.
 
     Attributes:
@@ -49,18 +52,14 @@ class Node(NamedTuple):
         given: the options that were given beside the task, and not by `Call.options`.
     """
 
-    name: str
-    task: object
-    options: dict[str, Any]
+    name: str = attrs.field(repr=False)
+    task: object = attrs.field(repr=False)
+    options: dict[str, Any] = attrs.field(repr=False)
     id: str | None = None
     parent_id: str | None = None
     is_input: bool = False
     inherits_group: bool = False
-    given: Mapping[str, Any] | None = None
-
-    def __repr__(self) -> str:
-        # The task and its options may be confidential.
-        return "<Node>"
+    given: Mapping[str, Any] | None = attrs.field(default=None, repr=False)
 
     @classmethod
     def of(

@@ -207,8 +207,11 @@ class ClassCodec(Generic[_T]):
             value = self._small_scalars(task)
             if value is not None:
                 text = json_text.encode(value, checked=True)
-                again = self._from_scalars(value)
+                again = self._from_scalars(value) if self._paths else self.task_class(**value)
                 may_lose_state = self._may_hide_state is not None and self._may_hide_state(task)
+                # Scalars and paths have a single truth value, and this is the usual task.
+                if not may_lose_state and again == task:
+                    return text, facts
             else:
                 size_with(self._unstructure, task)
                 if self._delivered:

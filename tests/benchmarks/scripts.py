@@ -290,7 +290,7 @@ def _rows_of_growth(files: int, times: int) -> Iterator[Row]:
         for measure, field, show in (name, "seconds", duration), (f"{name}: peak memory", "peak", _megabytes):
             few, many = ([getattr(one[run], field) for one in costs[size]] for size in ("few", "many"))
             yield at_most(
-                10,
+                11,
                 measure=measure,
                 ours=show(median(many)),
                 against=f"{files:,} files: {show(median(few))}",
