@@ -37,7 +37,10 @@ _WRAPPERS = (
 """Classes that use their attributes without the application's code naming them."""
 
 _IMPLICIT = {
-    *(f"__{name}__" for name in ("call", "get", "getattr", "getitem", "iter", "enter", "exit", "fspath", "wrapped")),
+    *(
+        f"__{name}__"
+        for name in ("call", "get", "getattr", "getitem", "iter", "enter", "exit", "fspath", "wrapped")
+    ),
     "_value_",
     "_member_map_",
 }
