@@ -131,9 +131,10 @@ class Session:
         self._check_before_start()
         queue.start(paused=True)
         program = Program(self._registry)
-        if not fresh and (going_on := self._going_on(identity, program)):
+        has_returned = self._has_last_run_returned()
+        if not (fresh or has_returned) and (going_on := self._going_on(identity, program)):
             return self._go_on(going_on, program, call, progress)
-        self._forget_last_run()
+        self._forget_last_run(has_returned=has_returned)
         root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
         self._internals.call_before_writes(
             Recorder(program.new_record(), program, call, root_id, ()).before_write
@@ -148,12 +149,13 @@ class Session:
         # A task that does not decrypt is left to `start`, whose error names the missing key.
         self._refuse_foreign(task for task in first if not task.is_encrypted)
 
+    def _has_last_run_returned(self) -> bool:
+        # The root is the oldest task.
+        oldest = StoredRun(self._queue.get_tasks(limit=1), self._registry)
+        return oldest.root is not None and oldest.unfinished_root is None
+
     def _going_on(self, identity: marks.Identity, program: Program) -> GoingOn | None:
         """Return how the call goes on with the last run; None if it begins anew."""
-        # The root is the oldest task. If its run has returned, the other tasks do not matter.
-        oldest = StoredRun(self._queue.get_tasks(limit=1), self._registry)
-        if not oldest.tasks or (oldest.root and not oldest.unfinished_root):
-            return None
         last = StoredRun(self._queue.get_tasks(), self._registry)
         self._refuse_foreign(last.tasks.values())
         if orphan := last.orphan_of(identity):
@@ -164,19 +166,19 @@ class Session:
 
         return Resuming(last, root, program, self._messages, self._internals).decide(identity)
 
-    def _forget_last_run(self) -> None:
-        if ids := self._ids_of_last_run():
+    def _forget_last_run(self, *, has_returned: bool) -> None:
+        if ids := self._ids_of_last_run(has_returned=has_returned):
             self._internals.forget(ids)
 
-    def _ids_of_last_run(self) -> Collection[str]:
+    def _ids_of_last_run(self, *, has_returned: bool) -> Collection[str]:
         """Return the ids of all tasks; raise if one of them is not of a run."""
-        completed = self._internals.ids_if_all_completed()
+        completed = self._internals.ids_if_all_completed() if has_returned else ()
         ids, unchecked, after = list[str](), set(completed), None
         while page := self._queue.get_tasks(limit=_PAGE, after=after):
             self._refuse_foreign(page)
             ids += (task.id for task in page)
             after = page[-1]
-            # A run starts no other program's task, so the outputs that it has taken are from its own tasks.
+            # A run starts no other program's task, so one that has returned has taken only the outputs of its own.
             # Most tasks of a wide run therefore need not be read.
             unchecked.difference_update(id_ for task in page for id_ in (task.id, *task.output_ids))
             if completed and not unchecked:

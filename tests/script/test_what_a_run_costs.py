@@ -85,7 +85,7 @@ print(*(run(add.bind(1, 2), "one.db") for _ in range(2)), *(name for name in {un
 
 
 @pytest.mark.medium
-def test_any_other_queue_needs_no_module_once_it_is_made():
+def test_any_other_queue_has_loaded_what_an_operator_needs():
     """A service may have run out of descriptors by the time of its first request, or its release may be deleted."""
     program = """
 import sys
@@ -168,10 +168,14 @@ def test_a_task_of_an_application_keeps_the_whole_last_run(store, lacks_a_child,
 
 
 @pytest.mark.usefixtures("short_pages")
-def test_a_task_of_an_application_is_kept_although_the_run_waits_for_its_output():
+@pytest.mark.parametrize("has_completed", [False, True])
+def test_a_task_of_an_application_is_kept_although_the_run_waits_for_its_output(has_completed):
     """S30.7: the two calls have one key."""
     with pytest.raises(QueueStateError, match="cannot go on"):
         run(shares_a_key.bind(WORDS), "run.db")
+    if has_completed:
+        with BlockingQueue(SqliteQueueStorage("run.db"), tasks=[upper]) as application:
+            application.drain()
     before = stored(SqliteQueueStorage("run.db"))
 
     with pytest.raises(QueueStateError, match="queue of an application"):
