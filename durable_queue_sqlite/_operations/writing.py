@@ -192,11 +192,11 @@ class _Writer:
         self._edges += [(row, task) for row, (_, task) in enumerate(tasks, first_row) if task.depends_on]
         if self._edges:
             self._check_consumer()
+        first_cached = first_row + len(tasks) - MAX_ROWS
         for start in range(0, len(tasks), _SLICE):
-            part = tasks[start : start + _SLICE]
-            self._insert_rows(part, first_row + start, is_cached=len(tasks) - start <= MAX_ROWS)
+            self._insert_rows(tasks[start : start + _SLICE], first_row + start, first_cached)
 
-    def _insert_rows(self, tasks: list[tuple[Known, StoredTask]], first_row: int, *, is_cached: bool) -> None:
+    def _insert_rows(self, tasks: list[tuple[Known, StoredTask]], first_row: int, first_cached: int) -> None:
         boundary, writer = self._session.boundary, self._session.writer
         rows: list[Row] = []
         payloads: list[Row] = []
@@ -206,7 +206,7 @@ class _Writer:
             payloads.append((row, task.payload_text))
             if task.result_text is not None:
                 results.append((row, task.result_text))
-            if is_cached:
+            if row >= first_cached:
                 self._remember(old, row, task)
         self._write_rows(sql.INSERT_TASKS, rows)
         self._write_rows(sql.INSERT_PAYLOADS, payloads)
