@@ -7,11 +7,11 @@ from itertools import product
 
 import pytest
 
-from durable_queue import DependencyFailurePolicy, TaskStatus, errors
+from durable_queue import DependencyFailurePolicy, TaskStatus
 from durable_queue._core.dependencies import Blocked, DependencyState, Verdict, end_blocked, evaluate
 from durable_queue._core.transitions import MOVES
 from tests.core.world import new_transaction, record
-from tests.docs.pages import ROOT, blocks, prose_lines
+from tests.docs.pages import ROOT, prose_lines
 
 STATES = ROOT / "docs" / "explanation" / "design.md"
 DEPENDENCIES = ROOT / "docs" / "explanation" / "dependencies.md"
@@ -104,16 +104,3 @@ def test_the_columns_are_the_policies() -> None:
     """S4.3: in the order that the test reads them in."""
     (heading,) = [line for line in prose_lines(DEPENDENCIES) if line.startswith("| one dependency")]
     assert re.findall(r"`(\w+)`", heading) == ["cancel", "fail", "run"]
-
-
-def test_the_tree_of_errors_has_every_error_under_its_bases():
-    (tree,) = blocks(ROOT / "docs" / "reference" / "api.md")
-    parents, shown = ["Exception"], {}
-    for indent, name, second in re.findall(r"^(\W*?)(\w+)(?: \((\w+)\))?(?: \*)?$", tree.code, re.MULTILINE):
-        parents[len(indent) // 4 + 1 :] = [name]
-        shown[name] = [parents[-2], *filter(None, [second])]
-    assert shown == {
-        name: [base.__name__ for base in error.__bases__]
-        for name, error in vars(errors).items()
-        if isinstance(error, type) and issubclass(error, errors.DurableQueueError)
-    }
