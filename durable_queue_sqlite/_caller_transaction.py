@@ -17,7 +17,7 @@ from durable_queue.errors import StorageError
 from durable_queue.transactional import AsyncAlchemy, SyncAlchemy, is_sqlalchemy, run_with_sqlalchemy
 from durable_queue_sqlite._connection import run_in_thread
 from durable_queue_sqlite._errors import error_for, kind_of
-from durable_queue_sqlite._file.consumer_lock import ConsumerLock
+from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from durable_queue_sqlite._file.opening import MEMORY, identity
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import statements as sql
@@ -123,7 +123,7 @@ class _CallerSession(Session):
         The lock comes first, because anything read before it may be out of date.
         """
         self.path = self.fetch(sql.DATABASES)[0][2] or MEMORY
-        self.consumer_lock = ConsumerLock(self.path)
+        self.consumer_lock = FileConsumerLock(self.path)
         if path is not None and (path == MEMORY or identity(self.path) != identity(path)):
             raise StorageError(f"{self.path}: the connection is not to the queue's file, {path}")
         try:

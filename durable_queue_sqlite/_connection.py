@@ -194,7 +194,7 @@ class Connection:
         return self._session.cached_dependents(ids) if self._yielding.is_idle else None
 
     def release_lost_lock(self, is_needed: Callable[[], bool] | None) -> None:
-        """See `ConsumerLock.release_lost`."""
+        """See `FileConsumerLock.release_lost`."""
         self._session.consumer_lock.release_lost(is_needed)
 
     def take_unreadable(self) -> list[CorruptRecordError]:

@@ -17,7 +17,7 @@ from durable_queue.errors import CorruptRecordError, StorageClosedError, Storage
 from durable_queue.storage import KeysInUse
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for, kind_of
-from durable_queue_sqlite._file.consumer_lock import ConsumerLock
+from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from durable_queue_sqlite._file.locks import LogLock, check_log
 from durable_queue_sqlite._file.opening import (
     BUSY_SECONDS,
@@ -83,7 +83,7 @@ class Session:
         self.links = Links()
         self.has_markers = self.has_steps = False
         self.keys_in_use = _NO_KEYS
-        self.consumer_lock = ConsumerLock(path)
+        self.consumer_lock = FileConsumerLock(path)
         self.is_lock_needed: Callable[[], bool] = lambda: False
         self.has_other_writers = False
         self.is_repeating = False

@@ -45,7 +45,7 @@ Prospect: TypeAlias = Literal["retriable", "stranded", "unneeded"]
 
 
 @attrs.frozen
-class FailureKind:
+class SimilarFailures:
     """The failed tasks of one type whose last error has the same class, with the one that failed last."""
 
     prospect: Prospect
@@ -68,7 +68,7 @@ class Failures:
         cost: see `MeteredReader`.
     """
 
-    kinds: list[FailureKind]
+    kinds: list[SimilarFailures]
     consequences: int
     examined: int
     is_sample: bool
@@ -94,7 +94,7 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
         elif is_all and failure.cause_task_id not in needed and not task.is_owned:
             alike["stranded", task.type, failure.error_type].append(task)
     kinds = [
-        FailureKind(*key, len(members), max(members, key=lambda task: task.updated_at))
+        SimilarFailures(*key, len(members), max(members, key=lambda task: task.updated_at))
         for key, members in alike.items()
     ]
     kinds.sort(

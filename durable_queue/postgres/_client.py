@@ -14,7 +14,7 @@ from durable_queue.errors import CorruptRecordError, RecordLockedError, StorageE
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
 from durable_queue.postgres._connection import Connection
-from durable_queue.postgres._consumer_lock import ConsumerLock
+from durable_queue.postgres._consumer_lock import AdvisoryConsumerLock
 from durable_queue.postgres._news import News
 from durable_queue.postgres._rows import ROWS_PER_TURN, read_task
 from durable_queue.postgres._watchers import Watchers
@@ -50,7 +50,7 @@ class Client:
         background, owner = partial(_first_of, self._backgrounds), weakref.ref(storage)
         self.connection = Connection(address, background)
         self.reports = Connection(address, background)
-        self.lock = ConsumerLock(
+        self.lock = AdvisoryConsumerLock(
             address,
             self.connection,
             background,
@@ -78,7 +78,7 @@ class Client:
     async def write(
         self, name: str, operation: Callable[[str | None], Awaitable[None]], *, needs_lock: bool = True
     ) -> None:
-        """Do what `ConsumerLock.run` does, for an operation that uses `lock_timeout`."""
+        """Do what `AdvisoryConsumerLock.run` does, for an operation that uses `lock_timeout`."""
         try:
             await self.lock.run(name, operation, needs_lock=needs_lock)
         except RecordLockedError:

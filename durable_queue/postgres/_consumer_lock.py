@@ -6,7 +6,7 @@ the application blocks its event loop. It ends with its process, or once the ser
 alone would not stop a late write. Each holder therefore stores a new random *tenure* in the table `consumer`, and each
 of its writes checks that tenure in its own transaction.
 
-The lock is always in one `_State`, and only `ConsumerLock` changes that state. These are all the moves:
+The lock is always in one `_State`, and only `AdvisoryConsumerLock` changes that state. These are all the moves:
 
     from                     to           when
     FREE                     ACQUIRING    `acquire` begins
@@ -124,7 +124,7 @@ class _State(Enum):
     """`acquire` is under way after a loss. Operations that need the lock are still refused."""
 
 
-class ConsumerLock:
+class AdvisoryConsumerLock:
     """The lock of one open storage.
 
     Args:

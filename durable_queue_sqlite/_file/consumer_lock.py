@@ -43,7 +43,7 @@ _kept: dict[tuple[int, str], Callable[[], bool]] = {}
 """For each lock that has outlived its storage, by process id and path: what releases it if it is no longer needed."""
 
 
-class ConsumerLock:
+class FileConsumerLock:
     """The exclusive right to consume (S7.9): a lock on a file beside the database, or a flag for ``:memory:``.
 
     The operating system drops the lock with the process. A forked child does not keep it: filelock closes the

@@ -13,7 +13,7 @@ import pytest
 from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, QueueInUseError, RunState
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file import ofd
-from durable_queue_sqlite._file.consumer_lock import ConsumerLock
+from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from tests.platforms import not_on_windows, removes_open_files
 from tests.queue.handlers import Threaded
 from tests.sqlite.support import run_python
@@ -29,7 +29,7 @@ def path(tmp_path):
 
 
 def holder(path):
-    return ConsumerLock(str(path)).holder()
+    return FileConsumerLock(str(path)).holder()
 
 
 @removes_open_files
@@ -59,15 +59,15 @@ def test_a_forked_child_does_not_keep_the_claim_of_its_dead_parent(path):
     path.touch()
     program = """
         import os, sys, time
-        from durable_queue_sqlite._file.consumer_lock import ConsumerLock
+        from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 
-        claim, parent = ConsumerLock(sys.argv[1]), os.getpid()
+        claim, parent = FileConsumerLock(sys.argv[1]), os.getpid()
         claim.acquire()
         if os.fork():
             os._exit(0)
         while os.getppid() == parent:
             time.sleep(0.01)
-        print(ConsumerLock(sys.argv[1]).holder())
+        print(FileConsumerLock(sys.argv[1]).holder())
     """
     assert run_python(program, path).strip() == "None"
 

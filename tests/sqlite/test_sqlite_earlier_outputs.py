@@ -10,7 +10,7 @@ from durable_queue import DurableQueue, ManualGate, StorageError, TaskStatus, ta
 from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
 from durable_queue_sqlite._file import ofd
-from durable_queue_sqlite._file.consumer_lock import ConsumerLock
+from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from durable_queue_sqlite._file.integrity import find_damage
 from tests.sqlite.earlier_program import archive_of, earlier_program
 from tests.sqlite.support import other_connection
@@ -138,7 +138,7 @@ async def test_it_leaves_parents_and_joins_to_the_next_consumer(earlier, path):
 @pytest.mark.skipif(ofd.ABI is None, reason="this system cannot lock a folder")
 async def test_a_consumer_that_has_not_named_itself_yet_is_no_earlier_one(storage, other, monkeypatch):
     """S10.10: however long it takes between the lock and its note, which a full disk prevents for good."""
-    monkeypatch.setattr(ConsumerLock, "_write_note", lambda self: None)
+    monkeypatch.setattr(FileConsumerLock, "_write_note", lambda self: None)
     await other.acquire_consumer()
 
     await make_queue(storage).enqueue(join())

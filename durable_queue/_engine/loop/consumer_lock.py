@@ -38,7 +38,7 @@ class LockState(Enum):
     RETURNING = "that transaction has ended, and the storage is releasing the lock"
 
 
-class ConsumerLock:
+class ConsumerLockHandle:
     """Takes and releases the consumer lock for one queue.
 
     Attributes:

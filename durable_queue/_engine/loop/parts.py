@@ -31,7 +31,7 @@ from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.loop.arrivals import Arrivals
 from durable_queue._engine.loop.batch import Batching
-from durable_queue._engine.loop.consumer_lock import ConsumerLock
+from durable_queue._engine.loop.consumer_lock import ConsumerLockHandle
 from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.outages import Outages
@@ -90,7 +90,7 @@ class Parts(ABC):
         self.arrivals = Arrivals(
             storage, notifier, status=status, timers=timers, on_requests=self._take_requests
         )
-        self.lock = ConsumerLock(storage, faults, self.arrivals)
+        self.lock = ConsumerLockHandle(storage, faults, self.arrivals)
 
         # Types and their limits
         self.registry = registry = Registry(

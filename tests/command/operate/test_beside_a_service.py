@@ -16,7 +16,7 @@ from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.queue_file import QueueFile
 from durable_queue.mailbox import Request
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._file.consumer_lock import ConsumerLock
+from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from tests.command.operate.support import execute, states, store, store_earlier_release, task
 
 UNSAFE, SAFE = (3, 40, 1), (3, 51, 3)
@@ -50,7 +50,7 @@ def test_a_refused_run_does_not_migrate(jobs, reason):
     if is_in_use := reason == "another process works":
         execute("DELETE FROM tasks")
     before = Path("q.db").read_bytes()
-    with ConsumerLock(os.path.realpath("q.db")).held() if is_in_use else nullcontext():
+    with FileConsumerLock(os.path.realpath("q.db")).held() if is_in_use else nullcontext():
         assert reason in run().stderr
     assert Path("q.db").read_bytes() == before
 
@@ -89,7 +89,7 @@ def test_an_unreadable_lock_is_reported_as_unknown(cli, monkeypatch, command):
         raise PermissionError
 
     store(task("a"))
-    monkeypatch.setattr(ConsumerLock, "_is_locked", refuse)
+    monkeypatch.setattr(FileConsumerLock, "_is_locked", refuse)
     said = cli(f"{command} q.db").out.lower()
     assert "unknown whether in use" in said
     assert "process works" not in said
