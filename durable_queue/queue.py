@@ -43,7 +43,7 @@ from durable_queue._engine.calls.enqueue import (
     run_factory,
 )
 from durable_queue._engine.calls.failed import failed_error
-from durable_queue._engine.calls.operation import Operation
+from durable_queue._engine.calls.operation_base import Operation
 from durable_queue._engine.calls.register import (
     RegisterOptions,
     handler_decorator,

@@ -24,7 +24,7 @@ from durable_queue._engine.attempts.middleware import check_synchronous
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.handoffs import HandOffs
-from durable_queue._engine.calls.operation import Target
+from durable_queue._engine.calls.operation_base import Target
 from durable_queue._engine.calls.queries import Queries
 from durable_queue._engine.calls.tree_counts import TreeCounts
 from durable_queue._engine.calls.waits import Waits

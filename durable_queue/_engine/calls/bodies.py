@@ -14,7 +14,7 @@ import attrs
 import cattrs
 
 from durable_queue._core.failures import has_contents
-from durable_queue._engine.calls.operation import Operation, Query
+from durable_queue._engine.calls.operation_base import Operation, Query
 from durable_queue._engine.calls.operations import OPERATIONS
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._util import envelope

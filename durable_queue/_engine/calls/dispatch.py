@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 import durable_queue.mailbox
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
-from durable_queue._engine.calls.operation import Operation, Query, Target
+from durable_queue._engine.calls.operation_base import Operation, Query, Target
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer

@@ -18,7 +18,7 @@ import attrs
 from durable_queue._core import cancelling, explaining, holding, operations, reopening, scheduling
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.calls.operation import Operation, Query, Target
+from durable_queue._engine.calls.operation_base import Operation, Query, Target
 from durable_queue._engine.calls.situation import explain_here
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.loop.parts import Parts

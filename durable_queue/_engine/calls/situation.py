@@ -13,7 +13,7 @@ import attrs
 from durable_queue._core.explaining import Situation, unanswered
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.calls.operation import Target
+from durable_queue._engine.calls.operation_base import Target
 from durable_queue._engine.calls.replies import Reply
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
