@@ -169,6 +169,7 @@ class Session:
                 return _fetch_until(cursor, until)
             return cursor.fetchall()
         except sqlite3.OperationalError as error:
+            # Python raises this error itself, not SQLite. It has no error code, so only its text identifies it.
             if not str(error).startswith("Could not decode"):
                 raise
         # Invalid UTF-8 in one row must not fail the whole query.
