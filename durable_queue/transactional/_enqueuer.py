@@ -25,7 +25,8 @@ _T = TypeVar("_T")
 class Enqueuer(ABC, Generic[ConnectionT_co]):
     """The base class of enqueuers; a subclass implements `_submit`, and may read `_queue_storage`.
 
-    Their names keep them out of the way of applications, and are as stable as the others.
+    These two names begin with an underscore because applications should not use them. For the author of a subclass
+    they are as stable as any public name.
 
     Args:
         queue: whose types, clock, ids and keys are used; None for types that are registered here.

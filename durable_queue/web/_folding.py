@@ -1,4 +1,4 @@
-"""Folds many tasks into a few boxes or rows, for the graph and the timeline."""
+"""Groups similar tasks, so that the graph and the timeline can show many tasks in a few boxes or rows."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from durable_queue._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 FEW = 3
-"""So many similar tasks are not worth folding, and so many failed ones stay apart."""
+"""Up to this many similar tasks are shown one by one. The first this many failed tasks are never folded either."""
 
 
 def fold(families: list[list[StoredTask]], pinned: Collection[str], most: int) -> list[list[StoredTask]]:
     """Return a list of tasks for each box or row.
 
     Args:
-        families: the tasks, with similar ones together.
-        pinned: the ids of the tasks that stay apart in any case.
-        most: how many lists there may be besides the tasks that stay apart. The smallest ones are merged.
+        families: lists of similar tasks.
+        pinned: the ids of the tasks that always get a list of their own. A few failed tasks get one too.
+        most: the maximum number of lists for all other tasks. If there are more, the smallest are merged into one.
     """
     failed = [task for family in families for task in family if task.status is TaskStatus.FAILED]
     # The task with the error is of more interest than those that have failed because of it.

@@ -1,4 +1,7 @@
-"""The consumer lock: an OS lock on a file beside the database, which also names its holder."""
+"""The consumer lock of a SQLite storage: a lock of the operating system on a file beside the database.
+
+The holder writes a *note* into that file. The note is JSON, and tells other processes who the holder is.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ _NOTE_AT: Final = int(sys.platform == "win32")
 _KEEP_POLL_SECONDS: Final = 0.1
 
 _OUTPUTS: Final = "outputs"
-"""What a holder states if it can run tasks that take outputs or have children; earlier releases state nothing."""
+"""Marks a holder that can run tasks which take outputs or have children; see `find_earlier_consumer`."""
 
 _LOOKS, _LOOK_AFTER = 10, 0.02
 """How often in a row, and how many seconds apart, a holder must look like one of an earlier release."""
@@ -47,7 +50,8 @@ class FileConsumerLock:
     """The exclusive right to consume (S7.9): a lock on a file beside the database, or a flag for ``:memory:``.
 
     The operating system drops the lock with the process. A forked child does not keep it: filelock closes the
-    inherited descriptor there. Every release looks at the lock file; the `FolderLock` holds even if that is deleted.
+    inherited descriptor there. All versions of this adapter respect the lock file. The holder also takes a
+    `FolderLock`, which keeps other consumers out even if somebody deletes the lock file.
 
     Args:
         path: the resolved path of the database.
@@ -105,10 +109,12 @@ class FileConsumerLock:
         return found
 
     def find_earlier_consumer(self) -> Consumer | None:
-        """Return the consumer if it is of a release that knows no outputs.
+        """Return the consumer if its release is too old to run tasks that take outputs; otherwise None.
 
-        This release states that it knows them twice. A byte of the folder is locked from before the lock is taken until
-        after it is released. The note serves where a folder cannot be locked, and comes a moment after the lock.
+        A consumer shows in two ways that it supports outputs. It locks one byte of the folder, from before it takes
+        the consumer lock until after it releases that lock. It also says so in its note, because some folders cannot
+        be locked. The note is written a moment after the lock is taken, so this method looks several times before it
+        calls a consumer old.
         """
         for look in range(_LOOKS):
             if look:
@@ -153,7 +159,8 @@ class FileConsumerLock:
                 if sys.platform == "win32":
                     file.read(1)
                 else:
-                    # Shared, so that `_take` can tell a look from a consumer. Released by hand, in case of a fork.
+                    # A shared lock, so that another process that only checks does not take us for a consumer.
+                    # Unlock explicitly: closing the file would not do that if a forked child has the descriptor.
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                     fcntl.flock(file, fcntl.LOCK_UN)
             except (BlockingIOError, PermissionError):
@@ -207,7 +214,8 @@ class FileConsumerLock:
                 )
             self._take(self._file_holder)
         except QueueInUseError:
-            # The new file may be a mere copy, and only this keeps a standby away from the handlers that still run.
+            # The new lock file may be a copy that nobody has locked. Keep the folder lock, so that a standby does not
+            # take over while our handlers still run.
             lost, self._folder_lock = self._folder_lock, FolderLock(self._path)
             self.release()
             self._lost = lost
