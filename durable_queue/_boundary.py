@@ -211,10 +211,11 @@ class StorageBoundary(ForwardingStorage):
         return due
 
     async def get_holders_behind_expired(self, key: str) -> list[StoredTask]:
-        """Return the active tasks with a deduplication key whose first holder has expired.
+        """Return the active tasks with a deduplication key, for a caller that has found an expired holder of that key.
 
-        Another queue may have stored a second holder, because only the consumer can cancel the expired one. An atomic
-        storage needs no search: a write that overlooks the second holder ends in a conflict, which names that task.
+        Only the consumer can cancel the expired task, so another queue may have stored a second holder beside it. An
+        atomic storage needs no search, and the result is empty. There, a write that overlooks the second holder ends
+        in a conflict, and the conflict names that task.
         """
         if self.is_atomic:
             return []

@@ -1,3 +1,6 @@
-"""The module that the pickled records of earlier releases name; an adapter may hold such records."""
+"""The former location of `JsonText`.
+
+An adapter may hold records that an earlier release has pickled. Those name this module, so it must stay.
+"""
 
 from durable_queue._util.json_text import JsonText as JsonText

@@ -1,4 +1,7 @@
-"""What subclasses and wrappers that declare no capabilities pass to the storage; see `durable_queue._compat`."""
+"""Supports subclasses and wrappers of the storage that were written before `capabilities` existed.
+
+They pass some arguments through context variables, and use earlier names. See `durable_queue._compat`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Lets a variable that cached calls fill, such as a client or a counter, count as still blank.
+"""Makes the cache ignore the value of a variable that cached calls fill, such as a lazy client or a counter.
 
-Whether it has been filled depends on which calls have run so far, and not on the program. A second run skips the first
-stage of a pipeline. The second stage would then find another value than in the first run, and would run again.
+Such a variable begins *blank*: as None, zero or an empty collection. Its later value depends on which calls have run
+so far, and not on the program. So the cache goes on comparing the blank value.
+
+Without this, the second run of a pipeline would repeat work. That run takes the first stage from the cache, so the
+variable stays blank. The second stage would find another value than in the first run, and would run again.
 """
 
 from __future__ import annotations
@@ -40,7 +43,11 @@ def parts_of_function(root: object, defaults: Collection[Variable], blanks: dict
 
 
 def _filled_by_calls(root: object, parts: Parts) -> list[Part]:
-    """Leave out what only another method of a class assigns. An uncached task may call that to set a value."""
+    """Return the variables that a call of `root` may assign.
+
+    A variable is left out if only another method of the class assigns it. An uncached task may call that method to
+    change a setting, which the cache must notice.
+    """
     candidates = [
         one for one in parts.found if one.variable.owner is not None and parts.changes.has(one.variable.words)
     ]

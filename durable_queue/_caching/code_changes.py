@@ -1,7 +1,7 @@
 """Reads from bytecode which variables some functions change, such as a counter or a dict of known answers.
 
-The answer goes by names, and so is approximate. It never decides a hit by itself: it says which values may differ from
-call to call without the program having changed a setting.
+Variables are matched by name, so the answer is approximate. The answer alone never makes a call a hit or a miss. The
+cache uses it to tell a value that the functions change themselves from a setting that the program has changed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Describe any value: plain data by its content, and the rest, such as a lock or a connection, by its class.
+"""Describes a value for a digest: plain data by its content, and other objects, such as a lock, by their class.
 
-A description that changes makes every cached call run again after an upgrade. So what 0.4.0 did not see is left out
-where `Scope.as_in_0_4_0` asks for that.
+If a release described a value differently, the cached calls that depend on it would run again after the upgrade. So
+with `Scope.as_in_0_4_0`, a description leaves out whatever release 0.4.0 did not look at.
 """
 
 from __future__ import annotations

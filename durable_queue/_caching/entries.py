@@ -1,7 +1,7 @@
 """The name and the text of a `CacheEntry`.
 
-The name stands for a function and its arguments. All else that a result depends on is in the text, so that a changed
-file or changed code adds no entry. The text has up to three results, the one that was used last first.
+The name identifies a function and its arguments. Everything else that a result depends on is in the text. So a call
+keeps the same entry when a file or the code changes. The text has up to three results, the most recently used first.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What the cache calls those things that a result depends on and that have no name in the user's code.
+"""Names for the things that a cached result depends on, where the user's code has no name for them.
 
-They are stored in entries, and stand in the sentence that says why a call runs again.
+These names are stored in entries. They also appear in the message that says why a call runs again.
 """
 
 OWN_CODE = "its code"

@@ -32,9 +32,9 @@ class _Setting:
 class Settings:
     """The settings of one function.
 
-    Bytecode does not show every change, for example one by a library. So a value is no setting either if its contents
-    change during the first call of the function. If the code may pass it to a helper that changes its argument, that
-    holds for every call.
+    The bytecode does not show every change that the function makes, such as a change inside a library. So a variable
+    stops counting as a setting if its contents change during the first call of the function. A change during a later
+    call has the same effect if the code may pass the variable to a helper that changes its argument.
 
     Args:
         candidates: the variables that the function reads, except those that its code is seen to change.

@@ -1,6 +1,6 @@
-"""Which stored result a call may take, and the names of the things that keep it from taking one.
+"""Decides which stored result a call may use. If none fits, names the things that have changed.
 
-The functions here look at files, and so may block as long as a disk does.
+The functions here look at files, so they may block on a slow disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The files of one call: their states before and after it, and which of those a result keeps."""
+"""Looks at the files of one call before and after the call, and decides which of them its result depends on."""
 
 from __future__ import annotations
 

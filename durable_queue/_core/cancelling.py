@@ -1,4 +1,7 @@
-"""Cancel a task or a group, with their trees (S6.1, S6.2, S23.7)."""
+"""Cancel a task or a group, with their trees (S6.1, S6.2, S23.7).
+
+The cascade that follows a cancellation is in `dependencies`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an outcome makes of its task: completed, retried and when, failed, or requeued."""
+"""Turns the outcome of an attempt into the next record of its task: completed, to be retried, failed or requeued."""
 
 from __future__ import annotations
 

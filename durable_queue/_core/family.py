@@ -1,4 +1,7 @@
-"""What is right below and above a task in its tree, for people to look at; with a bounded number of reads (S15.10)."""
+"""Reads the tasks right below and above a task in its tree, for explanations, the command and the dashboard.
+
+The number of reads is bounded, however large the tree is (S15.10).
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Hold and release a task or a group, with their trees (S14.7).
 
-A task has a hold of its own, or is held with another task. `StoredTask.held_with_owner` tells the two apart. Releasing
-a task lifts only holds of the second kind below it.
+A task is held either because somebody has held that very task, or because a task above it was held. The second case is
+marked by `StoredTask.held_with_owner`. Releasing a task also releases the tasks below it, except those that have a
+hold of their own.
 """
 
 from __future__ import annotations

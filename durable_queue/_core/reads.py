@@ -1,7 +1,10 @@
-"""What a transaction has read and another queue can change before the write: keys, dependencies and dependents (S7.14).
+"""Collects what a transaction has read, so that the storage can refuse the write if that has changed (S7.14).
 
-Only the consumer changes stored tasks, but every queue inserts. No lock is held while a transaction decides: the event
-loop runs the application's code meanwhile, which may wait for the same lock. The storage checks these reads instead.
+Only the consumer changes stored tasks, but any queue may insert new ones. So the holders of a key, the status of a
+dependency and the dependents of a task can all change between a read and the write.
+
+A database lock would prevent that, but could deadlock. The event loop runs the application's code while a transaction
+decides, and that code may wait for the same lock. The write therefore carries these reads as its `Preconditions`.
 """
 
 from __future__ import annotations

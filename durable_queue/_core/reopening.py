@@ -79,8 +79,9 @@ async def reopen(
 ) -> str:
     """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
 
-    With `causes`, also the dependencies that block it, at any depth, and the dependents of them all (S6.8). A parent
-    implies that, and with `fresh` it loses its children first. The inputs of a task are reopened with it (S23.6).
+    With `causes`, the dependencies that block the task are reopened too, at any depth, and so are their dependents
+    (S6.8). A parent is always reopened with its causes. With `fresh`, a parent first loses its children. The inputs
+    of a task are always reopened with the task (S23.6).
 
     Raises:
         TaskNotFoundError: the id is not stored.
@@ -478,10 +479,13 @@ async def _reopen_one(
 
 
 async def resume(tx: Transaction, ids: Collection[str], *, is_for_new_task: bool = False) -> set[str]:
-    """Undo the cancellation of those of some tasks that have no outcome, and of such tasks below them (S23.14).
+    """Reopen those of the given tasks that were cancelled only together with another task (S23.14).
 
-    Otherwise a default would stand in for work that was never done. For a retried task, what else blocks them is
-    reopened too. For a new task, they lose the time that they had got from their first user.
+    Tasks below them that were cancelled in the same way are reopened too. None of these tasks has an outcome of its
+    own. If they stayed cancelled, a task that uses `output_or` would get the default for work that was never tried.
+
+    For a retry, the dependencies that block these tasks are reopened as well. With `is_for_new_task`, the tasks
+    instead lose the start time that they had inherited from their first user.
 
     Returns:
         The ids of the tasks that were reopened.

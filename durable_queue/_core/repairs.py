@@ -1,4 +1,7 @@
-"""Find the calls of `retry` that repair a task which has ended, by trying them out (S15.7, S15.11)."""
+"""Finds the calls of `retry` that `explain` advises for a task that has ended (S15.7, S15.11).
+
+The calls are tried out in a transaction that is never stored.
+"""
 
 from __future__ import annotations
 

@@ -12,10 +12,11 @@ from durable_queue.tasks import StoredTask
 
 
 class Sweep:
-    """The repeated walk through the completed tasks.
+    """The repeated walk through the completed tasks, oldest first.
 
-    A failed dependent can stay for years, and so do its dependencies. They gather at the front of the order, so each
-    walk begins behind them, until a stored transaction gives a reason to go back.
+    A completed task is kept while a dependent may still need it, and a failed dependent can stay for years. Such kept
+    tasks gather at the front of the order. Each walk begins behind them, so that they are not read again and again.
+    `observe` moves the beginning back when a transaction may have made one of them deletable.
 
     Attributes:
         start: the place in the order up to which every completed task is old and needed; None for the beginning.

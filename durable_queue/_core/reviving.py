@@ -1,6 +1,8 @@
-"""A new task asks for a stored one that was cancelled, held or delayed only for the sake of another (S23.14).
+"""Lets a shared task go on when a new task needs its output (S23.14).
 
-Such a task has a key, so any caller may get it. What was done to its first user must not reach the later ones.
+A task with a key is shared: every caller that asks for the key gets the same stored task. That task may have been
+cancelled, held or delayed only because of an earlier task that used it. A new user must not inherit that. So this
+module resumes or releases the shared task, and lets it start as early as the new user needs it.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from durable_queue._core.trees import waits_for_turn, walk
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
 MAX_SHARED = 100
-"""How far the turn of a new task is followed back. Each link of a long chain may ask."""
+"""About how many indirect dependencies of a new task are read. Each task of a long chain may cause such a search."""
 
 
 class Need(NamedTuple):
@@ -131,7 +133,7 @@ async def _give_turn(tx: Transaction, resumed: Mapping[str, StoredTask], need: N
 
 
 async def _advance(tx: Transaction, tasks: Collection[StoredTask], need: Need) -> None:
-    """Take from some tasks as much of their turn as another user of theirs does not share."""
+    """Let some delayed inputs stop waiting for the time and the dependencies that their new user does not wait for."""
     # The inputs of a successor stay behind its predecessor.
     kept = need.shares.union(*(task.behind for task in tasks))
     waiting = []
@@ -148,7 +150,8 @@ async def _advance(tx: Transaction, tasks: Collection[StoredTask], need: Need) -
 def _without_edges(task: StoredTask, ids: Iterable[str], need: Need, *, keeps_tolerated: bool) -> StoredTask:
     edges = frozenset(ids)
     if (need.at is not None or need.is_after) and keeps_tolerated:
-        # Nobody knows which turn comes first. The task keeps its own, but no longer falls if that never comes.
+        # The new user has to wait too, and either user may be ready first. So the task keeps these dependencies,
+        # but their failure no longer ends it.
         return changed(task, tolerated=task.tolerated | edges)
     return changed(
         task,

@@ -1,7 +1,11 @@
-"""New inputs wait for the turn of the task that they are stored for (S23.13).
+"""Delays the new inputs of a task that cannot start yet (S23.13).
 
-A turn is a time and some dependencies. An input gets the time as its `next_attempt_at`, and the dependencies as its
-own, with their ids in `StoredTask.turn`.
+An *input* is a task that is stored only because another task, its *user*, takes its output. If the user is enqueued
+with a delay or with dependencies, its inputs wait for those too. That time and those dependencies are the user's
+*turn*.
+
+An input gets the time as its `next_attempt_at`. The dependencies are added to its own, and `StoredTask.turn` has the
+ids of the added ones.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Which key a program encrypts with, given those that its store has in use (S27.4)."""
+"""Chooses the key that a program encrypts with (S27.4).
+
+The programs that share a store may have different keys during a rotation. A program must choose a key that the
+consumer has too, so the store lists the keys that are in use.
+"""
 
 from __future__ import annotations
 

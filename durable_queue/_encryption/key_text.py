@@ -1,4 +1,7 @@
-"""Keys as people keep them, in a variable or a file. No message here repeats what was given."""
+"""Reads keys from the text of an environment variable or a file.
+
+No error message here quotes that text, because it may contain a key.
+"""
 
 from __future__ import annotations
 

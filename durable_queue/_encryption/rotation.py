@@ -1,7 +1,8 @@
-"""`reencrypt`, in batches that each hold the consumer lock (S27.7).
+"""Carries out `reencrypt`, in batches that each hold the consumer lock (S27.7).
 
-The other keys are retired first, so that nothing new gets them, and forgotten last. A rotation that was killed in
-between begins again and finds less to do.
+The old keys are first marked as retired, so that no new text is encrypted with them. Then the stored texts are
+encrypted anew. Only then are the old keys removed from the keys in use. If a rotation is killed, the next one starts
+from the beginning and finds less to do.
 """
 
 from __future__ import annotations

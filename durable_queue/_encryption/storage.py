@@ -1,6 +1,7 @@
 """The storage as a queue with keys sees it: all that it writes is encrypted, and all that it reads is plain.
 
-What passes a storage by has to use `EncryptedStorage.cipher` itself: submissions, markers and requests.
+Submissions, effect markers and requests do not go through this wrapper. The code that writes them has to encrypt them
+itself, with `EncryptedStorage.cipher`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The arguments of a task function, which stand where a handler of a class has its task instance."""
+"""Holds the arguments of a task function, and passes them to that function.
+
+The handler of a task class gets an instance of the class. For a task function, `Arguments` takes the place of that
+instance.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The function that the Dask calls of earlier releases name; a worker exits if it cannot import it."""
+"""The function that earlier releases have sent their Dask calls to.
+
+A cluster may still have such calls after an upgrade. A Dask worker exits if it cannot import the function of a call,
+so this module must stay.
+"""
 
 from typing import NoReturn
 

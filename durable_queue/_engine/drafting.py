@@ -1,4 +1,8 @@
-"""From tasks and their options to drafts: all that can be checked without the storage (S2.2)."""
+"""Checks calls and task instances, and turns them into drafts (S2.2).
+
+A *draft* is a new task that has passed every check that needs no storage. `_core/admission.py` makes the other checks,
+and turns drafts into records.
+"""
 
 from __future__ import annotations
 

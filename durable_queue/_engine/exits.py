@@ -1,4 +1,8 @@
-"""Keeps the end of the program from counting against tasks that have not caused it."""
+"""Handles a handler's SystemExit, and notes which attempts the queue itself leaves running.
+
+Recovery takes a task that is still running for a possible cause of a crash. The note keeps recovery from counting the
+end of the program against a task that has not caused it.
+"""
 
 from __future__ import annotations
 

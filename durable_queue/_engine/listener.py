@@ -1,4 +1,4 @@
-"""The queue's end of `StorageListener`."""
+"""The methods that a storage may call on the queue that consumes it; see `StorageListener`."""
 
 from __future__ import annotations
 

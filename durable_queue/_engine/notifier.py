@@ -24,7 +24,8 @@ class Waiter:
     Attributes:
         left: the ids of those that have not ended.
         ended: the records of the others.
-        done: None, or the error to raise. As a result: asyncio would log an exception that comes as the caller leaves.
+        done: a future whose result is None, or the error to raise. The error is not set as the future's exception,
+            because asyncio would log it if the caller has just stopped waiting.
         needs_consumer: whether the wait began outside the consumer, and fails when there is none.
     """
 

@@ -1,4 +1,4 @@
-"""The settings of a queue that the rules need to turn an outcome into a record."""
+"""The settings that the rules need to store an outcome: the jitter of retries, and how many failures a record keeps."""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""The type of a function whose wrapper names other parameters than the function itself.
+"""Handles a decorated task function whose wrapper has other parameter names than the function itself.
 
-The names do not tell whether `wrapper(path, *args)` around `f(bucket, path)` supplies the bucket, or only passes its
-arguments on. A call is read by the wrapper's parameters if it fits them. Otherwise it is read by those of the function,
-as 0.3.0 has read every call, and its form says so.
+Take `wrapper(path, *args)` around `f(bucket, path)`. The wrapper may supply the bucket, or may only pass its arguments
+on. The names do not tell which, so there are two ways to read a call.
+
+A call is read by the wrapper's parameters if it fits them. Otherwise it is read by the function's parameters, and its
+stored `call_form` records that choice. Release 0.3.0 read every call in the second way.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The queue's side of `RunnerHost`."""
+"""The methods that a runner may call on its queue; see `RunnerHost`."""
 
 from __future__ import annotations
 

@@ -22,9 +22,10 @@ PATIENCE, PAUSE = 10.0, 0.25
 
 
 class ServerWait:
-    """The time that one start has for an outage; opening the storage and taking the consumer lock share it.
+    """How long one start may wait for a server that is out of reach.
 
-    It counts real time: a server does not return by a fake clock, which nobody may be there to advance.
+    Opening the storage and taking the consumer lock share this time. The wait uses real time, even if the queue has a
+    fake clock. Advancing a fake clock would not bring a server back, and nobody may be there to advance it.
 
     Args:
         is_standby: whether the queue has ``standby=True``; no other one waits.

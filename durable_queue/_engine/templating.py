@@ -1,4 +1,8 @@
-"""Encodes a value that holds outputs: the data by its annotation, and for each output its place."""
+"""Encodes arguments or a result that contain outputs of other tasks.
+
+The data is encoded by its annotation. For each output, only its place in the data is stored. `_util/templates.py`
+describes the format.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """All that `run` needs of a queue beyond its public methods.
 
-An application has no use for these: it neither forgets active tasks nor disowns stored ones.
+These are not public because an application has no use for them. For example, only `run` deletes tasks that are still
+active.
 """
 
 from __future__ import annotations

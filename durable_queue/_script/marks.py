@@ -1,8 +1,10 @@
-"""How a storage remembers its run: by one entry in the metadata of the root, which every other task inherits.
+"""Marks the tasks of a run with one entry in their metadata. The root has the entry, and the others inherit it.
 
-The entry tells the tasks of a run from those of an application, and its value says which call the run is of. When
-`run` returns, it replaces that value on the root. Completed tasks alone would not say as much, because the last of
-them may complete while Ctrl+C is ending the script.
+The entry distinguishes the tasks of a run from those of an application. Its value identifies the call that was given
+to `run`.
+
+When `run` returns, it sets the root's value to `RETURNED`. That all tasks have completed does not prove that the
+script got its result, because the last task may complete while Ctrl+C is ending the script.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The task functions of a script, as they are before any of its tasks has run.
+"""Takes the digests of a script's task functions before any of its tasks has run.
 
-Tasks fill counters, clients and other globals. Only the start of a run is a moment that every process has in common.
+Tasks change counters, clients and other globals. So the digests of two processes can be compared only if both were
+taken at the start of `run`.
 """
 
 from __future__ import annotations

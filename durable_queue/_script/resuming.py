@@ -1,8 +1,11 @@
-"""Decides whether an unfinished run goes on or is replaced.
+"""Decides whether an unfinished run goes on or begins anew.
 
-For a run of the same call there is one question: would beginning anew repeat or forget anything that is not safe to
-repeat? If it would, the run goes on, and names what has changed and is not taken up. Otherwise it begins anew, provided
-that this gains something: the run has cached calls, which make it cheap, or its root has changed.
+If the stored run is of the same call, one question comes first. Would beginning anew repeat or forget anything that is
+not safe to repeat?
+
+- If so, the run goes on. A message names the changes to the program that its finished tasks do not reflect.
+- If not, the run begins anew if its root has changed, or if it has cached calls, which make a new beginning cheap.
+  Otherwise it goes on.
 """
 
 from __future__ import annotations

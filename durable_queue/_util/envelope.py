@@ -1,8 +1,8 @@
-"""How to tell an encrypted text, which needs no key.
+"""Recognizes an encrypted text. No key is needed for that.
 
-It is canonical JSON, so that every storage keeps it: ``{"$encrypted":"<id of the key>.<base64>"}``. That of a payload
-may have further keys, which stay readable. No parameter or field can have the name of the first, so
-the payload tells whether a record is encrypted.
+An encrypted text is canonical JSON, so every storage can keep it: ``{"$encrypted":"<id of the key>.<base64>"}``. An
+encrypted payload may have further members, which stay readable. No parameter or field can be called ``$encrypted``, so
+the payload shows whether a record is encrypted.
 """
 
 from __future__ import annotations

@@ -5,8 +5,9 @@ record needs no encoding. A text is canonical if it has no spaces and no needles
 stand in the order of its dict.
 
 JSON has no NaN and no infinities, so a *mark* stands for each: ``{"$float": "NaN"}``, with the one space that a
-canonical text may have. The space tells it from a dict of the application that has the same key and value. Outside of
-a text there is no space to go by, so `marked` gives the key of such a dict a further dollar sign.
+canonical text may have. That space distinguishes a mark from a dict of the application with the same key and value.
+A decoded value has no such space. So `marked`, which returns marks as dicts, adds a second dollar sign to the key of
+the application's dict.
 """
 
 from __future__ import annotations

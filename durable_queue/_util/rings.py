@@ -1,4 +1,7 @@
-"""Make stored edges fit for drawing: a key that is used again after a deletion can close a ring."""
+"""Removes cycles from the dependencies of stored tasks, so that they can be drawn.
+
+Stored tasks can form a cycle if a task is deleted and its key is used again.
+"""
 
 from __future__ import annotations
 

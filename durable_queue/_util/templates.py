@@ -1,8 +1,10 @@
 """The stored form of arguments, or of a result, with places for the outputs of other tasks.
 
-A template is a JSON object whose key ``$outputs`` lists each place: the id of a task, then the path to where its result
-goes. The default of `output_or`, or null, stands there meanwhile. The data itself has no marks, so none of it can be
-mistaken for an output; and no parameter can have the name of the key.
+A template is a JSON object whose key ``$outputs`` lists the places. Each place is the id of a task, followed by the
+path to where the result of that task goes. Until the result is filled in, the data has null at that path, or the
+default of `output_or`.
+
+The data itself has no marks, so none of it can be mistaken for an output. No parameter can be called ``$outputs``.
 """
 
 from __future__ import annotations

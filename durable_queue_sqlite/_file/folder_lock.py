@@ -1,8 +1,9 @@
 """The part of the consumer lock that cannot be deleted: a lock on one byte of the database's folder.
 
-The database itself cannot be used: closing a descriptor of it drops SQLite's locks. A folder takes only shared locks,
-so this one only shows that there is a consumer; the lock file decides between two that start together. Windows needs
-none, because it deletes no open file.
+The database file cannot be locked instead, because closing a descriptor of that file drops SQLite's own locks.
+
+A folder allows only shared locks. So this lock only shows that there is a consumer. If two consumers start together,
+the lock file decides between them. Windows needs no folder lock, because an open file cannot be deleted there.
 """
 
 from __future__ import annotations

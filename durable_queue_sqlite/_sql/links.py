@@ -1,6 +1,6 @@
-"""A cache of the next links of chains, so that the end of one link needs no query to find the next.
+"""A cache for chains of tasks, so that no query is needed to find the dependent of a task that has ended.
 
-It follows the session's own writes, and is valid as long as the row cache.
+The session updates the cache after its own writes, and clears it together with the row cache.
 """
 
 from __future__ import annotations
@@ -11,7 +11,10 @@ from durable_queue.tasks import StoredTask
 
 
 class Links:
-    """For some ids: their only dependent, which waits and has no other dependency; or that they have none."""
+    """Maps the ids of some tasks to the next task of their chain, or to None if they have no dependent.
+
+    The next task is the only dependent of its predecessor. It is waiting, and has no other dependency.
+    """
 
     def __init__(self) -> None:
         self._next: dict[str, StoredTask | None] = {}

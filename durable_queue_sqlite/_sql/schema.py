@@ -3,8 +3,8 @@
 ``user_version`` counts the migrations applied; in a shared database the table ``migrations`` does. Each commits
 together with its number, so a crash leaves either the old or the new version.
 
-A task's row number, not its id, ties the tables together: it is short, it is given out in ascending order and never
-again (AUTOINCREMENT), so that "what has been inserted since" is a range of it.
+A task's row number, not its id, ties the tables together, because the number is short. Row numbers ascend and are never
+used twice (AUTOINCREMENT). So the tasks that were inserted since some moment are a range of row numbers.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ APPLICATION_ID: Final = 0x64517565
 
 _FIRST: Final = (
     # status: 0 pending, 1 waiting, 2 running, 3 retryScheduled, 4 completed, 5 failed, 6 cancelled.
-    # stage: NULL cannot be claimed, 1 can be claimed once it is due, as of the last instant asked about it was,
+    # stage: NULL cannot be claimed, 1 is ready (it was due at the `now` of a query, or has no next_attempt_at),
     #     2 waits for its next_attempt_at.
     # rank: the priority with its sign turned, so that the ready order ascends in every column.
     # on_dependency_failure: 0 cancel, 1 fail, 2 run.

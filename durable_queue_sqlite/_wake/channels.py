@@ -40,7 +40,10 @@ def send(sender: Sender, name: str, hint: Hint) -> bool:
 
 
 class Listener:
-    """Passes on the hints for a name until it is closed. In place of `Hint.WILL_COMMIT` it passes several commits.
+    """Passes the hints for a name to a function, until the listener is closed.
+
+    The sender of `Hint.WILL_COMMIT` cannot tell when the commit happens. So the function gets `Hint.COMMITTED`
+    instead, several times and at growing intervals.
 
     Args:
         name: the name.

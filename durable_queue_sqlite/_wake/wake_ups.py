@@ -1,7 +1,11 @@
-"""Who wakes whom: every writer the consumer, and the holder of the lock all that wait for an answer or a result.
+"""Decides which processes are woken after a commit.
 
-The consumer listens under one name of the file. A storage with waiting callers takes the first free one of
-`WAITER_NAMES` others, and tells the consumer, which then tries them all and remembers those that are taken.
+A process without the consumer lock wakes the consumer, which listens under a name that is derived from the file. The
+holder of the lock wakes every storage whose callers wait for an answer or a result.
+
+There are `WAITER_NAMES` further names for those waiting storages. A storage listens under the first one that is free,
+and tells the consumer that it has begun to wait. The consumer then tries all these names, and remembers those that
+have a listener.
 """
 
 from __future__ import annotations

@@ -45,7 +45,8 @@ class HandlerReturn(NamedTuple):
     """What a handler has returned, if that may add tasks.
 
     Attributes:
-        calls: nothing reads them. In this order, inputs first, pickle does not recurse along a chain of outputs.
+        calls: the calls behind the outputs, inputs first. They are here only so that pickle meets them in this order.
+            Otherwise pickle would recurse along a chain of outputs, and a long chain would overflow the stack.
         value: the return value.
         spawned: the tasks that it has spawned.
         has_marked: whether it has marked its effect.

@@ -1,4 +1,7 @@
-"""Notices that a call has run with other code or settings than those whose digest its result would be stored under."""
+"""Notices that the code or the settings of a call differ from those that the cache has taken the digest of.
+
+The result of such a call does not belong under that digest.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Decides when the cache says something: why a call runs again, and what it could not compare.
 
-A hit calls nothing, so a result keeps the facts that its call was warned of. Each run that takes the result repeats
-those warnings. Otherwise the one run that gives an old result would be the one that says nothing.
+Some problems show only while the function runs, and a hit does not run the function. So such problems are stored with
+the result, and each run that uses the result repeats their warnings. Otherwise the warning would be missing in just
+those runs that may return an outdated result.
 """
 
 from __future__ import annotations

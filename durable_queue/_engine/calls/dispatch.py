@@ -287,8 +287,9 @@ class _OutdatedError(Exception):
 class _Requester(Caller):
     """A caller in another process, whose answer is part of the transaction.
 
-    The transaction first checks, under the lock, that the request is unchanged. So it takes effect once, whoever has
-    held the lock in between, and also if a write has raised although it was stored.
+    The transaction first checks, under the consumer lock, that the stored request is unchanged. So a request takes
+    effect only once. That holds even if another consumer has answered it meanwhile, or if an earlier write has raised
+    an error although it was stored.
     """
 
     has_recorded = False

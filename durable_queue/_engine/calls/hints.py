@@ -1,4 +1,4 @@
-"""Finds, for the error of a wait, the obstacle that the caller cannot see in the task itself."""
+"""Finds advice for the error of a wait: a task that is held, or an output that was deleted."""
 
 from __future__ import annotations
 

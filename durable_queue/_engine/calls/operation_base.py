@@ -1,4 +1,7 @@
-"""What the calls in `operations` have in common. That module is loaded only when one of its calls is made."""
+"""The base classes of the operations in `operations`.
+
+They have a module of their own so that a script does not have to load `operations` until it makes one of those calls.
+"""
 
 from __future__ import annotations
 

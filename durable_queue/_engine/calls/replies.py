@@ -1,4 +1,4 @@
-"""What a question to the consumer has brought, and the words for a missing answer (S19.7)."""
+"""The consumer's reply to a question from another process, and the message for a reply that is missing (S19.7)."""
 
 from __future__ import annotations
 

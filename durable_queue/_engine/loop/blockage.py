@@ -1,4 +1,7 @@
-"""Limits how long calls wait behind a failed write of the worker, which nothing may overtake."""
+"""Limits how long public calls wait after a write of the worker has failed.
+
+Nothing else may be written until the storage says whether that write was stored, which can take long.
+"""
 
 from __future__ import annotations
 

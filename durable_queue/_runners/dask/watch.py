@@ -1,8 +1,11 @@
 """Keeps the published futures of a Dask cluster equal to the stored hand-offs of a queue.
 
-A hand-off is stored before its future is published, and has ended before that is unpublished. So a published future
-without an open hand-off is always a leftover. For each series the scheduler's metadata holds the highest number that
-was published, which tells a call that a crash has kept from being sent from one that the cluster has lost.
+A hand-off is stored before its future is published. The hand-off also ends before its future is unpublished. So a
+published future without an open hand-off is always a leftover.
+
+A stored hand-off without a future has two possible causes: a crash came before the call was sent, or the cluster has
+lost the call. To tell them apart, the calls of one start of the queue are numbered, and the scheduler's metadata holds
+the highest number that was published. A call with a higher number was never sent.
 """
 
 from __future__ import annotations

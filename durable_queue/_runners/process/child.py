@@ -1,4 +1,4 @@
-"""The program of a process that runs handlers, one after the other, for `processes.ProcessRunner`.
+"""The program of a process that runs handlers, one after the other, for `pool.ProcessRunner`.
 
 It receives the description of the main module, then pickled calls, and `CANCEL` during a call. It sends pairs of a
 kind and a value: "started", any number of "progress", then "ended"; or "unloadable" alone.

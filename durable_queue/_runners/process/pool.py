@@ -1,7 +1,7 @@
 """The pool behind `run_in="process"` (S21).
 
-It is not a library's, because loky and the standard pools cannot kill one call and keep the others, and neither they
-nor pebble end a busy process and its children when the parent is killed.
+No existing pool does what the queue needs. Those of loky and of the standard library cannot kill one call and keep the
+others. Neither they nor pebble end a busy process and its children when the parent is killed.
 """
 
 from __future__ import annotations
