@@ -1,5 +1,8 @@
 """All that is needed only for what earlier releases have stored, and for adapters that were written for them.
 
-Here, and nowhere else, a fact may be guessed from a traceback, a message or an overridden method. New features add
-nothing to these guesses: they store a field, or declare a capability.
+Here, and nowhere else, a fact about one of our records or adapters may be guessed from a traceback, a message or an
+overridden method. New features add nothing to these guesses: they store a field, or declare a capability.
+
+The modules are independent: `records` for stored tasks, `adapters` for storages, and `explanations` for the answers of
+an earlier consumer.
 """

@@ -6,4 +6,6 @@ Where to begin:
 - `lifecycle.py` tells how a queue starts, stops and loses its lock. `run_status.py` has its states.
 - `loop/writer.py` tells how a transaction is written, and what happens when that fails.
 - `attempts/attempt.py` tells how a handler is called, timed out and cancelled.
+- `calls` has the work behind the methods of `DurableQueue`.
+- `registry.py` and `task_type.py` have the registered types.
 """

@@ -6,5 +6,8 @@
 - `overview` sums up a whole queue, and `timeline` says when each task of a tree waited and ran.
 - `needs` finds the failures that are not worth a retry.
 - `reading` and `trees` read records for those reports, with a limit on the number of reads.
-- `states` and `display` have the words that the command and the dashboard share.
+- `states`, `display` and `explained` have the words that the command and the dashboard share.
+
+Begin with `advising`. It shows the pattern: a function returns a value, which the command prints as command lines and
+the dashboard shows as buttons. Where the two must behave differently, they pass different arguments.
 """

@@ -1,1 +1,4 @@
-"""The parts of `durable_queue.telemetry`."""
+"""The parts of `durable_queue.telemetry`.
+
+Begin with `observer`, which makes the spans and the metrics.
+"""
