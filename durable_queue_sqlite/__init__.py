@@ -1,6 +1,7 @@
 """A SQLite storage for `durable_queue`, with enqueues and effect markers in the application's transaction.
 
-It uses only public names of `durable_queue`, so it also serves as a complete example of an adapter.
+It uses only public names of `durable_queue`, so it also serves as a complete example of an adapter. To read it,
+begin with ``storage.py`` and ``_sql/schema.py``.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,7 @@
-"""A dashboard for a queue, as an ASGI application. It needs the extra ``web``."""
+"""A dashboard for a queue, as an ASGI application. It needs the extra ``web``.
+
+To read its code, begin with the routes in ``_app.py``.
+"""
 
 from __future__ import annotations
 
