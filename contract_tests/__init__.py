@@ -9,7 +9,7 @@ An adapter author subclasses `QueueStorageContract` in a test module and overrid
         def open_storage(self, tmp_path):
             return lambda: MyStorage.open(tmp_path / "queue.db")
 
-Each test names the clauses of ``docs/reference/storage-contract.md`` that it checks.
+Each test names the clauses of ``docs/maintainers/storage-contract.md`` that it checks.
 """
 
 # ruff: noqa: E402 - the parts are imported after their registration

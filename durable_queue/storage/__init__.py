@@ -6,7 +6,7 @@ queue does that once for all adapters.
 Every method is atomic on its own and safe against concurrent calls from the queue's event loop; cancelling a caller
 never leaves half of it done. The queue treats any exception as a fault of the storage, and retries its own work.
 
-The numbered clauses are in ``docs/reference/storage-contract.md``; `contract_tests.QueueStorageContract` checks them.
+The numbered clauses are in ``docs/maintainers/storage-contract.md``; `contract_tests.QueueStorageContract` checks them.
 """
 
 from durable_queue._ordering import can_be_claimed, can_expire, ready_since

@@ -22,8 +22,8 @@ PAGES = ("semantics.md", "storage-contract.md")
 
 
 def defined(page: str) -> set[str]:
-    """The clauses that a page of the reference states."""
-    return set(DEFINED.findall((ROOT / "docs" / "reference" / page).read_text("utf-8")))
+    """The clauses that a page states."""
+    return set(DEFINED.findall((ROOT / "docs" / "maintainers" / page).read_text("utf-8")))
 
 
 @cache

@@ -11,7 +11,7 @@ from contract_tests._base import full_task, make_task
 from durable_queue import QueueStorage, StoredTask
 from durable_queue.storage import Capability
 
-PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "storage-contract.md").read_text("utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "maintainers" / "storage-contract.md").read_text("utf-8")
 
 
 def names_in(heading):

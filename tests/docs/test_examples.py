@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -88,7 +89,8 @@ def test_the_python_of_a_page_runs(page, run_page, tmp_path_factory):
 
 
 def test_the_services_work(run_page):
-    """Their page only defines them, because they run until a signal."""
+    """Their pages only define them, because they run until a signal."""
+    serve_or_exit = run_page(ROOT / "docs" / "reference" / "several-processes.md").serve_or_exit
     page = run_page(ROOT / "docs" / "how-to" / "run-it.md")
 
     async def serve_one_mail(service):
@@ -110,7 +112,7 @@ def test_the_services_work(run_page):
 
     async def supervised():
         async with page.SqliteQueueStorage("mail.db") as storage:
-            await page.serve_or_exit(page.DurableQueue(storage, tasks=[page.send]))
+            await serve_or_exit(page.DurableQueue(storage, tasks=[page.send]))
 
     asyncio.run(serve_one_mail(page.serve))
     asyncio.run(serve_one_mail(supervised))
@@ -127,7 +129,8 @@ def test_the_migration_example_reads_the_first_version(run_page):
 def test_the_python_of_all_pages_passes_mypy(tmp_path):
     """One process checks all pages and the example files."""
     for page in PAGES:
-        (tmp_path / f"page_{page.stem.replace('-', '_')}.py").write_text(program(page), "utf-8")
+        module = re.sub(r"\W", "_", name_of(page))
+        (tmp_path / f"{module}.py").write_text(program(page), "utf-8")
     files = [*tmp_path.glob("*.py"), *(ROOT / "docs" / "examples").glob("*.py")]
     checked = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", *files],

@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import PAGES, ROOT, anchors, links, name_of
+from tests.docs.pages import PAGES, ROOT, anchors, links, name_of, prose_lines
+
+GUIDES = [page for page in PAGES if page.parent.name == "how-to"]
+FOR_USERS = [page for page in PAGES if page.parent != ROOT and page.parent.name != "maintainers"]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
@@ -43,13 +46,27 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
 
 
 def test_the_readme_lists_the_pages_in_the_order_of_the_navigation() -> None:
-    """The overview of the API stands for its generated pages."""
+    """The overview of the API stands for its generated pages, and a guide for its page of special cases."""
     navigation = re.findall(r'"([^"]+\.md)"', (ROOT / "zensical.toml").read_text("utf-8"))
     _, _, contents = (ROOT / "README.md").read_text("utf-8").partition("\n## Documentation\n")
+    special_cases = {f"docs/reference/{guide.name}" for guide in GUIDES}
 
     assert re.findall(r"\(([^()]+\.md)\)", contents) == [
-        name for name in navigation if name != "README.md" and not name.startswith("docs/reference/api/")
+        name
+        for name in navigation
+        if name not in {"README.md", *special_cases} and not name.startswith("docs/reference/api/")
     ]
+
+
+@pytest.mark.parametrize("guide", GUIDES, ids=name_of)
+def test_a_guide_ends_with_a_link_to_its_special_cases(guide):
+    """So every page for users is at most two links from the README."""
+    assert f"](../reference/{guide.name})" in prose_lines(guide)[-1]
+
+
+@pytest.mark.parametrize("page", FOR_USERS, ids=name_of)
+def test_no_page_for_users_sends_them_to_the_promises(page):
+    assert [link for link in links(page) if "semantics.md" in link] == []
 
 
 def test_the_changelog_has_a_section_for_the_version() -> None:
@@ -61,7 +78,7 @@ def test_the_changelog_has_a_section_for_the_version() -> None:
 @pytest.mark.parametrize("name", ["semantics.md", "storage-contract.md"])
 def test_no_two_clauses_have_one_number(name):
     numbers = re.findall(
-        r"^- \*\*([SC]\d+\.\d+)\*\*", (ROOT / "docs" / "reference" / name).read_text("utf-8"), re.MULTILINE
+        r"^- \*\*([SC]\d+\.\d+)\*\*", (ROOT / "docs" / "maintainers" / name).read_text("utf-8"), re.MULTILINE
     )
 
     assert numbers

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from importlib.util import find_spec
 from itertools import product
 
 import pytest
@@ -13,8 +14,8 @@ from durable_queue._core.transitions import MOVES
 from tests.core.world import new_transaction, record
 from tests.docs.pages import ROOT, prose_lines
 
-STATES = ROOT / "docs" / "explanation" / "design.md"
-DEPENDENCIES = ROOT / "docs" / "explanation" / "dependencies.md"
+STATES = ROOT / "docs" / "maintainers" / "design.md"
+DEPENDENCIES = ROOT / "docs" / "reference" / "dependencies.md"
 KINDS: dict[str, tuple[TaskStatus | None, ...]] = {
     "completed": (TaskStatus.COMPLETED,),
     "active": (TaskStatus.PENDING, TaskStatus.WAITING, TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED),
@@ -57,11 +58,10 @@ def test_every_status_is_explained_as_active_or_terminal() -> None:
 
 
 def test_the_map_names_modules_that_exist():
-    folder = ""
-    for where, modules, _ in table(STATES, "where"):
-        folder = where.strip("`") or folder
-        for module in re.findall(r"`(\w+)`", modules):
-            assert (ROOT / folder / f"{module}.py").exists() or (ROOT / folder / module).is_dir()
+    modules = re.findall(r"`(\w+)`", " ".join(names for names, _ in table(STATES, "in `durable_queue`")))
+
+    assert modules
+    assert [name for name in modules if find_spec(f"durable_queue.{name}") is None] == []
 
 
 ROWS = table(DEPENDENCIES, "one dependency")

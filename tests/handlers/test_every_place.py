@@ -1,4 +1,4 @@
-"""A handler behaves the same wherever it runs, but for the table in docs/reference/deployment.md."""
+"""A handler behaves the same wherever it runs, but for the table in docs/reference/scaling.md."""
 
 from datetime import timedelta
 from functools import partial, wraps

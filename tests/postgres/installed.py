@@ -1,4 +1,4 @@
-"""Run the page about PostgreSQL with another interpreter, in an empty folder: does what it has installed work?"""
+"""Run the examples for PostgreSQL with another interpreter, in an empty folder: does what it has installed work?"""
 
 import os
 import subprocess
@@ -9,8 +9,12 @@ from tests.docs.pages import ROOT, blocks
 from tests.postgres.server import Server
 
 if __name__ == "__main__":
-    page = blocks(ROOT / "docs" / "how-to" / "postgresql.md")
-    source = "".join(block.code for block in page if block.language == "python")
+    guides = ROOT / "docs" / "how-to"
+    source = "from durable_queue import TaskContext\n" + "".join(
+        block.code
+        for block in [*blocks(guides / "postgresql.md"), *blocks(guides / "transactions.md")]
+        if block.language == "python" and "DATABASE_URL" in block.code
+    )
     with Server() as server, TemporaryDirectory() as folder:
         environment = {**os.environ, "DATABASE_URL": server.dsn}
         subprocess.run(

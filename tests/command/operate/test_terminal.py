@@ -160,7 +160,7 @@ def test_the_example_in_the_help_is_a_jobs_file(cli):
 
 
 def test_the_reference_has_every_option(cli):
-    page = (ROOT / "docs/reference/operator-commands.md").read_text("utf-8")
+    page = (ROOT / "docs/reference/operating-a-queue.md").read_text("utf-8")
     commands = set(re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)) - {"run", "web", "work"}
     assert "why" in commands
     common = {"--help", "--json", "--key-file", "--schema"}
