@@ -18,6 +18,9 @@ from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 ENCRYPTED = "(encrypted)"
 """Stands for contents that cannot be read."""
 
+SKIPPED = "cached or already done"
+"""Marks a skipped task. Its record does not say whether the cache or an effect marker had the result."""
+
 SHORT_ID_LENGTH = 8
 
 _GENERATED_ID = r"[0-9a-f-]{32,36}"

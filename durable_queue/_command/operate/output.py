@@ -19,6 +19,7 @@ from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._core.family import MAX_CHILDREN, Family
 from durable_queue._operator.display import (
     SHORT_ID_LENGTH,
+    SKIPPED,
     describe_count,
     describe_duration,
     describe_time,
@@ -135,6 +136,8 @@ class Output:
         """Return a few words on a task's state; `related` has the records of `related_ids`, `family` its counts."""
         now = datetime.now(UTC)
         if task.status is TaskStatus.COMPLETED:
+            if task.skipped:
+                return SKIPPED
             return f"took {describe_duration(task.updated_at - task.started_at)}" if task.started_at else ""
         if cause := cause_id(task):
             return f"because of {name_of(related[cause]) if cause in related else 'a deleted task'}"

@@ -64,6 +64,16 @@ def test_list_and_show(cli):
     ]
 
 
+def test_list_and_show_mark_a_task_that_was_completed_without_running(cli):
+    """The record does not say whether the cache or an effect marker had the result, so the note names both."""
+    store(task("ran", "completed", started_at=PAST), task("hit", "completed", started_at=PAST, skipped=True))
+
+    _, ran, hit, _ = cli("list q.db").lines
+    assert ran.endswith("  took 0.0 s")
+    assert hit.endswith("  cached or already done")
+    assert cli("show q.db hit").lines[0].endswith(", cached or already done")
+
+
 def test_the_filters_of_list(cli):
     store(
         task("a", "failed"),
