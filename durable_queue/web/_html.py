@@ -38,6 +38,7 @@ def environment() -> jinja2.Environment:
         url=url,
         origin_of=origin_of,
         PERIODS=PERIODS,
+        SKIPPED=display.SKIPPED,
         Status=TaskStatus,
         VERBS=VERBS,
         WIDTH=_layout.WIDTH,
@@ -53,6 +54,7 @@ def environment() -> jinja2.Environment:
         message=display.message_of,
         metadata=display.metadata_of,
         number="{:,}".format,
+        one_line=_one_line,
         payload=display.payload_of,
         relative=_relative,
         result=display.result_of,
@@ -97,6 +99,11 @@ def _fit(text: str, width: int) -> str:
         return text
     head, tail = (sum(size < width / 2 for size in accumulate(side)) for side in (sizes, sizes[::-1]))
     return f"{text[:head]}…{text[-tail:]}"
+
+
+def _one_line(text: str) -> str:
+    """Join the lines of a text with spaces, so that no line break is shown as an escape."""
+    return " ".join(filter(None, map(str.strip, text.splitlines())))
 
 
 def _indented(text: str) -> str:

@@ -94,6 +94,43 @@ def test_an_update_keeps_focus_scroll_positions_and_what_is_open(browser, queue,
     browser.see("#fold", "photo 11")
 
 
+@pytest.mark.parametrize("width", [1280, 360])
+def test_the_error_of_a_failed_task_is_seen_before_its_graph(browser, queue, mount, width):
+    def edge(selector, side):
+        return browser.value("document.querySelector(arguments[0]).getBoundingClientRect()", selector)[side]
+
+    ids = failed_branch(queue)
+    base = mount(queue, show_payloads=True).base
+    browser.emulate(width, 640)
+
+    browser.get(f"{base}task?id={ids['upload']}")
+    assert browser.texts("#attempts pre")[0] == "the secret host is down"
+    assert edge("#attempts pre", "bottom") < min(edge("#graph", "top"), 640)
+
+    # This task has no error of its own, and the graph leads to the cause.
+    browser.get(f"{base}task?id={ids['publish']}")
+    assert edge("#graph", "bottom") < edge("#attempts", "top")
+
+
+def test_a_line_break_in_an_error_is_not_shown_as_an_escape(browser, queue, mount):
+    async def fail(task, context):
+        raise ValueError("two rows:\n  <i>3</i>\r\n  C:\\new\x1b")
+
+    queue.register(Anything, fail)
+    failed = queue.enqueue(Anything())
+    queue.start()
+    queue.drain()
+    base = mount(queue, show_payloads=True).base
+
+    browser.get(base)
+    browser.see(".failure span.clipped")
+    assert browser.texts(".failure span.clipped") == [r"two rows: <i>3</i> C:\new\x1b"]
+
+    browser.get(f"{base}task?id={failed}")
+    shown = browser.value("document.querySelector('#attempts pre').textContent")
+    assert shown.splitlines() == ["two rows:", "  <i>3</i>", r"  C:\new\x1b"]
+
+
 def test_a_live_list_keeps_typed_text_and_the_focused_row(browser, queue, mount):
     first = queue.enqueue(Work(), name="first")
     browser.get(f"{mount(queue, allow_changes=True).base}?status=pending")

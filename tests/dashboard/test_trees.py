@@ -2,6 +2,7 @@
 
 import pytest
 
+from durable_queue import task
 from tests.command.operate.support import FUTURE
 from tests.command.operate.test_trees import KEY, Site
 from tests.support import Work
@@ -35,6 +36,22 @@ def test_the_buttons_of_a_failed_tree(site, mount):
     [fresh] = client.get("task", id=leaf.id).actions
     assert client.post(fresh).status == 303
     assert site.result(root) == 4
+
+
+def test_a_hit_of_the_cache_is_marked_in_the_list_and_on_its_page(queue, mount):
+    @task(cache="arguments")
+    def square(number: int) -> int:
+        return number * number
+
+    queue.register(square)
+    queue.start()
+    queue.result(ran := queue.enqueue(square.bind(3)))
+    queue.result(hit := queue.enqueue(square.bind(3)))
+    client = mount(queue)
+
+    assert client.get("tasks").text.count("cached or already done") == 1
+    assert "cached or already done" in client.get("task", id=hit).text
+    assert "cached or already done" not in client.get("task", id=ran).text
 
 
 def test_groups_are_listed_with_their_progress_page_by_page(queue, mount, monkeypatch):
