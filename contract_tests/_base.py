@@ -28,9 +28,13 @@ from durable_queue.serialization import JsonText
 from durable_queue.storage import Capability, ExternalChanges, ForwardingStorage, StorageListener, Survey
 
 OpenStorage: TypeAlias = Callable[[], AbstractAsyncContextManager[QueueStorage]]
+"""What the fixture `open_storage` returns: it opens the same store each time, which is empty when a test begins."""
 Damage: TypeAlias = Callable[[str], Awaitable[None]]
+"""What the fixture `damage` may return: it makes the stored record of an id unreadable."""
 LoseClaim: TypeAlias = Callable[[QueueStorage], Awaitable[None]]
+"""What the fixture `lose_claim` may return: it takes the consumer lock away from an open storage."""
 WriteMarker: TypeAlias = Callable[[QueueStorage, StoredTask, JsonText | None], Awaitable[None]]
+"""What the fixture `write_marker` may return: it marks the effect of a stored task as done, with a result."""
 
 T0 = datetime(2026, 3, 1, 12, 0, 0, 500_000, tzinfo=UTC)
 TICK = timedelta(microseconds=1)

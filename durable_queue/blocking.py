@@ -120,19 +120,24 @@ def _constructor(
 
 
 class BlockingQueue:
-    """The methods of `DurableQueue` for programs without an event loop, from any thread.
+    """A queue for programs without an event loop. You can call its methods from any thread.
 
-    The queue runs in an event loop in a thread of its own. The first call that needs it starts the thread and opens
-    the storage there; `close` closes both. ``with`` starts the queue and closes it. Each method blocks until it is done
-    and raises the same errors as in `DurableQueue`. Handlers are coroutine functions or plain ones; only the latter may
-    use these methods, coroutines await those of `asynchronous`.
+    It has the options and methods of `DurableQueue`. Each method blocks until it is done, and raises the same errors.
+    ``with`` starts and closes the queue, and also opens and closes the storage.
+
+    The queue runs an event loop in a thread of its own. The first call that needs the loop starts the thread and opens
+    the storage.
+
+    Task functions may be ``async`` or not. An ``async`` function must not block, so it awaits the methods of
+    `asynchronous` instead of calling these.
 
     Args:
-        storage: where the tasks are stored; not open yet, and used by this queue only.
-        options: those of `DurableQueue`.
+        storage: where the tasks are stored. It must not be open yet, and only this queue may use the object.
+        options: the options of `DurableQueue`.
 
     Attributes:
-        asynchronous: the `DurableQueue` itself, for coroutines that run in its event loop, such as handlers.
+        asynchronous: the `DurableQueue` inside. Use it in coroutines that run in the queue's event loop, such as
+            ``async`` task functions.
     """
 
     asynchronous: DurableQueue
@@ -157,12 +162,12 @@ class BlockingQueue:
 
     @property
     def run_state(self) -> RunState:
-        """The run state of the queue."""
+        """What the queue is doing."""
         return RunState.IDLE if self._thread is None or self.is_closed else self.asynchronous.run_state
 
     @property
     def is_closed(self) -> bool:
-        """Whether the queue has ended, by `close`, a signal, or a handler's SystemExit or KeyboardInterrupt."""
+        """Whether `close`, a signal, or a task's SystemExit or KeyboardInterrupt has closed the queue."""
         return (
             self._is_closed
             or self.asynchronous.is_closed
@@ -176,13 +181,13 @@ class BlockingQueue:
         return self._call_or_fall_back(lambda: queue.concurrency_decisions)
 
     def start(self, *, paused: bool = False) -> None:
-        """Open the storage, recover what was interrupted, then run tasks; see `DurableQueue.start`.
+        """Open the storage, and then do what `DurableQueue.start` does.
 
-        If it fails, the queue can be started again; a storage that no other call has used is closed meanwhile.
-        Handlers get the context variables from when the queue was made, or from its ``with`` statement.
+        If the start fails, you can start the queue again. The storage is closed meanwhile, unless another call has used
+        it. Tasks see the context variables as they were when the queue was made, or at its ``with`` statement.
 
         Args:
-            paused: recover and wait for `resume`.
+            paused: whether to start no tasks until `DurableQueue.resume` is called.
         """
         queue = self.asynchronous
         # The pauses are outside the lock, so that other calls get their own errors at once.
@@ -197,13 +202,14 @@ class BlockingQueue:
             raise
 
     def stop(self, *, grace: Duration | None = None) -> list[str]:
-        """Wait for running handlers and return to idle, in any state; see `DurableQueue.stop`.
+        """Start no more tasks, and wait for the running ones. `DurableQueue.stop` has the details.
 
         Args:
-            grace: how long to wait before handlers are cancelled and their tasks requeued; None for no limit.
+            grace: how long to wait before running tasks are interrupted and go back into the queue. By default there is
+                no limit.
 
         Returns:
-            The ids of tasks that were interrupted.
+            The ids of the tasks that were interrupted.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
         # Only this thread sees its KeyboardInterrupt.
@@ -217,15 +223,15 @@ class BlockingQueue:
             return []
 
     def close(self, *, grace: Duration | None = None) -> None:
-        """Stop, end the event streams, close the storage and end the thread; closing twice is a no-op.
+        """Stop the queue for good, end its subscriptions, close the storage and end the queue's thread.
 
-        Afterwards every method but `stop` and `close` raises QueueClosedError.
+        Afterwards every method except `stop` and `close` raises `QueueClosedError`. A second call does nothing.
 
         Args:
-            grace: as for `stop`.
+            grace: how long to wait before running tasks are interrupted, as in `stop`.
 
         Raises:
-            QueueStateError: called from inside a handler of this queue.
+            QueueStateError: the call comes from a task of this queue.
             Exception: the storage could not be closed.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
@@ -246,12 +252,13 @@ class BlockingQueue:
         unclosed.pop(thread, None)
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the queue's event loop and return its result.
+        """Run a coroutine in the queue's event loop, and return its result.
 
-        Use it to open and close resources that coroutine handlers share.
+        Use it to open and close resources that ``async`` task functions share.
 
         Raises:
-            QueueStateError: called from the event loop itself (use await there), or from a forked process.
+            QueueStateError: the call comes from the event loop itself, where you must await instead. Or it comes from a
+                forked process.
             QueueClosedError: the queue is closed.
         """
         try:
@@ -263,17 +270,18 @@ class BlockingQueue:
             raise
 
     def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine in the queue's event loop without waiting for it, so that a GUI does not freeze.
+        """Start a coroutine in the queue's event loop, and return a future without waiting.
 
-        For example ``queue.begin(queue.asynchronous.cancel(task_id))``. Calls start in order. The first call of a
-        queue waits until the storage is open.
+        This keeps a GUI from freezing, as in ``queue.begin(queue.asynchronous.cancel(task_id))``. The coroutines start
+        in the order of the calls. The first call on a queue does wait until the storage is open.
 
         Returns:
-            A future of its result or error. Cancelling it cancels the coroutine; its callbacks run in the loop.
+            A future for the coroutine's result or error. Cancelling the future cancels the coroutine. The future's
+            callbacks run in the queue's event loop.
 
         Raises:
             QueueClosedError: the queue is closed.
-            QueueStateError: called from a forked process.
+            QueueStateError: the call comes from a forked process.
         """
         if not inspect.iscoroutine(coroutine):
             raise TypeError("begin takes a coroutine, for example queue.asynchronous.cancel(task_id)")
@@ -284,13 +292,16 @@ class BlockingQueue:
             raise
 
     def progress(self) -> dict[str, ProgressReport]:
-        """Return the latest progress report of each running task, by id; see `DurableQueue.progress`."""
+        """See `DurableQueue.progress`."""
         queue, thread = self.asynchronous, self._open()
         latest = None if self._asks_consumer else Fallback(engine_of(queue).progress.latest)
         return cast("dict[str, ProgressReport]", thread.call(queue.progress, fallback=latest))
 
     def progress_of(self, task_id: str) -> ProgressReport | None:
-        """Return the latest progress report of a task's current attempt, or None; see `DurableQueue.progress`."""
+        """Return the latest progress report of a task's current attempt, or None.
+
+        If another process is the consumer, this waits for its answer, unlike `DurableQueue.progress_of`.
+        """
         queue, is_in_loop = self.asynchronous, self._thread is not None and self._thread.is_current
         if self._asks_consumer and not is_in_loop:
             return self.progress().get(check_name(task_id, "task_id"))
@@ -299,14 +310,14 @@ class BlockingQueue:
     def as_completed(
         self, task_ids: Iterable[str], *, timeout: Duration | None = None
     ) -> Generator[StoredTask, None, None]:
-        """Iterate over the records of several tasks as they become terminal; see `DurableQueue.as_completed`."""
+        """Yield the record of each task as it ends, for a ``for`` loop. See `DurableQueue.as_completed`."""
         with without_our_frames:
             return each_of(completions_of(engine_of(self.asynchronous), task_ids, timeout), self._open)
 
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
     ) -> Callable[[Callable[[_Task, TaskContext], T]], Callable[[_Task, TaskContext], T]]:
-        """Register the decorated function; the options are those of `register`."""
+        """See `DurableQueue.handler`."""
         return handler_decorator(self.register, task_class, options)
 
     @overload
@@ -314,14 +325,10 @@ class BlockingQueue:
     @overload
     def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> BlockingSubscription[_Event]: ...
     def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> BlockingSubscription[Any]:
-        """Subscribe to events from now on; see `DurableQueue.subscribe`.
-
-        Args:
-            event_types: only these classes and their subclasses; all events if none is given.
-            buffer: how many events may wait for the subscriber before the oldest are dropped and counted.
+        """Subscribe to the queue's events from now on. The arguments are those of `DurableQueue.subscribe`.
 
         Returns:
-            A context manager and iterator of events.
+            A `BlockingSubscription`, which is a context manager and an iterator of events.
         """
         queue = self.asynchronous
         events = self._call_or_fall_back(lambda: queue.subscribe(*event_types, buffer=buffer))

@@ -44,9 +44,11 @@ class TaskId(PlainString, Generic[T_co]):
 
 
 class Call(Placeholder, Generic[T_co]):
-    """A task function with its arguments, from `bind`. Nothing is stored or run until it is enqueued.
+    """A task function with its arguments, as `TaskFunction.bind` returns it.
 
-    It goes wherever an instance of a task class goes. However often its output is used, it is one task.
+    Nothing is stored or run until you enqueue the call, pass it to `run`, spawn it, or return its output from a task. A
+    call becomes one task, however often its output is used. Every method that takes an instance of a task class also
+    takes a call.
     """
 
     __slots__ = ("arguments", "enqueue_options", "form", "function", "is_used")
@@ -81,7 +83,7 @@ class Call(Placeholder, Generic[T_co]):
         return Call, (str(self.function), self.arguments, self.enqueue_options, self.form)
 
     def options(self, **options: Unpack[EnqueueOptions]) -> Call[T_co]:
-        """Return another call with these options of `DurableQueue.enqueue` in addition.
+        """Return a copy of the call that also has these options of `DurableQueue.enqueue`.
 
         Raises:
             TypeError: an option is unknown.
@@ -93,9 +95,10 @@ class Call(Placeholder, Generic[T_co]):
 
     @property
     def output(self) -> T_co:
-        """A placeholder for the result, to pass to `bind` or to return from a handler.
+        """A placeholder for the call's result. Pass it to another `bind`, or return it from a task.
 
-        It may lie at any depth of lists, tuples and dict values. Any other use raises TypeError.
+        You may put the placeholder inside lists, tuples and dict values, at any depth. Any other use raises
+        `TypeError`.
         """
         return cast(T_co, self._take_output(()))
 

@@ -38,7 +38,7 @@ class KnownDependents(NamedTuple):
 
 @attrs.frozen(kw_only=True, repr=False)
 class Preconditions:
-    """What a queue has read for a write, and another queue may have changed since (C9.8).
+    """What a queue has read for a write, and another queue may have changed since.
 
     Attributes:
         holders: by deduplication key, the only ids that may be active with it.

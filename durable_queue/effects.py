@@ -147,7 +147,7 @@ def note_marker(context: TaskContext) -> None:
 def second_marker(
     context: TaskContext, marked_by: str, result_text: str | None
 ) -> EffectDoneError | TaskStateError:
-    """Return the error for marking an effect that already has a marker (S17.4).
+    """Return the error for marking an effect that already has a marker.
 
     Args:
         context: the context of the attempt.

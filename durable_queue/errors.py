@@ -84,19 +84,22 @@ WHY_NOT_STORED = "if the id is right, retention, purge or delete has removed the
 
 
 class DurableQueueError(Exception):
-    """Base class of this package's exceptions."""
+    """The base class of the library's errors."""
 
 
 class QueueStateError(DurableQueueError):
-    """The queue cannot do this now: wrong run state, wrong event loop, or a call from inside a handler."""
+    """The queue cannot do this now.
+
+    For example, the queue is in the wrong state, or the call comes from another event loop or from inside a task.
+    """
 
 
 class QueueClosedError(QueueStateError):
-    """The queue was closed; make a new one over the same storage."""
+    """The queue has been closed. To go on, make a new queue with the same storage."""
 
 
 class QueueInUseError(DurableQueueError):
-    """Another live queue consumes this storage and did not take the request; nothing was changed."""
+    """Another queue consumes this storage, and has not taken the request. Nothing was changed."""
 
 
 class TaskNotFoundError(DurableQueueError, LookupError):
@@ -124,20 +127,20 @@ class TaskAlreadyExistsError(DurableQueueError, ValueError):
 
 
 class TaskStateError(DurableQueueError):
-    """The task's status does not allow this; the message says which status it has and what would be needed."""
+    """The task's status does not allow this. The message says which status the task has, and which it would need."""
 
 
 class TaskFailedError(DurableQueueError):
-    """The task whose result was requested has failed or was cancelled.
+    """The task whose result you asked for has failed or was cancelled.
 
-    The message names the task that failed first, and how to retry. It leaves out the text of that task's error, which
-    may hold secrets. `DurableQueue.result` puts that text and its traceback into ``__cause__``, unless the queue has
-    encryption keys.
+    The message names the task that failed first, and says how to retry. It leaves out the text of that task's error,
+    which may contain secrets. `DurableQueue.result` puts that text and its traceback into ``__cause__``, unless the
+    queue has encryption keys.
 
     Attributes:
-        task: its record, with `status` and `last_failure`.
-        cause: the record of the task that failed first: a child or a dependency at any depth, or else `task` itself.
-            None if that record is gone.
+        task: the record of the task, with its `status` and `last_failure`.
+        cause: the record of the task that failed first. That is a child or a dependency at any depth, or `task` itself.
+            It is None if that record is gone.
     """
 
     _advice: str | None = None
@@ -196,7 +199,7 @@ def _how_it_ended(task: StoredTask) -> str:
 
 
 class StoredTraceback(DurableQueueError):  # noqa: N818 - never raised
-    """The ``__cause__`` of a `TaskFailedError`. Its text is the stored traceback of the error of a handler."""
+    """The stored traceback of a task's error. It appears only as the ``__cause__`` of a `TaskFailedError`."""
 
 
 class UnknownTaskTypeError(DurableQueueError, LookupError):
@@ -208,11 +211,11 @@ class DuplicateTaskTypeError(DurableQueueError, ValueError):
 
 
 class PayloadError(DurableQueueError, ValueError):
-    """A payload or result does not survive a round trip through JSON, or cannot be decoded.
+    """Arguments or a result cannot be stored as JSON, would not come back equal, or cannot be decoded.
 
     Attributes:
-        path: the location of the value, for example ``$.items[3].price``; the value itself is never included.
-        reason: what is wrong with it.
+        path: where the value is, such as ``$.items[3].price``. The error never includes the value itself.
+        reason: what is wrong with the value.
     """
 
     def __init__(self, message: str, path: str = "$") -> None:
@@ -235,37 +238,55 @@ class DependencyCycleError(DurableQueueError, ValueError):
 
 
 class DependencyFailedError(DurableQueueError):
-    """Recorded on a task that its policy ended because of a dependency, or on a parent whose child did not complete."""
+    """The task ended because one of its dependencies or children did not complete.
+
+    This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    """
 
 
 class TaskCancelledError(DurableQueueError):
-    """The task was cancelled on request; a handler may raise it to cancel its own task."""
+    """The task was cancelled on request. A task may also raise this error to cancel itself."""
 
 
 class TaskInterruptedError(DurableQueueError):
-    """Recorded on a task whose process ended while it ran."""
+    """The process ended while the task was running.
+
+    This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    """
 
 
 class TaskStoppedError(DurableQueueError):
-    """Recorded on a running task that did not end when its queue was stopped, until the next start."""
+    """The task was running and did not end when its queue was stopped. The record says so until the next start.
+
+    This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    """
 
 
 class TaskParkedError(DurableQueueError):
-    """Recorded on a task that waits for a program that can run it."""
+    """This program cannot run the task, so the task waits for a program that can.
+
+    This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    """
 
 
 class TaskExpiredError(DurableQueueError):
-    """Recorded on a task that had not started by its expiry time."""
+    """The task had not started by its expiry time.
+
+    This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    """
 
 
 class TaskTimeoutError(DurableQueueError, TimeoutError):
-    """The attempt took longer than the type's ``timeout``."""
+    """The attempt took longer than the ``timeout`` of its function.
+
+    This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    """
 
 
 class EffectDoneError(DurableQueueError):
-    """Another task has done this effect: the handler's transaction must be rolled back.
+    """Another task has already done this effect, so your transaction must be rolled back.
 
-    Let it propagate from the handler; the task then completes as skipped.
+    Let the error propagate from your function. The task then completes as skipped.
 
     Attributes:
         result_text: the other task's result as JSON, or None.
@@ -280,11 +301,11 @@ class EffectDoneError(DurableQueueError):
 
 
 class EncryptionError(DurableQueueError):
-    """The keys of this program, or their absence, do not fit the storage; nothing was lost.
+    """The program lacks the keys that the storage needs, or has other keys. Nothing was lost.
 
     Attributes:
-        task_id: the task that it is about, or None. An attempt of that task or of a dependent that ends with this error
-            does not count, and its task is parked.
+        task_id: the task that the error is about, or None. If an attempt of that task or of a dependent ends with this
+            error, the attempt does not count, and its task is parked.
     """
 
     def __init__(self, message: str, task_id: str | None = None) -> None:
@@ -293,31 +314,41 @@ class EncryptionError(DurableQueueError):
 
 
 class DecryptionError(EncryptionError):
-    """One stored text does not decrypt: its key is missing, or it was altered or moved."""
+    """One stored text cannot be decrypted. Its key is missing, or the text was altered or moved."""
 
 
 class HandOffError(DurableQueueError):
-    """A report does not match a handed-off task and its reference, or the external work failed."""
+    """The task is not handed off, or has another reference than the report gives. Or the outside work has failed."""
 
 
 class HandOffExpiredError(HandOffError):
-    """The deadline of a hand-off passed without a report."""
+    """The deadline of a hand-off has passed without a report.
+
+    This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    """
 
 
 class StorageError(DurableQueueError):
-    """A storage operation failed; the adapter's own error is the cause.
+    """A call to the storage has failed. The ``__cause__`` is the storage's own error.
+
+    A call that raises this error may have stored its change anyway.
 
     Args:
-        args: the message: what failed, and what to do.
-        kind: see the attribute.
+        args: the message, which says what has failed and what to do.
+        kind: the value of the attribute `kind`.
 
     Attributes:
-        kind: what is wrong, for programs that explain it in their own words: ``"full"`` (no space is left),
-            ``"locked"`` (another program holds a lock), ``"denied"`` (a right is missing, or the disk or the server
-            is read-only), ``"damaged"``, ``"missing"`` (the file, its folder, the database or the schema is gone),
-            ``"unreachable"`` (the server does not answer, or takes no connections now), ``"login_refused"`` (it does
-            not accept the user or the password), ``"too_many_connections"`` (the server or its pool has none to
-            spare) or ``"other"``.
+        kind: what is wrong, for programs that explain it in their own words.
+
+            * ``"full"``: no space is left.
+            * ``"locked"``: another program holds a lock.
+            * ``"denied"``: a permission is missing, or the disk or the server is read-only.
+            * ``"damaged"``: the stored data is damaged.
+            * ``"missing"``: the file, its folder, the database or the schema is gone.
+            * ``"unreachable"``: the server does not answer, or takes no connections now.
+            * ``"login_refused"``: the server does not accept the user or the password.
+            * ``"too_many_connections"``: the server or its pool has no connection to spare.
+            * ``"other"``: anything else.
     """
 
     kind: StorageErrorKind = "other"
@@ -332,34 +363,40 @@ class StorageError(DurableQueueError):
 
     @property
     def is_outage(self) -> bool:
-        """Whether the server gives no connection now, but may give one later without a change to this program.
+        """Whether the server is unreachable or has no connection to spare, so that a later call may succeed.
 
-        It is true for the kinds ``"unreachable"`` and ``"too_many_connections"``.
+        It is True for the kinds ``"unreachable"`` and ``"too_many_connections"``.
         """
         return self.kind in ("unreachable", "too_many_connections")
 
 
 class StorageClosedError(StorageError):
-    """The storage was closed, or never opened, by the program itself; nothing is wrong with it."""
+    """The program has closed the storage, or has never opened it. Nothing is wrong with the storage."""
 
 
 class RecordLockedError(StorageError):
-    """An open transaction holds a task or a key that a write needs, so nothing was stored; other writes can go on."""
+    """An open transaction has locked a task or a key that this write needs.
+
+    Nothing was stored. Other writes can still succeed.
+    """
 
     kind: StorageErrorKind = "locked"
 
 
 class LockUnavailableError(StorageError):
-    """The storage cannot hold the consumer lock, as behind a pooler in transaction mode; nothing was changed."""
+    """The storage cannot hold the consumer's lock, for example behind a pooler in transaction mode.
+
+    Nothing was changed.
+    """
 
 
 class CorruptRecordError(StorageError):
-    """One stored record cannot be read; the others can.
+    """One stored record cannot be read. The other records are not affected.
 
     Attributes:
-        task_id: the record's id where it is known.
+        task_id: the id of the record, if it is known.
         field: the field or key that is malformed.
-        reason: what is wrong with it.
+        reason: what is wrong with the field.
     """
 
     def __init__(self, message: str, *, task_id: str | None = None, field: str | None = None) -> None:
@@ -372,11 +409,11 @@ class CorruptRecordError(StorageError):
 
 
 class SchemaTooNewError(StorageError):
-    """The store was written by a newer version of the adapter and is left as it is.
+    """A newer version of the library has written the storage. The storage is left as it is.
 
     Attributes:
-        found: its schema version.
-        supported: the newest version that this build reads.
+        found: the schema version of the storage.
+        supported: the newest schema version that this version of the library reads.
     """
 
     def __init__(self, path: str, found: int, supported: int) -> None:

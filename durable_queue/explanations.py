@@ -57,14 +57,14 @@ class ExplanationReason:
     Attributes:
         kind: what it is.
         name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task. For
-            `DEPENDENCY`, why a ready task waits: ``"failed_work"`` or ``"retried_dependency"`` (S4.10),
-            ``"earlier_run"`` (S18.3), or ``"last_run"`` (S7.18).
+            `DEPENDENCY`, why a ready task waits: ``"failed_work"`` or ``"retried_dependency"``,
+            ``"earlier_run"``, or ``"last_run"``.
         since: when the wait began, if known.
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
             once, for `SLOTS` how many slots there are, for `STORAGE` how often it has failed in a row.
         ahead: for `SLOTS` how many ready tasks come before this one; None if there are too many to count. For `RATE`,
-            if the task's own key is free: at least how many tasks of other keys it waits behind (S14.4).
+            if the task's own key is free: at least how many tasks of other keys it waits behind.
         task_ids: for `DEPENDENCY` the chain of dependencies from this task to the root cause.
         outage: for `HANDED_OFF` and `GATE` why the task's cluster cannot run it, or None.
         is_for_key: for `LIMIT` and `RATE` whether it counts for each key of `limit_by`.

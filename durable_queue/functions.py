@@ -22,7 +22,11 @@ Result_co = TypeVar("Result_co", covariant=True)
 
 
 class TaskFunction(Protocol[P, Returned_co, Result_co]):
-    """For annotations: what `task` returns, by its parameters, what a call returns, and the result of its tasks."""
+    """A function that `task` has decorated. You can still call it directly.
+
+    In an annotation, its type arguments are the function's parameters, what a direct call returns, and the result of
+    its tasks.
+    """
 
     __name__: str
 
@@ -31,7 +35,11 @@ class TaskFunction(Protocol[P, Returned_co, Result_co]):
         ...
 
     def bind(self, *args: P.args, **kwargs: P.kwargs) -> Call[Result_co]:
-        """Return a call with a copy of these arguments; TypeError if they do not fit the parameters."""
+        """Return a `Call`: the task function with a copy of these arguments. Nothing is stored or run yet.
+
+        Raises:
+            TypeError: the arguments do not fit the function's parameters.
+        """
         ...
 
 
@@ -84,23 +92,26 @@ def task(function: Callable[P, T], /, **options: Unpack[RegisterOptions]) -> Tas
 @overload
 def task(**options: Unpack[RegisterOptions]) -> _Decorator: ...
 def task(function: Callable[..., Any] | None = None, /, **options: Unpack[RegisterOptions]) -> Any:
-    """Make a plain or coroutine function a task function: ``@task``, or ``@task(retries=3)``.
+    """Turn a function into a task function. Write ``@task``, or ``@task(retries=3)`` with options.
 
-    It registers nothing: pass the function to ``DurableQueue(tasks=[...])`` or to `DurableQueue.register`. Calling it
-    still just runs it; ``function.bind(...)`` returns a `Call` to enqueue.
+    The function may be ``async``, and you can still call it directly. ``function.bind(...)`` returns a `Call`, which
+    you can enqueue or pass to `run`. The decorator registers nothing. To make the function known to a queue, list it in
+    the queue's ``tasks=``.
 
-    On a method, take the task function from an instance: ``tasks=[app.upload]`` and ``app.upload.bind(...)``. The
-    instance is not stored.
+    The tasks are stored under the function's name, without its module. Arguments and result are stored as JSON, and are
+    checked and decoded by their annotations. A task that a crash interrupts runs again, unless `rerun_interrupted` is
+    False.
 
-    Its tasks are stored under its name, without the module. Arguments and result are stored as JSON, checked and
-    decoded by their annotations. An attempt that a crash interrupts is run again, unless `rerun_interrupted` is False.
+    You can also decorate a method. Take the task function from an instance then, as in ``tasks=[app.upload]`` and
+    ``app.upload.bind(...)``. The instance is not stored.
 
     Args:
-        function: the function; it gets its context from `TaskContext.current`.
-        options: those of `DurableQueue.register`.
+        function: the function. While it runs as a task, `TaskContext.current` returns its context.
+        options: `DurableQueue.register` explains each option and gives its default.
 
     Raises:
-        TypeError: an option is unknown, or this is not a function that returns.
+        TypeError: an option is unknown. Or `function` is not a function, is a generator function, or has a parameter
+            for the `TaskContext`.
     """
     check_option_names(options, RegisterOptions)
     if function is None:

@@ -133,7 +133,7 @@ class Mailbox(ABC):
         is_repeatable: bool = False,
         request_id: str | None = None,
     ) -> Any:
-        """Post a request, and return or raise its answer (S19.4).
+        """Post a request, and return or raise its answer.
 
         Args:
             verb: the name of the operation.

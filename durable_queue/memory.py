@@ -99,10 +99,10 @@ class _Lookup:
 
 
 class MemoryQueueStorage(QueueStorage):
-    """Keeps tasks in the process: for tests, and for work that need not survive a restart.
+    """Keeps tasks in memory, for tests and for work that need not survive a restart.
 
-    It has every capability that a store in one process can have, and is the reference that the contract tests
-    compare other storages with. Records live as long as the object; `close` keeps them.
+    ``MemoryQueueStorage()`` takes no arguments. The records live as long as the object, even after it is closed. It has
+    every `Capability` that is possible within one process, and the contract tests compare other storages with it.
     """
 
     capabilities = (

@@ -58,7 +58,7 @@ class Failed:
 
 @attrs.frozen(kw_only=True)
 class HandedOff:
-    """The handler returned after handing the task off (S9.1)."""
+    """The handler returned after handing the task off."""
 
     reference: str = attrs.field(repr=False)
     deadline: datetime | None = None
@@ -74,7 +74,7 @@ class Postponed:
 
 @attrs.frozen
 class Requeued:
-    """The attempt was taken back and does not count (S7.5).
+    """The attempt was taken back and does not count.
 
     Attributes:
         has_started: whether the handler was called; otherwise the task may still expire.
@@ -85,14 +85,14 @@ class Requeued:
 
 @attrs.frozen(kw_only=True)
 class Parked:
-    """The attempt lacked a key: it does not count, and the task waits for the next start (S27.5)."""
+    """The attempt lacked a key: it does not count, and the task waits for the next start."""
 
     reason: str
 
 
 @attrs.frozen(kw_only=True)
 class GateClosed:
-    """The attempt ended because a gate is closed: it does not count, and the task waits for the gate (S14.6).
+    """The attempt ended because a gate is closed: it does not count, and the task waits for the gate.
 
     Attributes:
         failure: the error that closed the gate.

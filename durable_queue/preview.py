@@ -21,10 +21,11 @@ _T = TypeVar("_T")
 
 
 class Preview:
-    """A dry run from `DurableQueue.preview`. Its methods return and raise what those of the queue would (S6.10).
+    """A dry run, from `DurableQueue.preview`. Its methods change nothing that is stored.
 
-    Each call sees the changes of the calls before it; await them one at a time. It needs neither the consumer lock nor
-    write permission. With a `BlockingQueue`, pass the calls to its `call`.
+    Each method returns and raises what the queue's method would, and sees the changes of the calls before it. Await the
+    calls one at a time. With a `BlockingQueue`, pass them to `BlockingQueue.call`. A dry run needs neither the
+    consumer's lock nor write permission.
     """
 
     def __init__(self, storage: QueueStorage, now: datetime) -> None:

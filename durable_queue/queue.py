@@ -119,47 +119,56 @@ _NEVER = datetime.max.replace(tzinfo=UTC)
 
 @public_coroutines_without_our_frames
 class DurableQueue:
-    """A persistent queue of tasks with dependencies, consumed in the event loop of one process.
+    """A persistent queue of tasks with dependencies, for programs that use asyncio.
 
-    The queue is bound to the event loop that first uses it, until it is stopped. A call from another loop raises;
-    from another thread, use `asyncio.run_coroutine_threadsafe`. ``async with`` starts the queue and closes it.
+    ``async with`` starts the queue and closes it. Open the storage first, and close it afterwards. Most programs need
+    only the options `tasks` and `max_concurrent_tasks`.
 
-    One queue at a time consumes a storage. On SQLite and PostgreSQL, other processes send that queue their calls that
-    change stored tasks, and get the same answers and errors. `explain`, `health` and `progress` ask it too.
+    The queue belongs to the event loop that first uses it, until it is stopped. A call from another loop raises
+    `QueueStateError`. From another thread, use `asyncio.run_coroutine_threadsafe`.
+
+    Only one queue at a time runs the tasks of a storage. That queue is the consumer. On SQLite and PostgreSQL, a queue
+    in another process sends the consumer its calls that change stored tasks, and gets the same answers and errors.
+    `explain`, `health` and `progress` also ask the consumer.
 
     Args:
-        storage: where tasks are stored; the caller owns it and closes it after the queue.
-        tasks: task functions to register, each with the options of its `task`. A module, alone or in the list, stands
-            for the task functions that it defines or imports.
-        clock: the source of time; the system clock by default.
-        max_concurrent_tasks: how many handlers run at once; an `AdaptiveConcurrency` lets the queue choose.
-        storage_retry_delay: how long the worker waits before it retries a failed storage call.
-        random_fraction: returns floats in [0, 1) for jitter.
-        id_generator: returns ids for new tasks; they must never repeat. Random ones by default.
-        max_interruptions: how many crashes a task may be interrupted by; the next one fails it whatever its policy.
-            None for no bound.
-        converter: the cattrs converter for payloads and results; `durable_queue.serialization.make_converter` makes
-            one to add to.
-        stop_grace: the `grace` of the stop at the end of ``async with``.
-        retention: how long completed tasks are kept before the queue purges them; None keeps them
-            for ever. A task stays as long as one that depends on it can still run or be retried.
-        on_unknown_type: what happens to a task whose type has no handler here: with "hold" it waits for a program that
-            has one, with "fail" it fails. By default it waits when the type is not registered, and fails when it is.
-        failure_history: how many failures a task keeps on its record, at most 100.
-        rerun_interrupted: whether an interruption by a crash uses up no attempt, for every task class whose
-            `register` does not set the option.
-        standby: whether `start` makes this queue a standby where another one consumes the storage, instead of raising.
-            It takes over within two seconds after that one has gone.
-        middleware: functions that take a `TaskContext` and return a context manager, which is entered around the
-            handler, wherever that runs; the first is outermost. It sees the handler's exception and cannot suppress
-            it; its own fails the attempt. An asynchronous one serves only coroutine handlers.
-        capture: called by `enqueue` and its siblings in the caller's context; returns metadata for their tasks, or
-            None.
-        encryption: the `durable_queue.encryption.Keys` with which payloads, results, metadata and the texts of errors
-            are stored. The queue's own reads return plain records.
-        gates: gates by name, which are added before the `tasks` are registered; see `add_gate`.
-        log_tracebacks: whether each failed attempt is logged with the text and the traceback of its error. They may
-            hold secrets, and are logged even if the queue has encryption keys.
+        storage: where the tasks are stored.
+        tasks: the task functions, or a module that has them. A module stands for the task functions that it defines or
+            imports, and may also be an item of the list.
+        max_concurrent_tasks: how many tasks run at once. With an `AdaptiveConcurrency`, the queue chooses the number.
+        retention: how long completed tasks are kept. By default they stay until you `purge` them. A task also stays as
+            long as a task that depends on it can still run or be retried.
+        stop_grace: how long the end of the ``with`` block waits for running tasks before it interrupts them. By default
+            there is no limit.
+        standby: whether to wait and take over later if another queue is the consumer. The standby takes over within two
+            seconds after that queue has gone. Without this option, `start` raises `QueueInUseError`.
+        log_tracebacks: whether to log the text and traceback of each failed attempt. They may contain secrets, and are
+            logged even if the queue has encryption keys.
+        failure_history: how many failures are kept in the field `failures` of a task's record, at most 100. The latest
+            failure is always in `last_failure`.
+        max_interruptions: how many crashes may interrupt one task. The next crash fails the task, whatever its retry
+            policy. None is no limit.
+        rerun_interrupted: applies only to task classes, and not to task functions. A class that is registered without
+            its own `rerun_interrupted` gets this value. See `register`.
+        on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task waits for
+            a program that has one, and with ``"fail"`` it fails. By default the task is held. But if its task class is
+            registered without a handler, the default is to fail the task.
+        gates: the gates for the options `requires` and `defer_on` of a task, as a dict by name. See `add_gate`.
+        middleware: functions that get the `TaskContext` and return a context manager, which is entered around each
+            attempt, wherever the handler runs. The first is the outermost. A context manager sees the handler's
+            exception, but cannot suppress it. If the context manager raises, the attempt fails. An asynchronous context
+            manager works only with ``async`` handlers.
+        capture: a function that is called at each enqueue, in the caller's context. It returns metadata for the new
+            tasks, such as a request id, or None.
+        encryption: the `durable_queue.encryption.Keys` with which arguments, results, metadata and error texts are
+            encrypted. The queue's own methods return decrypted records.
+        converter: a cattrs converter, to store further types in arguments and results. Get one from
+            `durable_queue.serialization.make_converter`, and add your hooks to it.
+        clock: the source of time. By default it is the system clock. Tests pass a `FakeQueueClock`.
+        storage_retry_delay: how long the queue waits before it repeats a call to the storage that has failed.
+        id_generator: a function that returns the ids of new tasks. It must never repeat an id. By default the ids are
+            random.
+        random_fraction: a function that returns random numbers for jitter, from 0 up to but not including 1.
 
     Raises:
         TypeError: an argument has the wrong type.
@@ -267,54 +276,70 @@ class DurableQueue:
         run_in: RunIn = "thread",
         cache: bool | Literal["arguments"] = False,
     ) -> None:
-        """Register a task function, or a task class with its handler.
+        """Add a task function, or a task class with its handler.
+
+        The keyword arguments are also the options of the decorator `task`. An option that you pass here overrides the
+        same option in the decorator.
 
         Args:
-            task_class: a function from `task`, whose options count unless they are given here. Or an attrs class, a
-                dataclass or a pydantic model, whose fields are the payload.
-            handler: for a class, ``async def handler(task, context)``, or a plain function of the same form, which is
-                run in a thread. Without one, tasks of the class can only be enqueued here.
-            type: the stored type name; by default the name of the function, or the ``task_type`` attribute of the
-                class. When you rename a function whose tasks are stored, give its earlier name here.
-            retries: how many attempts may follow the first, after waits that double from a second up to five minutes,
-                with jitter. None by default.
-            retry_policy: instead of `retries`, any other policy for tasks that are enqueued without one.
-            retry_if: whether an error may be retried; by default every error.
-            retry_delay: how long to wait after an error, or None to use the delay of the policy.
-            timeout: how long an attempt may take.
-            rerun_interrupted: whether an interruption by a crash uses up no attempt; by default True for a function,
-                and the queue's setting for a class.
-            max_concurrent: how many tasks of this type run at once, within the queue's own bound.
-            rate_limit: how often they may start; see `add_rate_limit` for one that several types share.
-            limit_by: makes `max_concurrent` and `rate_limit` count for each key. It gets the task instance, or those
-                arguments of the function that it names, with their defaults. It returns any value that can be stored,
-                or None for no limit. Tasks for which it fails share one count.
-            requires: the names of the gates that must be open for a start; see `add_gate`.
-            defer_on: maps exception classes to gates. Such an error closes the gate, the task waits for it to open,
-                and the attempt does not count.
-            version: the version of the payload, counted from 1; tasks are stored with it. A task of a newer version
-                waits for a program that knows it. With `cache`, another version also makes every call run again,
-                and giving one turns off the warnings about globals, modules and files that are not compared.
-            migrate: ``migrate(payload, version)`` takes the payload of an older task, a dict of its own, and returns
-                that of version + 1. It is called before each attempt, once for each missing version; if it
-                raises, the task fails. Without it older payloads are decoded as they are.
-            replace: whether this class, handler and options take the place of those that are registered with the same
-                type name, as when a cell of a notebook is run again. Running tasks keep the old ones.
-            run_in: where a plain function runs: in a "thread", in a "process" of a pool, or on the cluster of a
-                `durable_queue.dask.DaskRunner`.
-            cache: True declares that the result of a function depends only on its code, its arguments and its files.
-                A call is then skipped if it has returned before, and none of these has changed. The files are each
-                `Path` among the arguments and in the result, so return each file that the function writes. The code
-                includes the functions, classes and plain globals that it uses from your own modules. With
-                ``"arguments"``, code and globals do not count: increase `version` when the results are out of date.
+            task_class: a task function. Or a task class: an attrs class, a dataclass or a pydantic model, whose fields
+                are the payload.
+            handler: for a task class, ``async def handler(task, context)``. A function that is not ``async`` runs in a
+                thread. Without a handler, this queue can only enqueue tasks of the class.
+            retries: how many more attempts a task gets after its first has failed. By default it gets none. The waits
+                double from one second up to five minutes, with jitter.
+            retry_policy: other waits, instead of `retries`, from `RetryPolicy.fixed` or `RetryPolicy.exponential`. It
+                applies to the tasks that are enqueued without a policy of their own.
+            retry_if: a function that gets the exception and returns whether to retry. By default every exception may be
+                retried.
+            retry_delay: a function that gets the exception and returns how long to wait. If it returns None, the usual
+                wait applies.
+            timeout: how long one attempt may take. A function in a thread has to check for the timeout, with
+                `TaskContext.raise_if_cancelled`.
+            rerun_interrupted: with True, a task that a crash interrupts runs again, and no attempt is used up. With
+                False, the interruption counts as a failed attempt. The default is True for a task function, and the
+                queue's option of this name for a task class.
+            cache: whether to skip a call that has returned before, if its arguments, files and code are unchanged. Use
+                it only for a function whose result depends on nothing else. The files are each `Path` among the
+                arguments and in the result, so return each file that the function writes. The code includes the
+                functions, classes and plain globals that the function uses from your own modules. With ``"arguments"``,
+                code and globals do not count, so increase `version` when the results are out of date.
+            max_concurrent: how many tasks of this function may run at once. The queue's `max_concurrent_tasks` still
+                applies.
+            rate_limit: how often tasks of this function may start. ``RateLimit(10, per=1)`` allows ten starts a second.
+                For a limit that several functions share, see `add_rate_limit`.
+            limit_by: a function that takes some of the task's arguments by name, such as ``lambda host: host``.
+                `max_concurrent` and `rate_limit` then apply separately to each value that it returns. It may return any
+                value that can be stored, or None for no limit. It gets the default of an argument that the call leaves
+                out. For a task class, it gets the instance. All tasks for which it raises share one count.
+            requires: the names of the gates that must be open before a task starts. A gate stands for an outside
+                condition, such as being online. See `add_gate`.
+            defer_on: a dict from exception classes to names of gates. Such an exception closes the gate, and the task
+                waits for the gate to open without using up an attempt.
+            run_in: where a function that is not ``async`` runs: in a ``"thread"``, in a ``"process"`` of a pool, or on
+                the cluster of a `durable_queue.dask.DaskRunner`.
+            type: the name under which the tasks are stored. By default it is the function's name, or the attribute
+                ``task_type`` of a task class. When you rename a function, pass its old name here, so that the stored
+                tasks still run.
+            version: the version of the arguments, counted from 1, which is stored with each task. A task of a newer
+                version waits for a program that knows that version. With another version, a cached function runs again.
+                Giving a version also turns off the cache's warnings about globals, modules and files that it does not
+                compare.
+            migrate: a function that gets the stored arguments as a dict and their version, and returns the arguments
+                for the next version. It may change the dict. It is called before each attempt of an older task, once
+                for each missing version. If it raises, the task fails. Without it, older arguments are decoded as they
+                are.
+            replace: whether the function or class may replace a registered one of the same name, as when you run a
+                notebook cell again. Running tasks keep the old handler and options.
 
         Raises:
-            DuplicateTaskTypeError: the type name is registered already and `replace` is false, or the class is
-                registered under another name.
+            DuplicateTaskTypeError: the name is registered already and `replace` is False, or the class is registered
+                under another name.
             QueueClosedError: the queue is closed.
-            TypeError: it is no task class or function, has no type name, or has a type that cannot be stored.
-            ValueError: an option has an impossible value, there is no gate of that name, or a rate limit has the
-                name of the type already.
+            TypeError: `task_class` is neither a task function nor a task class, has no type name, or has an annotation
+                that cannot be stored.
+            ValueError: an option has an impossible value, a gate is unknown, or a rate limit already has the type's
+                name.
         """
         self._engine.check_open()
         self._engine.registry.register(
@@ -343,7 +368,12 @@ class DurableQueue:
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
     ) -> Callable[[Callable[[_Task, TaskContext], _T]], Callable[[_Task, TaskContext], _T]]:
-        """Register the decorated function; the options are those of `register`."""
+        """Return a decorator that registers a function as the handler of a task class.
+
+        Args:
+            task_class: the task class.
+            options: the options of `register`.
+        """
         return handler_decorator(self.register, task_class, options)
 
     def add_rate_limit(
@@ -354,17 +384,18 @@ class DurableQueue:
         types: Collection[_Kind] | None = None,
         key_of: Callable[[Any], Hashable] | None = None,
     ) -> None:
-        """Limit how often tasks of several types start, in total or per key.
+        """Limit how often tasks of several functions start, in total or for each key.
 
-        Every attempt counts. A task that has to wait keeps its place, and other types are not held up by it. Within a
-        type, a claim looks past at least 500 tasks whose keys have to wait; a task behind more may wait with them.
+        Every attempt counts. A task that has to wait keeps its place, and does not delay tasks of other functions. With
+        `key_of`, one busy key can delay the other keys of the same function once more than 500 of its tasks are
+        waiting. The option `limit_by` of `register` avoids that.
 
         Args:
-            name: its name in explanations.
-            limit: the number of starts per period.
-            types: the functions, classes or type names that it is for; every type by default.
-            key_of: returns the key of a task, such as ``lambda task: task.host``, where the attributes are a
-                function's arguments; one shared count by default.
+            name: the name of the limit, which `explain` shows.
+            limit: how many tasks may start in a period.
+            types: the task functions, task classes or type names that share the limit. By default it covers all.
+            key_of: a function that returns the key of a task, such as ``lambda task: task.host``. The arguments of a
+                task function are attributes of the object that it gets. By default all tasks share one count.
 
         Raises:
             ValueError: the name is taken or invalid.
@@ -379,12 +410,13 @@ class DurableQueue:
         self._engine.limiter.add_rate(name, limit, names, key_of)
 
     def add_concurrency_limit(self, name: str, limit: int, *, types: Collection[_Kind]) -> None:
-        """Limit how many tasks of several types run at once, for a resource that they share, such as a GPU.
+        """Limit how many tasks of several functions run at once, because they share a resource such as a GPU.
 
         Args:
-            name: its name in explanations.
-            limit: how many run at once.
-            types: the functions, classes or type names that it is for; a type may be under several limits.
+            name: the name of the limit, which `explain` shows.
+            limit: how many of these tasks may run at once.
+            types: the task functions, task classes or type names that share the limit. One function may be under
+                several limits.
 
         Raises:
             ValueError: the name is taken or invalid, or `limit` is below 1.
@@ -395,10 +427,10 @@ class DurableQueue:
         self._engine.limiter.add_limit(check_name(name, "name"), limit, self._type_names(types))
 
     def add_gate(self, name: str, gate: ManualGate) -> None:
-        """Add a gate: an external condition that types can require. Call this before registering those types.
+        """Add a gate, which stands for an outside condition. Call this before you register a function that requires it.
 
         Args:
-            name: what `requires` and `defer_on` of `register` call it.
+            name: the name that the options `requires` and `defer_on` of `register` use for the gate.
             gate: a `ManualGate`, or a `PollingGate`, which checks the condition periodically.
 
         Raises:
@@ -418,41 +450,51 @@ class DurableQueue:
     @overload
     async def enqueue(self, task: Task, **options: Unpack[EnqueueOptions]) -> str: ...
     async def enqueue(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> str:
-        """Store a task; it starts no earlier than `start`, its time, and the end of its dependencies.
+        """Store a call as a task, and return the task's id once it is stored.
+
+        The task starts when a queue is running, its time has come, and its dependencies have ended.
 
         Args:
-            task: a call of a registered function, or an instance of a registered class. The calls whose outputs it
-                takes are stored with it, and have its group, priority and metadata under their own.
-            options: they go before those of the call. Any of
+            task: a call of a registered task function, or an instance of a registered task class. If the call takes
+                outputs of other calls, those calls are stored with it. They inherit its group, priority and metadata,
+                but their own options take precedence.
+            options: these override the options that the call has from `Call.options`. Each is shown with its default.
 
-                * ``key``: while a task of this type and key is stored, in any status, its id is returned and nothing
-                  is stored. It makes the call safe to repeat, from any process.
-                * ``retry_policy``: the type's by default.
-                * ``deduplication_key``: while a task with this key is active its id is returned and nothing is
-                  stored.
-                * ``deduplicate_running``: False for a task that handles what changes while the one with its key runs:
-                  a new one is then stored, which starts after that one has ended, however it ends.
-                * ``idempotency_key``: handed to the handler; the task's id by default.
-                * ``priority``: higher starts first; a signed 32-bit integer, 0 by default.
-                * ``depends_on``: ids of tasks that must end first.
-                * ``on_dependency_failure``: what to do when one of them does not complete; cancel by default.
-                * ``group``: a name to list and cancel by.
-                * ``name``: a label for people, cut at 200 characters; the library never logs it.
-                * ``run_at`` or ``delay``: the earliest start, as an aware datetime or from now; a delay is
-                  at most 365 days.
-                * ``expires_at`` or ``expires_in``: when to cancel it if it has not started.
-                * ``metadata``: strings by name, for the handler and the middleware; with what `capture` returns, at
-                  most 8 kB of JSON.
+                * ``key=None``: makes the enqueue safe to repeat, from any process. If a task of this function with this
+                  key is stored, in any status, `enqueue` returns its id and stores nothing.
+                * ``priority=0``: a task with a higher priority starts first. It is a signed 32-bit integer.
+                * ``delay=None``: how long the task waits before it may start, at most 365 days.
+                * ``run_at=None``: the earliest start as a `datetime` with a time zone, instead of `delay`.
+                * ``expires_in=None``: the task is cancelled if it has not started within this time.
+                * ``expires_at=None``: the same deadline as a `datetime` with a time zone, instead of `expires_in`.
+                * ``depends_on=()``: the ids of the tasks that must end first.
+                * ``on_dependency_failure=DependencyFailurePolicy.CANCEL``: what happens if one of those tasks does not
+                  complete. This task is cancelled, fails (`FAIL`), or runs anyway (`RUN`).
+                * ``group=None``: a name by which you can list, wait for and cancel several tasks together.
+                * ``name=None``: a label for people, which is cut at 200 characters. It need not be unique. The library
+                  never logs it.
+                * ``retry_policy=None``: a `RetryPolicy` for this task alone. By default the task has that of its
+                  function.
+                * ``metadata=None``: a dict of strings that the task and the middleware can read. Together with what the
+                  queue's `capture` returns, it may take 8,192 bytes of JSON.
+                * ``idempotency_key=None``: the value of ``context.idempotency_key``, which by default is the task's id.
+                  It does not prevent a second task.
+                * ``deduplication_key=None``: like `key`, but the key becomes free again when its task ends. Give only
+                  one of the two.
+                * ``deduplicate_running=True``: with False, `enqueue` stores a second task with the same
+                  `deduplication_key` if the first has already begun. The second starts after the first has ended in any
+                  way.
 
         Returns:
-            The task's id, once it is durably stored; that of the task that holds the key if there is one.
+            The id of the new task. If a task already has the key, the id of that task.
 
         Raises:
             UnknownTaskTypeError: the function or class is not registered.
-            PayloadError: the task cannot be stored as JSON and come back equal.
-            NotImplementedError: the storage lacks the `Capability` for its `output_or` or its metadata.
+            PayloadError: the arguments cannot be stored as JSON, or would not come back equal.
+            NotImplementedError: the task uses `Call.output_or` or has metadata, and the storage lacks that
+                `Capability`.
             TaskNotFoundError: a dependency is not stored.
-            TaskAlreadyExistsError: the queue's `id_generator` gave an id that is taken.
+            TaskAlreadyExistsError: the queue's `id_generator` returned an id that is taken.
             EncryptionError: the storage is encrypted with other keys than this queue has.
             TypeError: an option is unknown or has the wrong type.
             ValueError: an option has an impossible value.
@@ -473,17 +515,17 @@ class DurableQueue:
     async def enqueue_all(
         self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]
     ) -> list[Any]:
-        """Store several independent tasks with the same options, all or none.
+        """Store several independent calls with the same options. Either all are stored or none.
 
         Args:
-            tasks: calls or task instances.
-            options: those of `enqueue` except the keys.
+            tasks: calls, or instances of task classes.
+            options: the options of `enqueue`, except those for keys.
 
         Returns:
-            Their ids, in order.
+            The ids of the tasks, in the order of `tasks`.
 
         Raises:
-            Exception: as for `enqueue`; nothing is stored then.
+            Exception: any error of `enqueue`. Nothing is stored then.
         """
         ids = await self._enqueue(listed_nodes(tasks, options))
         return list(ids.values())
@@ -491,18 +533,18 @@ class DurableQueue:
     async def enqueue_chain(
         self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]
     ) -> list[str]:
-        """Store several tasks of which each depends on the one before, all or none.
+        """Store several calls that run one after another. Either all are stored or none.
 
         Args:
-            tasks: calls or task instances, the first to run first.
-            options: those of `enqueue` except the keys; `depends_on`, `run_at` and `delay` apply to the first task,
-                the others to all.
+            tasks: calls, or instances of task classes. Each depends on the one before it.
+            options: the options of `enqueue`, except those for keys. `depends_on`, `run_at` and `delay` apply to the
+                first task, and the other options to every task.
 
         Returns:
-            Their ids, in order.
+            The ids of the tasks, in the order of `tasks`.
 
         Raises:
-            Exception: as for `enqueue`; nothing is stored then.
+            Exception: any error of `enqueue`. Nothing is stored then.
         """
         ids = await self._enqueue(chained_nodes(tasks, options))
         return list(ids.values())
@@ -510,21 +552,20 @@ class DurableQueue:
     async def enqueue_graph(
         self, graph: TaskGraph, *, key: str | None = None, group: str | None = None
     ) -> dict[str, str]:
-        """Store a graph of tasks, all or none.
+        """Store the tasks of a `TaskGraph`. Either all are stored or none.
 
         Args:
-            graph: the tasks.
-            key: makes the call safe to repeat, from any process. The ids are made from it and the names of the nodes,
-                which all need one; while any of those tasks is stored, the call stores nothing.
-            group: the group of the nodes that have none.
+            graph: the tasks and their dependencies.
+            key: makes the call safe to repeat, from any process. While any task of the graph is stored, the call stores
+                nothing. Every node then needs a name, because its id is made from the key and the name.
+            group: the group of the nodes that have no group of their own.
 
         Returns:
-            The id of each node by its name; for a node that was deduplicated by an active task with the same key, that
-            task's id.
+            The id of each node, by its name. If an active task already has a node's key, the id is that task's.
 
         Raises:
-            DependencyCycleError: nodes depend on each other in a cycle; `cycle` names them.
-            Exception: as for `enqueue`; nothing is stored then.
+            DependencyCycleError: some nodes depend on each other in a cycle. The error's `cycle` names them.
+            Exception: any error of `enqueue`. Nothing is stored then.
         """
         return await self._enqueue(graph_nodes(graph, key, group))
 
@@ -540,36 +581,38 @@ class DurableQueue:
         priority: int = 0,
         expires_in: Duration | None = None,
     ) -> Schedule:
-        """Create or update a recurring task. It is stored, and the call is safe to repeat at each start.
+        """Create or update a recurring task. Give either `every` or `cron`.
 
-        The next run of an existing schedule keeps its time if `every`, `cron` and `timezone` are unchanged. Missed
-        runs are coalesced into one.
+        The schedule is stored, and it is safe to call this at every start of the program. The next run keeps its time
+        if `every`, `cron` and `timezone` are unchanged. If several runs were missed, only one is made up for.
 
         Args:
-            name: identifies the schedule, at most 500 characters.
-            task: a call without outputs or a key, or a task instance, for all runs; or a plain function that returns
-                one for the planned time of a run, an aware datetime in UTC. It is called when the previous run starts,
-                possibly more than once, and must be fast.
-            every: the time from one planned run to the next; the first is planned that long from now.
-            cron: or a cron expression of five fields, for example ``"0 3 * * *"`` for 03:00 every day. It needs
-                the extra ``durable-queue[cron]``.
-            timezone: the time zone of `cron`: a name like ``"Europe/Berlin"``, or ``"local"`` for this
-                computer's; UTC by default.
-            retry_policy: of each run; the type's by default.
-            priority: of each run.
-            expires_in: how long after its planned time a run is cancelled if it has not started; the schedule goes on.
+            name: identifies the schedule. It may have 500 characters.
+            task: the call to repeat, which must have no key and take no outputs, or an instance of a task class. Or a
+                function that gets the planned time of a run, in UTC, and returns one of these. That function must be
+                fast and not ``async``. It is called when the previous run starts, possibly more than once.
+            every: the time from one planned run to the next. The first run is that long from now.
+            cron: a cron expression of five fields, such as ``"0 3 * * *"`` for 03:00 every day. It needs the extra
+                ``durable-queue[cron]``.
+            timezone: the time zone of `cron`, such as ``"Europe/Berlin"``, or ``"local"`` for that of this computer. By
+                default it is UTC.
+            retry_policy: the retry policy of each run. By default a run has that of its function.
+            priority: the priority of each run.
+            expires_in: a run is cancelled if it has not started this long after its planned time. The schedule
+                continues.
 
         Returns:
-            The schedule, with its next time.
+            The `Schedule`, with the time of its next run.
 
         Raises:
-            ImportError: `cron` needs a package that is not installed; the message says how to install it.
-            UnknownTaskTypeError: the function or the class of the task is not registered.
-            PayloadError: the task cannot be stored as JSON.
+            ImportError: `cron` needs a package that is not installed. The message says how to install it.
+            UnknownTaskTypeError: the function or class of the task is not registered.
+            PayloadError: the arguments cannot be stored as JSON.
             TypeError: an argument has the wrong type.
             ValueError: an argument has an impossible value, or not exactly one of `every` and `cron` is given.
-            QueueInUseError: another queue consumes the storage and cannot be asked. A function cannot be sent there,
-                so only a standby may pass one, for a schedule that the consumer has with the same times.
+            QueueInUseError: another queue consumes the storage, and has not taken the request. A function that makes
+                the calls cannot be sent to that queue. Only a standby may then pass such a function, and only if the
+                consumer has the schedule with the same times.
         """
         from durable_queue._engine.calls.operations import SetSchedule
 
@@ -592,13 +635,13 @@ class DurableQueue:
         return _schedule_of(run, rule)
 
     async def unschedule(self, name: str) -> bool:
-        """Remove a schedule and cancel its next run; a run that has started continues.
+        """Remove a schedule and cancel its next run. A run that has started continues.
 
         Returns:
             Whether there was a schedule with this name.
 
         Raises:
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import Unschedule
 
@@ -606,10 +649,10 @@ class DurableQueue:
         return await self._call(Unschedule(name))
 
     async def schedules(self) -> list[Schedule]:
-        """Return the schedules, the one that runs next first.
+        """Return the schedules, in the order of their next runs.
 
         Raises:
-            CorruptRecordError: the next run of one cannot be read.
+            CorruptRecordError: the next run of a schedule cannot be read.
         """
         members = await self.get_tasks(status=TaskStatus.PENDING, group=scheduling.GROUP)
         listed = {rule.name: _schedule_of(run, rule) for rule, run in scheduling.next_runs(members)}
@@ -618,25 +661,28 @@ class DurableQueue:
     # Start and stop
 
     async def start(self, *, paused: bool = False) -> None:
-        """Recover interrupted tasks, then start running tasks.
+        """Recover the tasks that a crash has interrupted, and begin to run tasks.
 
-        With ``standby=True`` it tries for ten seconds while the storage's server is unreachable or has no connection
-        to spare.
+        A queue with ``standby=True`` keeps trying for ten seconds if the storage's server is unreachable or has no
+        connection to spare.
 
         Args:
-            paused: recover and wait for `resume`.
+            paused: whether to start no tasks until `resume` is called.
 
         Raises:
             QueueStateError: the queue is not idle.
-            QueueInUseError: another live queue consumes this storage, and `standby` is not set.
-            EncryptionError: this queue lacks a key that stored tasks may have.
-            Exception: what the storage raised; the queue stays idle and can be started again.
+            QueueInUseError: another queue consumes the storage, and this queue's option `standby` is not set.
+            EncryptionError: this queue lacks a key with which stored tasks may be encrypted.
+            Exception: whatever the storage raised. The queue stays idle, and you can start it again.
         """
         self._engine.begin_call()
         await self._engine.lifecycle.start(paused=paused)
 
     async def pause(self) -> None:
-        """Stop starting tasks, and return once no start can follow. Running handlers and expiry continue."""
+        """Start no more tasks until `resume` is called.
+
+        Once this has returned, no further task starts. Running tasks continue, and waiting tasks can still expire.
+        """
         self._engine.begin_call()
         await self._engine.lifecycle.pause()
 
@@ -646,34 +692,37 @@ class DurableQueue:
         self._engine.lifecycle.resume()
 
     async def stop(self, *, grace: Duration | None = None) -> list[str]:
-        """Wait for running handlers and return to idle; in any state, any number of times.
+        """Start no more tasks, and wait for the running ones.
+
+        You can call this in any state and any number of times. Afterwards the queue is idle, and you can start it
+        again.
 
         Args:
-            grace: how long to wait before coroutines are cancelled and threads are asked to stop; None waits as long
-                as they take. A task whose handler ends because of that is requeued, and the attempt does not count. A
-                second stop may shorten the grace.
+            grace: how long to wait before running tasks are interrupted. By default there is no limit. A coroutine is
+                then cancelled, and a function in a thread is asked to stop. A task that ends because of this goes back
+                into the queue, and its attempt does not count. A second call may shorten the grace.
 
         Returns:
-            The ids of tasks that were interrupted; those whose handler would not end or whose record could not be
-            written are recovered at the next start.
+            The ids of the tasks that were interrupted. If such a task did not end, or its record could not be written,
+            the next start recovers it.
 
         Raises:
-            QueueStateError: called from inside a handler of this queue.
+            QueueStateError: the call comes from a task of this queue.
         """
         self._engine.check_can_wait("stop")
         return await self._engine.lifecycle.stop(check_optional_delay(grace, "grace"))
 
     async def close(self, *, grace: Duration | None = None) -> None:
-        """Stop, then end the event streams; the storage stays open.
+        """Stop the queue for good, and end its subscriptions. The storage stays open.
 
-        Until the stop is over, running handlers can still use the queue. Afterwards only the reads, `stop` and `close`
-        do not raise QueueClosedError.
+        Running tasks can still use the queue until the stop is over. Afterwards every method raises `QueueClosedError`,
+        except `stop`, `close` and those that only read.
 
         Args:
-            grace: as for `stop`.
+            grace: how long to wait before running tasks are interrupted, as in `stop`.
 
         Raises:
-            QueueStateError: called from inside a handler of this queue.
+            QueueStateError: the call comes from a task of this queue.
         """
         self._engine.check_can_wait("close")
         await self._engine.lifecycle.close(check_optional_delay(grace, "grace"))
@@ -693,20 +742,21 @@ class DurableQueue:
     async def drain(
         self, *, within: Duration = timedelta(0), timeout: Duration | None = None, retries: bool = False
     ) -> DrainResult:
-        """Wait until no handler is running and no task is ready.
+        """Wait until no task is running or ready to start.
 
         Args:
-            within: also wait for tasks that become ready within this time.
-            timeout: how long to wait at most; None for as long as it takes.
-            retries: also wait for tasks that are scheduled for a retry, unless they are held or their gate is closed.
+            within: also wait for the tasks that are due within this time.
+            timeout: how long to wait at most. By default there is no limit.
+            retries: whether to also wait for scheduled retries, except those of tasks that are held or whose gate is
+                closed.
 
         Returns:
-            The remaining tasks: scheduled, waiting, handed-off and held tasks.
+            How many tasks remain because they are scheduled, waiting, handed off or held.
 
         Raises:
-            TimeoutError: `timeout` passed first.
-            QueueStateError: the queue is not running, was paused or stopped meanwhile, or the call comes from inside
-                a handler of this queue.
+            TimeoutError: `timeout` has passed.
+            QueueStateError: the queue is not running, it was paused or stopped during the wait, or the call comes from
+                a task of this queue.
         """
         self._engine.check_can_wait("drain")
         within = check_delay(within, "within")
@@ -715,21 +765,23 @@ class DurableQueue:
         return await self._engine.waits.drain(within, timeout, retries=retries)
 
     async def wait(self, task_id: str, *, timeout: Duration | None = None) -> StoredTask:
-        """Wait until a task is terminal; a stop does not end the wait, `close` does.
+        """Wait until a task has ended in any way, and return its record.
+
+        The wait continues if the queue is stopped, and ends if the queue is closed.
 
         Args:
             task_id: the id of the task.
-            timeout: how long at most; None for as long as it takes.
+            timeout: how long to wait at most. By default there is no limit.
 
         Returns:
-            The record of the task at the time it became terminal.
+            The `StoredTask` as it was when the task ended, with fields such as `status`, `attempts` and `last_failure`.
 
         Raises:
-            TaskNotFoundError: the id is not stored, or was deleted meanwhile.
-            TimeoutError: `timeout` passed first.
-            QueueStateError: the call comes from inside a handler of this queue, or the wait might never end: the queue
-                is idle and, on SQLite or PostgreSQL, no process has consumed it for 10 seconds.
-            QueueClosedError: the queue was closed meanwhile.
+            TaskNotFoundError: no task with this id is stored, or the task was deleted during the wait.
+            TimeoutError: `timeout` has passed. The task is unaffected.
+            QueueStateError: the call comes from a task of this queue. Or the wait might never end, because this queue
+                is idle and, on SQLite or PostgreSQL, the storage has had no consumer for 10 seconds.
+            QueueClosedError: the queue was closed during the wait.
         """
         self._engine.check_can_wait("wait")
         check_name(task_id, "task_id")
@@ -744,19 +796,19 @@ class DurableQueue:
         group: str | None = None,
         timeout: Duration | None = None,
     ) -> list[StoredTask]:
-        """Wait until several tasks are terminal, however they end.
+        """Wait until several tasks have ended in any way, and return their records.
 
         Args:
-            task_ids: their ids.
-            group: instead of ids, a group: its members at the time of the call, oldest first.
-            timeout: how long at most for all; None for as long as it takes.
+            task_ids: the ids of the tasks.
+            group: a group, instead of ids. It stands for the tasks that it has at the time of the call, oldest first.
+            timeout: how long to wait at most, for all tasks together. By default there is no limit.
 
         Returns:
-            Their terminal records, in the order given.
+            The records, in the order of the ids.
 
         Raises:
-            TypeError: neither or both of ids and group are given.
-            Exception: as for `wait`.
+            TypeError: not exactly one of `task_ids` and `group` is given.
+            Exception: any error of `wait`.
         """
         self._engine.check_can_wait("wait_all")
         if (task_ids is None) is (group is None):
@@ -772,36 +824,37 @@ class DurableQueue:
     def as_completed(
         self, task_ids: Iterable[str], *, timeout: Duration | None = None
     ) -> AsyncGenerator[StoredTask, None]:
-        """Iterate over the records of several tasks as they become terminal, however they end.
+        """Yield the record of each task when the task has ended in any way.
 
-        Those that have ended already come first, and an id that is given twice comes once. Leaving the loop early
-        ends the wait and leaves the tasks alone.
+        Tasks that have already ended come first. An id that is given twice yields one record. If you leave the loop
+        early, the tasks are unaffected.
 
         Args:
-            task_ids: their ids.
-            timeout: how long at most for all, counted from this call; None for as long as it takes.
+            task_ids: the ids of the tasks.
+            timeout: how long to wait at most, for all tasks together and counted from this call. By default there is no
+                limit.
 
         Returns:
             An iterator for ``async for``.
 
         Raises:
-            Exception: as for `wait`, from the iterator.
+            Exception: the iterator raises any error of `wait`.
         """
         with without_our_frames:
             return completions_of(self._engine, task_ids, timeout).each()
 
     async def wait_group(self, group: str, *, timeout: Duration | None = None) -> dict[TaskStatus, int]:
-        """Wait until no member of a group is active, including those that join it meanwhile.
+        """Wait until every task of a group has ended, including tasks that join the group during the wait.
 
         Args:
             group: the name of the group.
-            timeout: how long at most; None for as long as it takes.
+            timeout: how long to wait at most. By default there is no limit.
 
         Returns:
-            How many members there are of each status; every status is a key.
+            How many tasks of the group have each status. Every status is a key.
 
         Raises:
-            Exception: as for `wait`.
+            Exception: any error of `wait`.
         """
         self._engine.check_can_wait("wait_group")
         check_name(group, "group")
@@ -818,18 +871,20 @@ class DurableQueue:
     async def result(self, task_id: str, *, as_type: Any = None, timeout: Duration | None = None) -> Any:
         """Wait until a task has completed, and return its result.
 
-        That of a function which is registered here is decoded by its return annotation; any other is a JSON value.
+        If the task's function is registered with this queue, the result has the function's return type. Otherwise the
+        result is a JSON value.
 
         Args:
             task_id: the id of the task.
-            as_type: the type to decode it as instead, such as ``list[Page]``.
-            timeout: how long at most; None for as long as it takes.
+            as_type: another type to decode the result as, such as ``list[Page]``.
+            timeout: how long to wait at most. By default there is no limit.
 
         Raises:
-            TaskFailedError: it has failed or was cancelled; `cause` is the task that failed first.
+            TaskFailedError: the task has failed or was cancelled. The error's `cause` is the task that failed first.
+            TimeoutError: `timeout` has passed. The task is unaffected.
             PayloadError: the stored result does not fit the type.
-            DecryptionError: the task does not decrypt.
-            Exception: as for `wait`.
+            DecryptionError: the task cannot be decrypted.
+            Exception: any other error of `wait`.
         """
         self._engine.check_can_wait("result")
         began = self._engine.clock.monotonic()
@@ -848,34 +903,38 @@ class DurableQueue:
     @overload
     def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> Subscription[_Event]: ...
     def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> Subscription[Any]:
-        """Return a subscription to the events from now on.
+        """Subscribe to the queue's events from now on, such as `TaskCompleted`.
 
         Args:
-            event_types: only these classes and their subclasses; all events without any.
-            buffer: how many events may wait for the subscriber before the oldest are dropped and counted.
+            event_types: the classes of the events to deliver, with their subclasses. By default all events are
+                delivered.
+            buffer: how many events may wait to be read. Beyond that the oldest are dropped, and an `EventsMissed`
+                counts them.
 
         Returns:
-            A context manager and asynchronous iterator of events.
+            A `Subscription`, which is a context manager and an asynchronous iterator of events.
         """
         return self._engine.notifier.subscribe(event_types, buffer)
 
     # Change stored tasks
 
     async def cancel(self, task_id: str, *, force: bool = False) -> bool:
-        """Cancel a task and the unfinished tasks of its tree; running ones are asked to stop.
+        """Cancel a task, together with the unfinished inputs and children in its tree.
 
-        The tree is reached even if the task itself has ended. A task that something outside still needs goes on.
+        A running task is asked to stop. The tree is cancelled even if the task itself has ended. An input or a child
+        continues if a task outside the tree still needs it.
 
         Args:
             task_id: the id of the task.
-            force: whether to cancel the coroutine of a running handler too.
+            force: whether to also cancel the coroutine of a running task, or kill its process.
 
         Returns:
-            True if it is cancelled, or will be unless its handler returns first; False if it has completed or failed.
+            False if the task has already completed or failed, and otherwise True. A running task can still complete, if
+            its function returns first.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            TaskNotFoundError: no task with this id is stored.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import Cancel
 
@@ -883,15 +942,16 @@ class DurableQueue:
         return await self._call(Cancel(task_id, bool(force)))
 
     async def cancel_group(self, group: str) -> int:
-        """Cancel the members of a group and their trees; dependents outside follow their policy.
+        """Cancel the tasks of a group, together with their inputs and children.
 
-        A member that has only inherited the group goes on while something outside needs it.
+        A dependent outside the group follows its `on_dependency_failure`. A task that has only inherited the group
+        continues if a task outside still needs it.
 
         Returns:
-            How many members it has cancelled or asked to stop.
+            How many tasks of the group were cancelled or asked to stop.
 
         Raises:
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import CancelGroup
 
@@ -907,31 +967,34 @@ class DurableQueue:
         fresh: bool = False,
         causes: bool = False,
     ) -> str:
-        """Reopen a failed or cancelled task under the same id, with its attempts reset.
+        """Run a failed or cancelled task again under the same id, with all its attempts.
 
-        The next attempt of a task that is postponed or scheduled for a retry starts at once. The inputs and children
-        that the task needs and that have not completed are reopened with it. A parent's handler is not called again.
-        A task that has never started keeps its `delay` or `run_at`, except that the task with this id starts at once
-        if it was cancelled by its id or by its group.
+        The inputs and children that the task needs are retried with it, unless they have completed. The function of a
+        parent that has returned its children is not called again. A task that is postponed or is waiting for its next
+        attempt stops waiting.
+
+        A task that has never started keeps its `delay` or `run_at`. There is one exception: the task with this id
+        starts at once if it was cancelled by its id or by its group.
 
         Args:
             task_id: the id of the task.
-            retry_policy: a new policy; the task's own by default.
-            dependents: whether to also reopen the dependents that ended because of it, at any depth.
-            fresh: whether to forget its steps and children, so that all its work is done again. Children without a
-                key are cancelled.
-            causes: whether to also reopen the failed and cancelled dependencies that keep it from running, at any
-                depth, and all that ended because of them or of it. These keep their retry policies and steps.
+            retry_policy: another retry policy for the task. By default the task keeps its policy.
+            dependents: whether to also retry the tasks that failed or were cancelled because of this one, at any depth.
+            fresh: whether to forget the task's finished steps and its children, so that all its work is done again.
+                Children without a key are cancelled.
+            causes: whether to also retry the failed and cancelled tasks that keep this one from running, at any depth.
+                Every other task that ended because of those tasks, or because of this one, is retried too. They all
+                keep their retry policies and steps.
 
         Returns:
-            The id.
+            The id of the task.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            TaskStateError: the task is neither failed, cancelled nor scheduled for a retry, an active task holds its
-                key or that of another task to reopen, or a dependency did not complete (with `causes`: is deleted);
-                nothing has changed then.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            TaskNotFoundError: no task with this id is stored.
+            TaskStateError: the task cannot be retried, and nothing has changed. Either the task is not failed,
+                cancelled or waiting for a retry. Or an active task has the key of a task that would be retried. Or a
+                dependency did not complete, which with `causes` matters only if the dependency was deleted.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import Retry
 
@@ -946,24 +1009,24 @@ class DurableQueue:
         newer_than: Duration | datetime | None = None,
         retry_policy: RetryPolicy | None = None,
     ) -> int:
-        """Reopen every failed or cancelled member of a group; this undoes `cancel_group`.
+        """Retry the failed and cancelled tasks of a group. This undoes `cancel_group`.
 
-        The call first waits for running members that were asked to stop. It then reopens all members together, and
-        the dependents outside the group that ended because of them. A member is skipped if an active task holds its
-        key or a dependency did not complete. A task that has never started keeps its `delay` or `run_at`.
+        The call first waits for running tasks of the group that were asked to stop. Then it retries the tasks together,
+        with the dependents outside the group that ended because of them. It skips a task if an active task has its key,
+        or if one of its dependencies did not complete. A task that has never started keeps its `delay` or `run_at`.
 
         Args:
             group: the name of the group.
-            newer_than: leaves out members that ended longer ago than that, or before that instant.
-            retry_policy: a new policy for the members; their own by default.
+            newer_than: leaves out the tasks that ended longer ago than this duration, or before this `datetime`.
+            retry_policy: another retry policy for the tasks of the group. By default they keep their policies.
 
         Returns:
-            How many members were reopened.
+            How many tasks of the group were retried.
 
         Raises:
-            QueueStateError: a member was asked to stop and this queue is not started, or the call comes from inside a
-                handler of this queue.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            QueueStateError: the call comes from a task of this queue. Or a task of the group was asked to stop, and
+                this queue is not started.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import RetryGroup
 
@@ -976,25 +1039,27 @@ class DurableQueue:
     async def replay(
         self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = False
     ) -> ReplayResult:
-        """Retry one task, or all dead letters with a given reason.
+        """Retry all dead letters that have one reason, or retry one task.
 
-        As with `retry`, ids and keys are kept, so an effect recorded under the `idempotency_key` is found again.
+        As with `retry`, a task keeps its id and its keys. An effect that was recorded under its `idempotency_key` is
+        therefore found again.
 
         Args:
-            task_id: the id of the task; anything that `retry` takes.
-            reason: or the tasks that are dead letters for this reason now, oldest first, in bounded batches.
-            dependents: whether to also reopen the dependents that ended because of them, at any depth.
+            task_id: the id of any task that `retry` accepts.
+            reason: a reason, instead of an id. The tasks that are now dead letters for this reason are retried in
+                batches, oldest first.
+            dependents: whether to also retry the tasks that ended because of these tasks, at any depth.
 
         Returns:
-            How many tasks were replayed. With `reason`, also how many were skipped and why: an active task holds
-            their key, or a dependency did not complete.
+            How many tasks were retried. With `reason`, the result also says which tasks were skipped and why. A task is
+            skipped if an active task has its key, or if a dependency did not complete.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            TaskStateError: the one task cannot be replayed.
-            TypeError: neither or both of id and reason are given.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
-            Exception: what the storage raised; the tasks that were replayed before it stay so.
+            TaskNotFoundError: no task with this id is stored.
+            TaskStateError: the task with this id cannot be retried.
+            TypeError: not exactly one of `task_id` and `reason` is given.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
+            Exception: whatever the storage raised. The tasks that were retried before the error stay retried.
         """
         from durable_queue._engine.calls.operations import Replay
 
@@ -1008,26 +1073,26 @@ class DurableQueue:
     async def hold(
         self, task_id: str | None = None, *, group: str | None = None, interrupt: bool = False
     ) -> int:
-        """Keep a task and its tree from starting until `release`, also after a restart.
+        """Keep a task and its tree, or a group, from starting until `release`. A hold survives a restart.
 
-        A held task keeps its place and its status, still expires and can be cancelled. What it returns or spawns is
-        held with it. A task that something outside still needs is not held.
+        A held task keeps its place and its status. It can still expire or be cancelled. The tasks that it returns or
+        spawns are held with it. An input or a child is not held if a task outside the tree still needs it.
 
         Args:
             task_id: the id of the task.
-            group: instead of an id, the name of a group: its members and their trees. Tasks that are enqueued into it
-                later are not held.
-            interrupt: whether to stop running handlers too, as the end of a stop's grace does. Their tasks are requeued
-                without using an attempt. By default they go on, and only their next attempt is held. A handler that
-                is declared with ``rerun_interrupted=False`` always goes on.
+            group: a group, instead of an id. Its tasks and their trees are held, but not tasks that join the group
+                later.
+            interrupt: whether to also interrupt running tasks, as `stop` does after its grace. They go back into the
+                queue without using up an attempt. By default a running task continues, and only its next attempt is
+                held. A task with ``rerun_interrupted=False`` always continues.
 
         Returns:
-            How many tasks were not held before.
+            How many tasks are newly held.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            TypeError: neither or both are given.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            TaskNotFoundError: no task with this id is stored.
+            TypeError: not exactly one of `task_id` and `group` is given.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import Hold
 
@@ -1035,21 +1100,22 @@ class DurableQueue:
         return await self._call(Hold(task_id, group, bool(interrupt)))
 
     async def release(self, task_id: str | None = None, *, group: str | None = None) -> int:
-        """Release a task and all that is held with it, even if the task has ended. They keep their place in the order.
+        """End the hold on a task or a group, and on the tasks that are held with it.
 
-        A task below it that was held by its own id stays held.
+        This works even if the task itself has ended. The released tasks keep their places in the queue. An input or a
+        child that was held by its own id stays held.
 
         Args:
             task_id: the id of the task.
-            group: instead of an id, the name of a group: all its members, and what is held with them.
+            group: a group, instead of an id.
 
         Returns:
             How many tasks were released.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            TypeError: neither or both are given.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            TaskNotFoundError: no task with this id is stored.
+            TypeError: not exactly one of `task_id` and `group` is given.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import Release
 
@@ -1057,12 +1123,12 @@ class DurableQueue:
         return await self._call(Release(task_id, group))
 
     async def delete(self, task_id: str) -> None:
-        """Delete a terminal task that no task waits for or takes the output of.
+        """Delete a task that has ended and that no other task needs.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            TaskStateError: the task is active or needed.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            TaskNotFoundError: no task with this id is stored.
+            TaskStateError: the task has not ended, or another task waits for it or takes its output.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import DeleteTask
 
@@ -1075,19 +1141,19 @@ class DurableQueue:
         statuses: Collection[TaskStatus] = frozenset({TaskStatus.COMPLETED}),
         older_than: Duration | datetime | None = None,
     ) -> int:
-        """Delete terminal tasks that no active task depends on, in bounded batches.
+        """Delete tasks that have ended, except those that an unfinished task depends on. It works in batches.
 
         Args:
-            statuses: which terminal statuses.
-            older_than: only tasks that ended so long ago, or before that instant. Together with completed tasks, the
-                entries of the cache that are so old are deleted too.
+            statuses: the statuses of the tasks to delete: completed, failed or cancelled.
+            older_than: deletes only the tasks that ended this long ago, or before this `datetime`. If completed tasks
+                are deleted, the entries of the cache of that age are deleted too.
 
         Returns:
             How many tasks were deleted.
 
         Raises:
-            ValueError: a status is not terminal.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            ValueError: one of the statuses is that of an unfinished task.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import Purge
 
@@ -1096,19 +1162,21 @@ class DurableQueue:
         return await self._call(Purge(statuses, not_after)) if statuses else 0
 
     async def reencrypt(self) -> int:
-        """Move all that is stored, plain records too, to the newest key, so that the older keys can go.
+        """Encrypt everything that is stored with the newest key, so that you can drop the older keys.
 
-        It works in batches, between which tasks run, and can be killed and repeated. From its first batch on, a program
-        without the newest key cannot enqueue. Old texts stay in the free pages of a SQLite file until `compact`.
+        Records that were not encrypted are included. The work is done in batches, and tasks run in between. It is safe
+        to kill the program and call this again. From the first batch on, a program without the newest key cannot
+        enqueue. The old texts stay in the free pages of a SQLite file until `SqliteQueueStorage.compact`.
 
         Returns:
             How many tasks were rewritten.
 
         Raises:
             QueueStateError: the queue has no `encryption`.
-            EncryptionError: it lacks a key that is in use, or the consumer has another newest one.
-            DecryptionError: some texts could not be rewritten; all others are, and the older keys are still needed.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            EncryptionError: this queue lacks a key that is in use, or the consumer has a different newest key.
+            DecryptionError: some texts could not be rewritten, so the older keys are still needed. All other texts have
+                been rewritten.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import Reencrypt
 
@@ -1117,7 +1185,7 @@ class DurableQueue:
         return await self._call(Reencrypt(self._engine.encrypting.layer.cipher.key_ids[0]))
 
     def preview(self) -> durable_queue.Preview:
-        """Return a dry run: its `cancel`, `retry`, `purge` and the like tell what they would change."""
+        """Return a `Preview` for dry runs. Its methods, such as ``cancel``, tell what they would change."""
         from durable_queue.preview import Preview
 
         return Preview(self._engine.storage, self._engine.clock.now())
@@ -1125,22 +1193,22 @@ class DurableQueue:
     # Hand-offs
 
     async def complete_hand_off(self, task_id: str, *, reference: str, result: object = None) -> bool:
-        """Report that outside work has completed a handed-off task.
+        """Complete a task that has called `TaskContext.hand_off`, because the outside work has succeeded.
 
         Args:
             task_id: the id of the task.
-            reference: the reference that it was handed off under.
-            result: stored as the task's result.
+            reference: the reference that `hand_off` returned.
+            result: the result of the task.
 
         Returns:
-            True, once it is stored; False when this hand-off has ended already, and nothing has changed.
+            True once the outcome is stored. False if this hand-off has already ended, and nothing has changed.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            HandOffError: the task is not handed off, or under another reference.
-            PayloadError: the result cannot be stored as JSON, or the return annotation of the task's function cannot
-                read it. The hand-off goes on.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            TaskNotFoundError: no task with this id is stored.
+            HandOffError: the task is not handed off, or it has another reference.
+            PayloadError: the result cannot be stored as JSON, or does not fit the return annotation of the task's
+                function. The task stays handed off.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import CompleteHandOff
 
@@ -1153,20 +1221,20 @@ class DurableQueue:
         return await self._call(report)
 
     async def fail_hand_off(self, task_id: str, error: BaseException | str, *, reference: str) -> bool:
-        """Report that outside work has failed; retried by the task's rules.
+        """Fail the attempt of a task that has called `TaskContext.hand_off`. The task's retry policy applies.
 
         Args:
             task_id: the id of the task.
-            error: an exception, or a string, which `retry_if` sees as a HandOffError.
-            reference: the reference that it was handed off under.
+            error: an exception or a message. For a message, `retry_if` gets a `HandOffError`.
+            reference: the reference that `hand_off` returned.
 
         Returns:
-            True, once it is stored; False when this hand-off has ended already, and nothing has changed.
+            True once the outcome is stored. False if this hand-off has already ended, and nothing has changed.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            HandOffError: the task is not handed off, or under another reference.
-            QueueInUseError: another queue consumes the storage and cannot be asked.
+            TaskNotFoundError: no task with this id is stored.
+            HandOffError: the task is not handed off, or it has another reference.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.calls.operations import FailHandOff
 
@@ -1180,28 +1248,28 @@ class DurableQueue:
         return await self._call(FailHandOff(task_id, reference, cause, trace))
 
     async def hand_offs(self) -> list[StoredTask]:
-        """Return the tasks that are handed off and not reported yet, oldest first."""
+        """Return the tasks that are handed off and still wait for their outcome, oldest first."""
         running = await self.get_tasks(status=TaskStatus.RUNNING)
         return [task for task in running if task.hand_off_reference is not None]
 
     async def report_progress(
         self, task_id: str, fraction: float, message: str | None = None, *, reference: str | None = None
     ) -> None:
-        """Report the progress of a handed-off task; a running handler uses `TaskContext.report_progress`.
+        """Report the progress of outside work. A running task uses `TaskContext.report_progress` instead.
 
-        Nothing is stored. `progress_of` returns it at once; `TaskProgress` events are throttled.
+        The report is not stored. `progress_of` returns it at once, but `TaskProgress` events are throttled.
 
         Args:
-            task_id: the id of the task.
-            fraction: from 0 to 1.
-            message: what is being done, in a few words; the middle of a long one is cut out.
-            reference: the reference that it was handed off under; without it, a late report about an earlier attempt
-                is attributed to the current one.
+            task_id: the id of the task that is handed off.
+            fraction: the progress, from 0 to 1.
+            message: what is being done, in a few words. The middle of a long message is cut out.
+            reference: the reference that `hand_off` returned. Without it, a late report about an earlier attempt counts
+                for the current attempt.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
-            HandOffError: the task is not handed off, or under another reference.
-            QueueStateError: the queue is idle, or a standby.
+            TaskNotFoundError: no task with this id is stored.
+            HandOffError: the task is not handed off, or it has another reference.
+            QueueStateError: the queue is idle, or is a standby.
             TypeError: an argument has the wrong type.
             ValueError: `fraction` is not from 0 to 1.
         """
@@ -1215,7 +1283,7 @@ class DurableQueue:
     # Read
 
     async def get_task(self, task_id: str) -> StoredTask | None:
-        """Return a task's record, or None.
+        """Return the record of a task, or None if no task with this id is stored.
 
         Raises:
             CorruptRecordError: the record cannot be read.
@@ -1236,20 +1304,20 @@ class DurableQueue:
         limit: int | None = None,
         after: StoredTask | None = None,
     ) -> list[StoredTask]:
-        """Return tasks in order: oldest first.
+        """Return the records of the tasks that match all given filters, oldest first.
 
         Args:
-            status: only tasks with this status, or with one of several.
-            type: only this type name, task function or task class.
-            group: only this group.
+            status: only tasks with this status, or with one of these statuses.
+            type: only tasks of this task function, task class or type name.
+            group: only tasks of this group.
             name: only tasks with this name.
-            only_held: only active tasks that are held or parked.
+            only_held: only unfinished tasks that are held or parked.
             newest_first: whether to reverse the order.
-            limit: the maximum number of tasks.
-            after: only tasks that follow this record in the chosen order: the last of the previous page.
+            limit: the most records to return.
+            after: the last record of the previous page. Only the tasks that follow it are returned.
 
         Raises:
-            CorruptRecordError: a record among them cannot be read.
+            CorruptRecordError: one of the records cannot be read.
             ValueError: `limit` is below 1.
         """
         check_limit(limit)
@@ -1269,10 +1337,14 @@ class DurableQueue:
         )
 
     async def find_tasks(self, text: str, *, limit: int = 10) -> list[StoredTask]:
-        """Return the tasks that a person may mean by a string, newest first.
+        """Find tasks by their id, their name or the end of their id, and return their records, newest first.
 
-        That is the task with this id; else those with this name; else those whose id ends with it. The end, because
-        ids begin with the time.
+        The first of these three searches that finds a task gives the result. The end of an id tells tasks apart better
+        than its beginning, which is the time.
+
+        Args:
+            text: an id, a name, or the end of an id.
+            limit: the most records to return.
         """
         check_count(limit, "limit", at_least=1)
         if task := await self.get_task(check_name(text, "text")):
@@ -1283,23 +1355,28 @@ class DurableQueue:
         return (await self._engine.queries.records_of(ids, limit))[::-1]
 
     async def dependents(self, task_id: str, *, limit: int | None = None) -> list[StoredTask]:
-        """Return the tasks that depend directly on a task, oldest first; with `limit`, any so many of them."""
+        """Return the records of the tasks that depend directly on a task, oldest first.
+
+        Args:
+            task_id: the id of the task.
+            limit: the most records to return. If there are more dependents, those returned need not be the oldest.
+        """
         check_name(task_id, "task_id")
         check_limit(limit)
         self._engine.binding.bind()
         return await self._engine.queries.records_of(self._engine.storage.get_dependent_ids([task_id]), limit)
 
     async def counts(self, *, group: str | None = None, tree: str | None = None) -> dict[TaskStatus, int]:
-        """Return how many tasks there are of each status; every status is a key.
+        """Return how many tasks have each status. Every status is a key.
 
         Args:
-            group: count only the members of this group.
-            tree: count only the task with this id and those whose outputs it needs, at any depth. Above 10,000 tasks,
-                an answer may be reused for twenty times as long as it took to read.
+            group: counts only the tasks of this group.
+            tree: the id of a task. Only that task and the tasks whose outputs it needs are counted, at any depth. For a
+                tree of more than 10,000 tasks, an answer may be reused for twenty times as long as it took to read.
 
         Raises:
-            TaskNotFoundError: `tree` is not stored.
-            TypeError: both are given.
+            TaskNotFoundError: no task with the id `tree` is stored.
+            TypeError: both `group` and `tree` are given.
         """
         if group is not None and tree is not None:
             raise TypeError("give group= or tree=, not both")
@@ -1311,7 +1388,12 @@ class DurableQueue:
         return await self._engine.writer.read(self._engine.storage.count_group(check_name(group, "group")))
 
     async def groups(self, *, limit: int = 100, after: str | None = None) -> list[str]:
-        """Return the sorted names of the groups that have a stored task; `after` is the last of the previous page."""
+        """Return the sorted names of the groups that have a stored task.
+
+        Args:
+            limit: the most names to return.
+            after: the last name of the previous page.
+        """
         check_count(limit, "limit", at_least=1)
         self._engine.binding.bind()
         start = None if after is None else check_name(after, "after")
@@ -1320,18 +1402,18 @@ class DurableQueue:
     async def dead_letters(
         self, *, limit: int = 100, after: DeadLetter | None = None, reason: DeadReason | None = None
     ) -> list[DeadLetter]:
-        """Return failed and expired tasks, each with its reason, oldest first.
+        """Return the failed and expired tasks, each with the reason, oldest first.
 
         Args:
-            limit: the size of the page.
+            limit: the most entries to return.
             after: the last entry of the previous page.
             reason: only dead letters with this reason.
 
         Returns:
-            Fewer than `limit` only at the end.
+            One page of entries. Only the last page has fewer than `limit`.
 
         Raises:
-            CorruptRecordError: a record among them cannot be read.
+            CorruptRecordError: one of the records cannot be read.
             ValueError: `limit` is below 1.
         """
         check_count(limit, "limit", at_least=1)
@@ -1341,15 +1423,15 @@ class DurableQueue:
         return await self._engine.queries.dead_letters(limit, after, reason)
 
     async def progress(self) -> dict[str, ProgressReport]:
-        """Return the latest progress report of each running task that has made one, by id, from any process."""
+        """Return the latest progress reports of the running tasks, by id. It works from any process."""
         self._engine.binding.bind()
         return await self._engine.dispatcher.progress()
 
     def progress_of(self, task_id: str) -> ProgressReport | None:
-        """Return the latest progress report of a task's current attempt, or None.
+        """Return the latest known progress report of a task's current attempt, or None.
 
-        It never waits. Where another process consumes, it asks that one and returns the answer to an earlier call;
-        `progress` waits for a fresh one.
+        This method never waits. If another process is the consumer, it asks that process, and returns the answer to an
+        earlier call. `progress` waits for a fresh answer.
         """
         check_name(task_id, "task_id")
         if self._engine.status.is_started or self._engine.storage.consumer_mailbox is None or self.is_closed:
@@ -1357,16 +1439,19 @@ class DurableQueue:
         return self._engine.dispatcher.progress_of(task_id)
 
     async def consumer(self) -> Consumer | None:
-        """Return the process that consumes the storage, this one included; None without one, or without a mailbox."""
+        """Return which process runs the tasks, which may be this one.
+
+        The result is None if there is no such process, or if the storage cannot tell.
+        """
         self._engine.binding.bind()
         mailbox = self._engine.storage.consumer_mailbox
         return None if mailbox is None else await self._engine.writer.read(mailbox.consumer())
 
     async def health(self) -> QueueHealth:
-        """Return a snapshot of the queue's state and load.
+        """Return the queue's state and load, as a `QueueHealth`.
 
-        It also works while the storage fails; the task counts are then None. SQLite takes about 0.2 s to count a
-        million unfinished tasks, and other calls wait meanwhile.
+        This also works while the storage fails, and the counts of tasks are then None. SQLite takes about 0.2 s to
+        count a million unfinished tasks, and other calls wait meanwhile.
         """
         from durable_queue._engine.calls.operations import Health
 
@@ -1376,16 +1461,16 @@ class DurableQueue:
     async def explain(self, task_id: str) -> durable_queue.Explanation:
         """Return why a task is not running, or how it ended.
 
-        The reads are not a snapshot: a concurrent change may be missing from the answer.
+        A change that happens during the call may be missing from the answer.
 
         Args:
             task_id: the id of the task.
 
         Returns:
-            The reasons as data; `str` of it is a sentence.
+            An `Explanation`, which has the reasons as data. Print it to get a sentence.
 
         Raises:
-            TaskNotFoundError: the id is not stored.
+            TaskNotFoundError: no task with this id is stored.
             CorruptRecordError: the record cannot be read.
         """
         from durable_queue._core.explaining import explain
@@ -1398,15 +1483,16 @@ class DurableQueue:
         return await explain_with(reply, self._engine.target, explain, task_id)
 
     async def explain_group(self, group: str) -> durable_queue.GroupExplanation:
-        """Return the progress of a group and what its unfinished members wait for.
+        """Return how far a group has come, and what its unfinished tasks wait for.
 
-        It reads the whole group.
+        This reads every task of the group.
 
         Args:
             group: the name of the group.
 
         Returns:
-            Numbers, the explanations of the first unfinished members, and a sentence, which does not name the group.
+            A `GroupExplanation`, with counts and with the explanations of the first unfinished tasks. Print it to get a
+            sentence, which does not name the group.
         """
         from durable_queue._core.explaining import explain_group
         from durable_queue._engine.calls.operations import ExplainGroup
@@ -1429,13 +1515,13 @@ class DurableQueue:
 
     @property
     def background_timers(self) -> list[TimerHandle]:
-        """The armed housekeeping timers, for tools that move a clock from one timer to the next."""
+        """The queue's housekeeping timers, for test tools that move the clock. A `BlockingQueue` lacks this."""
         polls = (self._engine.timers.poll_timer, self._engine.lifecycle.standby.timer)
         return [*self._engine.lifecycle.retention.timers, *filter(None, polls)]
 
     @property
     def concurrency_decisions(self) -> list[durable_queue.ConcurrencyDecision]:
-        """How an `AdaptiveConcurrency` has changed the number of slots: the last 100 changes, oldest first."""
+        """The last 100 changes that an `AdaptiveConcurrency` has made, oldest first."""
         tuner = self._engine.slots.tuner
         return [] if tuner is None else list(tuner.decisions)
 

@@ -42,15 +42,17 @@ def _max_delay(value: Duration | None) -> timedelta | None:
 
 @attrs.frozen(kw_only=True)
 class RetryPolicy:
-    """How often a task is attempted and how long it waits in between; made by `none`, `fixed` or `exponential`.
+    """How many attempts a task gets, and how long it waits between them.
+
+    Make a policy with `fixed`, `exponential` or `none`.
 
     Attributes:
-        kind: which of the three it is.
-        max_attempts: the total number of attempts, 1 or more.
+        kind: which of these three methods has made the policy.
+        max_attempts: the number of attempts in all, including the first.
         initial_delay: the wait after the first attempt.
-        max_delay: the longest wait, or None; every wait is at most 365 days.
-        jitter: whether waits are randomized.
-        jitter_factor: f in (0, 1]; a wait is multiplied by a factor in [1 - f, 1 + f).
+        max_delay: the longest wait, or None. No wait is longer than 365 days.
+        jitter: whether the waits are randomized.
+        jitter_factor: how far jitter may change a wait. With 0.2, a wait becomes up to 20 % shorter or longer.
     """
 
     kind: Literal["none", "fixed", "exponential"]
@@ -77,8 +79,8 @@ class RetryPolicy:
         """Return a policy with the same wait after every failed attempt.
 
         Args:
-            max_attempts: the total number of attempts, 1 or more.
-            delay: the wait, not negative.
+            max_attempts: the number of attempts in all, including the first. It is at least 1.
+            delay: the wait, which must not be negative.
         """
         return cls(kind="fixed", max_attempts=max_attempts, initial_delay=delay)
 
@@ -95,11 +97,12 @@ class RetryPolicy:
         """Return a policy whose wait doubles after every failed attempt.
 
         Args:
-            max_attempts: the total number of attempts, 1 or more.
-            initial_delay: the wait after the first attempt, not negative.
-            max_delay: the longest wait; None stands for 365 days.
-            jitter: randomize the waits, so that tasks that failed together are not retried together.
-            jitter_factor: the largest relative deviation, in (0, 1].
+            max_attempts: the number of attempts in all, including the first. It is at least 1.
+            initial_delay: the wait after the first attempt, which must not be negative.
+            max_delay: the longest wait. By default it is 365 days.
+            jitter: whether to randomize the waits, so that tasks that failed together are not retried together.
+            jitter_factor: how far jitter may change a wait, above 0 and at most 1. With 0.2, a wait becomes up to 20 %
+                shorter or longer.
         """
         return cls(
             kind="exponential",

@@ -24,31 +24,38 @@ def run(
     progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
     **options: Any,
 ) -> T:
-    """Run a call with all the tasks that it makes, and return its result.
+    """Run a call and all the tasks that it makes, and return the call's result.
 
-    The storage holds one run, which is known by its function, its arguments and the working directory. After a
-    failure, Ctrl+C or a crash, the same call goes on: it retries what has failed and repeats nothing that has
-    completed. It says on stderr which edits it does not take up. If no uncached work would be repeated, it begins anew
-    instead, provided that it has cached calls or that the function of the call has changed. Once a run has returned,
-    the next one begins anew, and only the results of functions with ``cache=True`` are kept.
+    After a failure, Ctrl+C or a crash, run the script again to resume the run. `run` then retries the tasks that have
+    failed, and does not repeat those that have completed. If you have edited code that is not called again, `run` says
+    so on stderr. A storage holds one run, which is identified by its function, its arguments and the working directory.
+
+    To begin anew is to forget the stored tasks and call the function again. Only the results of functions with
+    ``cache=True`` are kept. Once a run has returned its result, the next run begins anew. An unfinished run also begins
+    anew if both of these are true:
+
+    * Beginning anew would repeat no uncached work.
+    * The run has cached calls, or the function of `call` has changed.
 
     Args:
-        call: from ``function.bind(...)``.
-        storage: the path of a SQLite file, a ``postgresql://`` address, or a storage that is not open. It is closed
-            at the end.
-        tasks: all the task functions, as for `DurableQueue`. By default those of the module of the call's function.
+        call: what ``function.bind(...)`` has returned.
+        storage: the path of a SQLite file, a ``postgresql://`` address, or a storage that is not open. `run` closes the
+            storage at the end.
+        tasks: all task functions, or a module that has them. By default they are those in the module of the call's
+            function.
         fresh: whether to begin anew even if the last run is unfinished. The cache is kept.
-        progress: by default a bar is drawn on a terminal and in a notebook. False draws none, and True always draws
-            one. A function gets the counts by status instead, in the caller's thread, whenever they have changed.
-        options: those of `DurableQueue`, such as `max_concurrent_tasks`, except `retention` and `standby`.
+        progress: by default a bar is drawn on a terminal and in a notebook. True always draws it, and False never does.
+            If you pass a function, no bar is drawn. The function gets the number of tasks in each status whenever a
+            number has changed, and is called in the thread that called `run`.
+        options: the options of `DurableQueue`, such as `max_concurrent_tasks`, except `retention` and `standby`.
 
     Raises:
-        TaskFailedError: the call or a task that it has spawned has failed, and all other work is done.
+        TaskFailedError: the call has failed, or a task that it has spawned. All other work is done first.
         QueueStateError: the storage has an unfinished run of another call, or the tasks of an application. Or the run
-            waits for something that cannot come, or needs outputs that were deleted.
+            waits for something that cannot happen, or needs outputs that were deleted.
         StorageError: the storage was deleted during the run.
         QueueInUseError: another process is using the storage.
-        KeyboardInterrupt: after Ctrl+C, once the running tasks have ended.
+        KeyboardInterrupt: Ctrl+C was pressed. The running tasks end first.
     """
     # Loaded here, so that a tool which only prints its help does not pay for the queue.
     from durable_queue._script.session import run_to_end  # noqa: PLC0415

@@ -118,7 +118,7 @@ class Submission(Generic[T]):
         self._answer = answer
 
     def is_expired(self, task: StoredTask) -> bool:
-        """Whether a task is past its `expires_at` for this call, and so holds no key (S8.3)."""
+        """Whether a task is past its `expires_at` for this call, and so holds no key."""
         return is_expired(task, self._now)
 
     def decide(self, lookups: Lookups) -> tuple[list[StoredTask], T]:

@@ -48,16 +48,19 @@ class TaskStatus(Enum):
     """The state of a task; the value is the name in canonical JSON."""
 
     PENDING = "pending"
-    """Ready, or scheduled for a later time that it has not reached."""
+    """The task is ready to start, or is scheduled for a later time."""
     WAITING = "waiting"
     """At least one dependency or child has not ended yet, or its end has not been evaluated."""
     RUNNING = "running"
-    """Claimed: its handler is running, or has handed it off."""
+    """The task is running, or is handed off to outside work."""
     RETRY_SCHEDULED = "retryScheduled"
-    """An attempt failed, or postponed the task; the next one has a time."""
+    """The task waits for its next attempt, after a failure or because it has postponed itself."""
     COMPLETED = "completed"
+    """The task has its result."""
     FAILED = "failed"
+    """The task has failed, and gets no further attempt."""
     CANCELLED = "cancelled"
+    """The task was cancelled on request or because of a dependency, or has expired."""
 
     # Every transaction looks statuses up in dicts and sets, and Enum computes its hash in Python.
     __hash__ = object.__hash__
@@ -72,6 +75,7 @@ class TaskStatus(Enum):
 
 
 TERMINAL_STATUSES = frozenset({TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED})
+"""The statuses of a task that has ended."""
 ACTIVE_STATUSES = frozenset(TaskStatus) - TERMINAL_STATUSES
 """The statuses in which a task holds its deduplication key."""
 CLAIMABLE_STATUSES = frozenset({TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED})
@@ -98,13 +102,13 @@ def _failed_at(value: datetime) -> datetime:
 
 @attrs.frozen(kw_only=True)
 class TaskFailure:
-    """Why an attempt, or the whole task, failed; text only.
+    """Why an attempt or a whole task has failed. It has the texts of the error, and not the exception.
 
     Attributes:
         error: the text of the error.
-        error_type: its type's name.
+        error_type: the name of the error's class.
         stack_trace: the traceback as text, or None.
-        failed_at: when, aware UTC.
+        failed_at: the time of the failure, in UTC.
         attempt: how many attempts had begun.
         cause_task_id: for a dependent ended by its policy, the task at the root of the cascade.
         kind: where it comes from; None if an earlier release wrote it or the storage drops it. Not compared.
@@ -270,13 +274,13 @@ class StoredTask:
     Attributes:
         id: unique among all tasks.
         type: the registered type name.
-        payload_text: the payload as canonical JSON text.
+        payload_text: the payload as canonical JSON text. The payload of a task function is its arguments.
         status: see `TaskStatus`.
-        attempts: how often it has been claimed.
+        attempts: how many attempts have begun.
         retry_policy: see `RetryPolicy`.
-        created_at: when it was enqueued; the first part of the order.
+        created_at: when the task was enqueued. Tasks are ordered by this time.
         updated_at: when it last changed.
-        sequence: the second part of the order.
+        sequence: a number that orders the tasks with the same `created_at`.
         next_attempt_at: the earliest start, or None.
         deduplication_key: held while the task is active, or None.
         idempotency_key: handed to the handler, or None.
@@ -519,7 +523,7 @@ class StoredTask:
     def to_texts(self) -> tuple[str, JsonText, JsonText | None, JsonText | None]:
         """Return the record as four texts: its other fields as JSON, its payload, its result and its metadata.
 
-        Unlike `to_json` this decodes nothing, so the last three come back from `from_texts` as they are (C2.5).
+        Unlike `to_json` this decodes nothing, so the last three come back from `from_texts` as they are.
         """
         return _encode_fields(self._unusual_json()), self.payload_text, self.result_text, self.metadata_text
 

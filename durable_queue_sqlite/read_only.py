@@ -27,14 +27,16 @@ _Result = TypeVar("_Result")
 
 
 class ReadOnlySqliteStorage(SqliteQueueStorage):
-    """Reads the file of any queue, shared or not, in use or not; it never creates, migrates or consumes one (S19.11).
+    """Reads the file of any queue, even while it is in use. It never creates or migrates a file, or runs its tasks.
 
-    Writes raise a StorageError of the kind ``"denied"``. Only a query to a live consumer, as of `explain`, is a row
-    in the file until it is answered. A file of an older format is read from a temporary copy, and one without write
-    permission only while no program has it open; see `is_live`.
+    A write raises a `StorageError` of the kind ``"denied"``. There is one exception: a question to a live consumer, as
+    from `DurableQueue.explain`, is a row in the file until it is answered.
+
+    A file of an older format is read from a temporary copy. A file without write permission can be read only while no
+    program has it open. See `is_live`.
 
     Args:
-        path: the file.
+        path: the file, which may be shared with an application.
     """
 
     capabilities = SqliteQueueStorage.capabilities

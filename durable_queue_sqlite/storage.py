@@ -64,23 +64,25 @@ _CAPABILITIES = (
 
 
 class SqliteQueueStorage(QueueStorage):
-    """Keeps tasks in a SQLite file, so that they survive the end of the process, however it ends.
+    """Keeps tasks in a SQLite file on a local disk, so that they survive any end of the process.
 
-    ``async with SqliteQueueStorage("queue.db") as storage`` opens and closes it, and so do `open` and `close`. A
-    closed storage can be opened again, in another event loop too. The path is resolved when the storage is made:
-    symlinks are followed, a later change of the working directory changes nothing, ``~`` is not expanded. A new file
-    can be read by its owner only. Hard links to the file and network drives are not supported.
+    ``async with SqliteQueueStorage("queue.db") as storage`` opens and closes the storage. You can also call `open` and
+    `close`. A `BlockingQueue` and `run` open and close it for you. A closed storage can be opened again, also in
+    another event loop.
+
+    A new file can be read by its owner only. Network drives and hard links to the file are not supported.
 
     Args:
-        path: the file, or ``":memory:"`` for a database that is gone with the object.
-        synchronous: ``"FULL"``: what is acknowledged is on the disk. ``"NORMAL"``: a loss of power may take back the
-            last changes, the end of the process does not.
-        shared: True where the file is the database of an application: the queue adds tables whose names begin with
-            ``durable_queue_``, and leaves the journal mode as it is. False for a file of the queue's own; None
-            accepts either, and makes a new file the queue's own.
+        path: the file, or ``":memory:"`` for a database that is gone with the object. The path is resolved at once, so
+            a later change of the working directory has no effect. Symlinks are followed, and ``~`` is not expanded.
+        synchronous: with ``"FULL"``, each commit is synced to disk. With ``"NORMAL"``, a power failure may lose the
+            last commits, but a crash of the program does not.
+        shared: True adds the queue's tables to your application's database. Their names begin with ``durable_queue_``,
+            and the journal mode is left as it is. False is for a file that only the queue uses. None accepts either
+            kind of file, and creates a missing file as False does.
 
     Raises:
-        ValueError: the path is empty or a URI such as ``file:queue.db``, or `synchronous` is neither.
+        ValueError: the path is empty or is a URI such as ``file:queue.db``, or `synchronous` has another value.
     """
 
     def __init__(
@@ -170,10 +172,10 @@ class SqliteQueueStorage(QueueStorage):
         return Session(self._path, self._synchronous, self._shared)
 
     async def close(self) -> None:
-        """Checkpoint, release the consumer lock, close the file and end the thread; closing twice is a no-op.
+        """Write the log into the file, release the consumer's lock, close the file and end the storage's thread.
 
-        While a handler of its queue still runs, the lock is kept (S7.12). In a process that was forked from the one
-        that opened it, nothing happens.
+        The lock is kept while a task of the queue is still running. A second call does nothing. Neither does a call in
+        a process that was forked after the storage was opened.
         """
         connection = self._connection
         if connection is not None:
@@ -184,19 +186,19 @@ class SqliteQueueStorage(QueueStorage):
                     self._connection = None
 
     async def compact(self) -> int:
-        """Return the space of deleted tasks to the file system; a queue may be running, in any process.
+        """Give the space of deleted tasks back to the file system. A queue may be running, in any process.
 
-        The whole file is rewritten. Meanwhile the queue's calls wait, handlers go on, and other programs can read but
-        not enqueue; the disk needs space for two more copies. New tasks reuse free space anyway, so call this only
-        after a large purge.
+        New tasks reuse free space anyway, so call this only after a large purge. The whole file is rewritten, and the
+        disk needs space for two more copies. Meanwhile the queue's calls wait, and running tasks continue. Other
+        programs can read, but cannot enqueue.
 
         Returns:
             The number of bytes saved. The file shrinks once no reader uses an older snapshot.
 
         Raises:
-            QueueInUseError: another queue consumes the file, and has not taken up the request.
-            StorageError: the database has refused, for example because the disk is full, or a reader keeps the
-                old pages of an encrypted file; no task has changed.
+            QueueInUseError: another queue consumes the file, and has not taken the request.
+            StorageError: the database has refused, for example because the disk is full. Or a reader keeps the old
+                pages of an encrypted file. No task has changed.
         """
         while True:
             with suppress(QueueInUseError):
@@ -208,18 +210,19 @@ class SqliteQueueStorage(QueueStorage):
                 return saved
 
     async def backup(self, path: str | os.PathLike[str], *, replace: bool = False) -> None:
-        """Copy everything that is stored, as it is at one moment, while a queue over this storage may be running.
+        """Copy everything that is stored, as it is at one moment. A queue may be running.
 
-        The copy is written beside its place, for its owner only, and moved there when it is whole. A queue that is
-        opened over it takes the tasks that were running for interrupted. The log of the file grows meanwhile.
+        The copy is written beside `path`, and is moved there when it is complete. Only its owner can read it. The
+        write-ahead log of the original grows meanwhile. A queue that starts on the copy treats the tasks that were
+        running as interrupted.
 
         Args:
-            path: the file to be written.
-            replace: whether a file of that name may be replaced.
+            path: the file to write.
+            replace: whether an existing file of that name may be replaced.
 
         Raises:
-            StorageError: there is such a file already, or no place for the copy, or a damaged one would replace it;
-                nothing has changed.
+            StorageError: the file exists already, the copy cannot be written there, or a damaged copy would replace the
+                file. Nothing has changed.
             ValueError: the path is empty, or names no file.
         """
         target = resolve(path)

@@ -61,18 +61,22 @@ _TRANSACTION_IDS: Final = 2**64
 
 
 class PostgresQueueStorage(QueueStorage):
-    """Keeps tasks in PostgreSQL 15 or newer, where programs on any machine can enqueue, steer and stand by.
+    """Keeps tasks in PostgreSQL 15 or newer, so that programs on several machines can use one queue.
 
-    ``async with PostgresQueueStorage(dsn) as storage`` opens and closes it. A closed storage can be opened again, in
-    another event loop too. A connection that is lost is made again at the next call.
+    ``async with PostgresQueueStorage(dsn) as storage`` opens and closes the storage. A `BlockingQueue` and `run` do
+    that for you. A closed storage can be opened again, also in another event loop. If a connection is lost, the next
+    call connects again.
+
+    Through a pooler in transaction mode, a queue can enqueue, read and wait, but cannot run tasks.
 
     Args:
-        dsn: ``postgresql://user:password@host:port/database``, or whatever else libpq takes; what it leaves out comes
-            from ``PGPASSWORD``, ``~/.pgpass`` and the like. Or a function that returns the address, for a password
-            that rotates; it is called in a thread for each new connection. Through a pooler in transaction mode a queue
-            can enqueue, read and wait, but not run tasks.
-        schema: where the tables are. Each schema is one queue, with one consumer.
-        migrate: whether opening makes the schema and brings it up to date, if that is needed; otherwise it raises.
+        dsn: the address of the database, such as ``postgresql://user:password@host:port/database``, in any form that
+            libpq accepts. What it leaves out comes from ``PGPASSWORD``, ``~/.pgpass`` and the like. For a password that
+            rotates, pass a function that returns the address. The function is called in a thread for each new
+            connection.
+        schema: the schema that has the tables. Each schema is one queue, with one consumer.
+        migrate: whether to create and upgrade the schema when the storage is opened. With False, a missing or old
+            schema is an error.
 
     Raises:
         ValueError: `dsn` or `schema` is malformed.
@@ -150,10 +154,10 @@ class PostgresQueueStorage(QueueStorage):
         await self.close()
 
     async def close(self) -> None:
-        """Release the consumer lock and close the connections; closing twice is a no-op.
+        """Release the consumer's lock and close the connections.
 
-        While a handler of its queue still runs, the lock is kept (S7.12). In a process that was forked from the one
-        that opened it, nothing happens.
+        The lock is kept while a task of the queue is still running. A second call does nothing. Neither does a call in
+        a process that was forked after the storage was opened.
         """
         client = self._opened
         if client is not None and not client.is_inherited:

@@ -18,7 +18,7 @@ def fold_changes(
     equals_stored: Callable[[StoredTask], bool],
     keys: KeysInUse,
 ) -> dict[str, StoredTask | None]:
-    """Return the final record of each id that a list changes, None for a deleted one (C9.2 to C9.4, C19.4).
+    """Return the final record of each id that a list changes, None for a deleted one.
 
     Args:
         changes: in order; those that are not about a task are passed over.
@@ -51,7 +51,7 @@ def fold_changes(
 
 
 def fold_entries(changes: Iterable[Change], *, keys: KeysInUse) -> dict[str, CacheEntry]:
-    """Return the entry that a list stores under each name (C20.2, C20.5).
+    """Return the entry that a list stores under each name.
 
     Args:
         changes: in order; all but `SaveEntry` are passed over.

@@ -18,7 +18,7 @@ offer = _Offer()
 async def run_inline(function: Callable[[], object]) -> bool:
     """Call a blocking function right in the event loop, if that can spare the time; return whether it was called.
 
-    Only the loop of a `BlockingQueue` ever can, while no handler and no coroutine of the application runs (S13.13).
+    Only the loop of a `BlockingQueue` ever can, while no handler and no coroutine of the application runs.
     Offer only work that is expected to take a millisecond or two and waits for no lock. Like any await this may raise
     CancelledError, also after the call.
     """

@@ -46,9 +46,10 @@ class Facts(TypedDict, total=False):
 
 
 class FakeTaskContext(TaskContext):
-    """What `make_context` returns: a `TaskContext` that also tells what its handler has done with it.
+    """The `TaskContext` that `make_context` returns. It also tells what the task has done with it.
 
-    In a ``with`` block it is `TaskContext.current`. Leaving it raises TaskStateError if a step was never awaited.
+    Inside a ``with`` block, `TaskContext.current` returns this context. Leaving the block raises `TaskStateError` if a
+    step was never awaited.
     """
 
     def __init__(self, backend: LoneBackend) -> None:
@@ -59,12 +60,12 @@ class FakeTaskContext(TaskContext):
 
     @property
     def spawned(self) -> list[tuple[Any, dict[str, Any]]]:
-        """Each spawned call or task instance with the options of `spawn`; compare calls through `outline`."""
+        """Each spawned call or task instance, paired with its options. Compare calls with `outline`."""
         return [(task, options) for task, options in self._lone.spawned]
 
     @property
     def steps(self) -> dict[str, Any]:
-        """The results of the stored steps by name, as JSON values; pass them to the context of the next attempt."""
+        """The results of the finished steps by name, as JSON values. Pass them to the context of the next attempt."""
         return {name: json_text.decode(text) for name, text in self._lone.step_results.copy().items()}
 
     @property
@@ -111,20 +112,26 @@ class FakeTaskContext(TaskContext):
 
 
 def make_context(**facts: Unpack[Facts]) -> FakeTaskContext:
-    """Return the context of one attempt, for calling a handler without a queue.
+    """Return the context of one attempt, so that a test can call a task without a queue.
 
-    Pass it to the handler of a class, or call a task function in ``with make_context():``. Steps, `spawn`, `postpone`
-    and `hand_off` follow the rules of a real attempt, but nothing is stored and no other task runs.
+    Call a task function inside ``with make_context():``, or pass the context to the handler of a task class. Steps,
+    `spawn`, `postpone` and `hand_off` follow the rules of a real attempt, but nothing is stored and no other task runs.
 
     Args:
-        facts: `task_id` ("task-1"), `task_type` ("test"), `group`, `attempt` (1), `max_attempts` (as `attempt`),
-            `idempotency_key`, `deduplication_key`, `metadata` and `cancellation_requested`, as the context shows them;
-            `steps`, the results of earlier attempts by name; `dependency_results`, by id; `clock`, by default a new
-            `FakeQueueClock`; and `converter`, if the queue has one of its own.
+        facts: what the context shows. Each is optional, and is shown with its default.
+
+            * ``task_id="task-1"``, ``task_type="test"``, ``group=None``, ``attempt=1``, ``deduplication_key=None``,
+              ``metadata={}`` and ``cancellation_requested=False``: the attributes of these names.
+            * ``max_attempts=attempt``: how many attempts the task may have. By default this attempt is the last.
+            * ``idempotency_key=None``: by default the context shows the task's id.
+            * ``steps={}``: the results of the steps that earlier attempts have finished, by name.
+            * ``dependency_results={}``: the results of the task's dependencies, by id.
+            * ``clock=FakeQueueClock()``: the source of time.
+            * ``converter=make_converter()``: pass the queue's converter if it has one of its own.
 
     Raises:
-        TypeError: a fact is unknown or has the wrong type.
-        ValueError: a fact has an impossible value.
+        TypeError: an argument is unknown or has the wrong type.
+        ValueError: an argument has an impossible value.
     """
     _check(facts)
     clock, converter = facts.get("clock") or FakeQueueClock(), facts.get("converter") or usual_converter()

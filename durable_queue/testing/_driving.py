@@ -20,7 +20,7 @@ def run_until_idle(queue: DurableQueue) -> Coroutine[Any, Any, DrainResult]: ...
 @overload
 def run_until_idle(queue: BlockingQueue) -> DrainResult: ...
 def run_until_idle(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, DrainResult] | DrainResult:
-    """Wait until nothing runs and nothing is ready; the clock is not moved. Await it for a `DurableQueue`.
+    """Wait until no task is running or ready to start, without moving the clock. Await it for a `DurableQueue`.
 
     Returns:
         The result of `DurableQueue.drain`.
@@ -33,14 +33,14 @@ def crash(queue: DurableQueue) -> Coroutine[Any, Any, None]: ...
 @overload
 def crash(queue: BlockingQueue) -> None: ...
 def crash(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, None] | None:
-    """Simulate a crash of a started queue without ending the process. Await it for a `DurableQueue`.
+    """Simulate a crash of a started queue, without ending the process. Await it for a `DurableQueue`.
 
-    Its handlers are cancelled and nothing more is written. Their tasks stay running in the storage, and the next
-    queue over that storage recovers them. The crashed queue cannot be used again; a `BlockingQueue` is closed, and so
-    is its storage.
+    The running tasks are cancelled, and nothing more is written. The storage still shows those tasks as running, and
+    the next queue on that storage recovers them. You cannot use the crashed queue again. A `BlockingQueue` is closed,
+    together with its storage.
 
-    A thread cannot be ended: a plain handler is asked to stop and not waited for. It begins no further step, and what
-    it returns is dropped.
+    A thread cannot be ended. A function in a thread is therefore only asked to stop, and `crash` does not wait for it.
+    The function begins no further step, and its return value is dropped.
     """
     if not isinstance(queue, BlockingQueue):
         return _crash(queue)
@@ -68,14 +68,13 @@ def advance(
 ) -> Coroutine[Any, Any, None] | None:
     """Advance the clock, and let the queue run the tasks that become due on the way. Await it for a `DurableQueue`.
 
-    The clock goes from one armed timer to the next, and after each the queue becomes idle before the clock
-    goes on. The queue must be running, paused or in standby. No handler may wait for the clock itself: the
-    queue would never become idle.
+    The clock moves from one timer to the next, and waits at each until no task is running or ready. So no task may wait
+    for the clock itself, or `advance` would never return.
 
     Args:
-        queue: the queue.
-        clock: its clock.
-        delta: the total time; not negative.
+        queue: a queue that is running, paused or in standby.
+        clock: the queue's clock.
+        delta: how far to move the clock in all. It must not be negative.
     """
     delta = as_timedelta(delta, "delta")
     if isinstance(queue, BlockingQueue):

@@ -60,24 +60,24 @@ class Crashes:
 
 
 def each_crash(make_queue: MakeQueue, task_or_call: Task | Call[Any]) -> Crashes:
-    """Run a task again and again, with a crash before and after each write, to see whether it is safe to repeat.
+    """Run a task many times, with a crash before and after each write, to see whether it is safe to repeat.
 
-    Each run enqueues the task in a fresh memory storage, crashes at its point, and starts a new queue. That runs, with
-    the fake clock advanced as needed, until the task has ended and nothing else is ready. Iterate with ``for`` or
-    ``async for``; check the effects of a run in the body, and reset them there. Nothing runs meanwhile.
+    Each run enqueues the task in a new memory storage, crashes at one point, and starts a new queue. The new queue runs
+    until the task has ended and nothing else is ready. The fake clock is advanced as needed. Iterate with ``for`` or
+    ``async for``. In the body of the loop, check the effects of the run and reset them. No task runs meanwhile.
 
-    So that the order is the same every time, tasks run one at a time and jitter is fixed. No handler may therefore wait
-    for another, or for the clock. Unlike in a real crash, the ``except`` and ``finally`` blocks of an interrupted
-    handler run.
+    Tasks run one at a time and jitter is fixed, so that the order is the same in every run. No task may therefore wait
+    for another task, or for the clock. Unlike in a real crash, the ``except`` and ``finally`` blocks of an interrupted
+    task run.
 
     Args:
-        make_queue: ``make_queue(storage, clock)`` returns a new `DurableQueue` or `BlockingQueue` over these, with its
-            types registered and not started.
+        make_queue: a function that gets a storage and a clock, and returns a new `DurableQueue` or `BlockingQueue` that
+            uses them. The queue must know its task functions, and must not be started.
         task_or_call: what to enqueue.
 
     Returns:
-        An iterator of the task's last record in each run. It raises QueueStateError if the task cannot end, or a queue
-        takes more than 1,000 writes.
+        An iterator that yields the task's last record after each run. It raises `QueueStateError` if the task cannot
+        end, or if a queue makes more than 1,000 writes.
     """
     check_plain(make_queue, "make_queue")
     return Crashes(make_queue, task_or_call)

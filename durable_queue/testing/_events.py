@@ -13,7 +13,7 @@ from durable_queue.queue import DurableQueue
 
 
 class CollectedEvents(Sequence[QueueEvent]):
-    """The events published so far; see `collect_events`. Compares equal to a list of them."""
+    """The sequence of events that `collect_events` has collected so far. It compares equal to a list of them."""
 
     def __init__(self, subscription: Subscription | BlockingSubscription[QueueEvent]) -> None:
         self._subscription = subscription

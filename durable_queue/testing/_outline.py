@@ -8,12 +8,12 @@ from durable_queue.calls import Call, Output, source_of
 
 
 def outline(value: object) -> Any:
-    """Return a value with each call and output in it replaced by a dict, so that ``==`` compares them.
+    """Return a copy of a value in which each call and output is a dict, so that ``==`` can compare them.
 
-    For what a parent returns or spawns: ``outline(crawl(index)) == outline(total.bind([]).output)``.
+    Use it to check what a task returns or spawns, as in ``outline(crawl(index)) == outline(total.bind([]).output)``.
 
     A call becomes ``{"call": name, "arguments": {...}, "options": {...}}``. An output has ``"output_of"`` in place of
-    ``"call"``, and a ``"default"`` if it is from `Call.output_or`.
+    ``"call"``. An output from `Call.output_or` also has a ``"default"``.
     """
     if isinstance(value, Call):
         return {"call": str(value.function), **_parts_of(value)}

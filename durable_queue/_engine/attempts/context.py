@@ -40,19 +40,22 @@ def _returns_coroutine(function: _Function) -> _Function:
 
 
 class TaskContext:
-    """A handler's access to its running attempt.
+    """What a running task knows about its attempt, and what it can ask of the queue.
 
-    A plain-function handler awaits through `call`. In a process or on a cluster, `step`, `postpone` and `hand_off`
-    raise QueueStateError.
+    A task function gets its context from `TaskContext.current`. Await `step` and the ``async`` methods. A function that
+    is not ``async`` passes their coroutines to `call` instead.
+
+    With ``run_in="process"`` or on a cluster, `step`, `postpone` and `hand_off` raise `QueueStateError`.
 
     Attributes:
-        task_id: the task's id.
-        task_type: the name of its type.
-        group: the name of its group, or None.
-        attempt: which attempt this is, from 1.
-        max_attempts: how many its retry policy allows in all.
-        idempotency_key: the key given at enqueue, else the task's id: the same for every attempt.
-        deduplication_key: the key given at enqueue, or None.
+        task_id: the id of the task.
+        task_type: the name under which the task is stored.
+        group: the task's group, or None.
+        attempt: the number of this attempt, counted from 1.
+        max_attempts: how many attempts the task may have in all.
+        idempotency_key: a string that is the same in every attempt. Pass it to services that recognise a repeated
+            request. It is the task's id, unless the task was enqueued with this option.
+        deduplication_key: the task's deduplication key, or None.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -68,10 +71,10 @@ class TaskContext:
 
     @staticmethod
     def current() -> TaskContext:
-        """Return the context of the running attempt, in its handler and in what that calls.
+        """Return the context of the current attempt. It works in a running task, and in the functions that it calls.
 
         Raises:
-            QueueStateError: the caller is in no attempt.
+            QueueStateError: no task is running here.
         """
         backend = current_backend.get()
         if backend is None:
@@ -83,45 +86,48 @@ class TaskContext:
 
     @property
     def metadata(self) -> Mapping[str, str]:
-        """The metadata of the task; its children and spawned tasks get it too."""
+        """The strings that were stored with the task. Its children and spawned tasks inherit them."""
         if not self._backend.is_in_middleware:
             self._backend.has_read_metadata = True
         return MappingProxyType(self._backend.task.metadata)
 
     def now(self) -> datetime:
-        """Return the time by the queue's clock, in UTC. In a process or on a cluster, a fake clock stands still."""
+        """Return the time of the queue's clock, in UTC. In a process or on a cluster, a fake clock stands still."""
         return self._backend.now()
 
     def spawn(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> None:
-        """Add a task that nobody waits for. It is stored together with the handler's return, and not if that raises.
+        """Add a task that this one does not wait for.
 
-        It has this task's group, priority and metadata, under its own. If it cannot be stored, this task fails.
+        The new task is stored when your function returns. If your function raises, nothing is stored. If the new task
+        cannot be stored, this task fails. The new task inherits this task's group, priority and metadata, but its own
+        options take precedence.
 
         Args:
-            task: a call or a task instance; later changes to it have no effect.
-            options: those of `DurableQueue.enqueue`.
+            task: a call, or an instance of a task class. Later changes to it have no effect.
+            options: the options of `DurableQueue.enqueue`.
 
         Raises:
             TypeError: an option is unknown.
-            TaskStateError: the handler has ended, or the caller is a step.
+            TaskStateError: your function has already ended, or the call comes from inside a step.
         """
         self._backend.spawn(Spawned(snapshot(task), known_options(options, EnqueueOptions)))
 
     @property
     def cancellation_requested(self) -> bool:
-        """Whether the task was asked to stop; a long-running handler should check this regularly.
+        """Whether the task has been asked to stop. A task that runs for long should check this regularly.
 
-        A task function or a plain handler that has seen True here and then returns None is treated as if it had called
-        `raise_if_cancelled`.
+        If your function sees True here and then returns None, the effect is that of `raise_if_cancelled`. This does not
+        apply to the ``async`` handler of a task class.
         """
         return self._backend.see_request()
 
     def raise_if_cancelled(self) -> None:
-        """Raise if the task was asked to stop; call it between two parts of long work.
+        """Raise if the task has been asked to stop. Call it between two parts of long work.
 
         Raises:
-            TaskCancelledError: it was. Let the error propagate: after a stop of the queue the task is requeued,
-                after its time-out the attempt fails, and otherwise the task is cancelled.
+            TaskCancelledError: the task has been asked to stop. Let the error propagate. If the queue is stopping, the
+                task goes back into the queue. If the task's timeout has passed, the attempt fails. Otherwise the task
+                is cancelled.
         """
         if self.cancellation_requested:
             raise TaskCancelledError("the handler ended after cancellation was requested")
@@ -132,18 +138,22 @@ class TaskContext:
         self._backend.see_request()
 
     def hand_off(self, reference: str | None = None, *, deadline: datetime | None = None) -> str:
-        """Leave the task to outside work: when the handler returns, it stays running and holds no slot.
+        """Leave the task running after your function returns, until outside work reports the outcome.
+
+        The task takes no slot meanwhile. Report the outcome with `DurableQueue.complete_hand_off` or
+        `DurableQueue.fail_hand_off`.
 
         Args:
-            reference: what the report must name, unique per attempt; None makes one that never repeats (S9.3).
-            deadline: when the report must have come, aware; after it the attempt fails.
+            reference: a string that the report must give, and that differs for each attempt. By default the queue makes
+                one that never repeats.
+            deadline: a `datetime` with a time zone. The attempt fails if no report has come by then.
 
         Returns:
-            The reference.
+            The reference for the report.
 
         Raises:
-            HandOffError: the attempt is handed off or postponed already, or has ended.
-            ValueError: the reference is invalid, or the deadline is naive.
+            HandOffError: the attempt is already handed off or postponed, or has ended.
+            ValueError: the reference is invalid, or the deadline has no time zone.
         """
         return self._backend.hand_off(reference, deadline)
 
@@ -152,73 +162,83 @@ class TaskContext:
     def step(
         self, name: str, function: Callable[P, Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, Any]:
-        """Call a function once for this task, store its result, and return that as a JSON value.
+        """Call a function once for this task, store its result as JSON, and return the result as a JSON value.
 
-        A later attempt gets the stored result without a call. A crash between the function's effect and the write
-        repeats the call: pass `step_key` to other services. A step that raises is not stored, and can be tried again.
-        Await it, or pass it to `call`: a step that never runs fails the attempt.
+        Await the step, or pass it to `call`. A step that never runs fails the attempt.
+
+        A later attempt gets the stored result without a call. A step that raises is not stored, and can be tried again.
+        If the program crashes after the function's effect and before the result is stored, the function is called
+        again. So pass `step_key` to services that recognise a repeated request.
 
         Args:
-            name: identifies the step in every attempt; `DurableQueue.explain` shows it.
-            function: a coroutine function, or a plain one, which runs in a thread: with `call`, in the caller's.
-            args: its arguments; they are neither stored nor compared.
-            kwargs: its keyword arguments.
+            name: identifies the step in every attempt. `DurableQueue.explain` shows it.
+            function: the function to call. If it is not ``async``, it runs in a thread. With `call`, that is the
+                caller's thread.
+            args: the function's arguments. They are neither stored nor compared.
+            kwargs: the function's keyword arguments.
 
         Raises:
-            ValueError: the name is invalid, or a step of this attempt with that name has returned or is running.
-            PayloadError: the result cannot be stored as JSON; the task fails without a retry.
-            NotImplementedError: the storage keeps no steps; the function is not called.
-            TaskCancelledError: the queue has stopped this attempt; the function is not called.
+            ValueError: the name is invalid, or a step of this name has returned or is running in this attempt.
+            PayloadError: the result cannot be stored as JSON. The task fails without a retry.
+            NotImplementedError: the storage keeps no steps. The function is not called.
+            TaskCancelledError: the queue has stopped this attempt. The function is not called.
             TaskStateError: the attempt has ended.
         """
         return self._backend.step(name, function, args, kwargs)
 
     def step_key(self, name: str) -> str:
-        """Return an idempotency key for a step: 32 hex digits made from the type, `idempotency_key` and the name."""
+        """Return an idempotency key for the step of this name.
+
+        The key has 32 hex digits. It is made from the task's type, its `idempotency_key` and the name.
+        """
         parts = (self._backend.task.type, self.idempotency_key, check_name(name, "the name of a step"))
         return blake2b("\0".join(parts).encode(), digest_size=16).hexdigest()
 
     def postpone(self, *, delay: Duration | None = None, until: datetime | None = None) -> None:
-        """Have the task run again later, once the handler returns; until then it holds no slot.
+        """Make the task run again later, so that it does not complete when your function returns.
 
-        The count of attempts starts again and the return value is dropped. If the handler raises, this is void.
+        The task takes no slot while it waits. The return value is dropped, and the count of attempts starts again. If
+        your function raises, the task is not postponed.
 
         Args:
-            delay: how long from now, at least a second.
-            until: or an aware datetime; one that is less than a second ahead means in a second.
+            delay: how long from now the task runs again, at least a second.
+            until: a `datetime` with a time zone, instead of `delay`. The task waits for at least a second.
 
         Raises:
-            ValueError: not exactly one of them is given, or it is out of range.
+            ValueError: not exactly one of `delay` and `until` is given, or the value is out of range.
             HandOffError: the attempt is handed off.
             TaskStateError: the attempt has ended.
         """
         self._backend.postpone(check_optional_delay(delay, "delay"), until)
 
     def report_progress(self, fraction: float, message: str | None = None) -> None:
-        """Report the progress of the attempt; safe to call from any thread.
+        """Report the progress of the attempt. You can call this from any thread, and as often as you like.
 
-        Nothing is stored. `DurableQueue.progress_of` returns it at once; `TaskProgress` events are throttled, so
-        frequent calls are fine. Once the handler has returned, it does nothing.
+        The report is not stored. `DurableQueue.progress_of` returns it at once, but `TaskProgress` events are
+        throttled. After your function has returned, a report does nothing.
 
         Args:
-            fraction: from 0 to 1.
-            message: what it is doing, in a few words; the middle of a long one is cut out.
+            fraction: the progress, from 0 to 1.
+            message: what the task is doing, in a few words. The middle of a long message is cut out.
 
         Raises:
             TypeError: an argument has the wrong type.
             ValueError: `fraction` is not from 0 to 1.
-            QueueStateError: called in a process that the handler has forked.
+            QueueStateError: the call comes from a process that your function has forked.
         """
         self._backend.process.check()
         if not self._backend.has_ended:
             self._backend.report_progress(check_fraction(fraction), check_message(message))
 
     async def dependencies(self) -> list[StoredTask]:
-        """Return the records of the dependencies, however they ended, in the order of `depends_on`.
+        """Return the records of the tasks that this one has waited for, in the order of `depends_on`.
+
+        They are returned however they have ended.
 
         Raises:
-            TaskNotFoundError: one was deleted or purged. With the dependency policy `RUN` it is left out instead.
-            DecryptionError: one does not decrypt. Let it pass, and this task is parked.
+            TaskNotFoundError: a dependency was deleted or purged. With `DependencyFailurePolicy.RUN`, that dependency
+                is left out instead.
+            DecryptionError: a dependency cannot be decrypted. If you let the error propagate, this task is parked.
         """
         self._backend.has_read_dependencies = True
         task, stored = self._backend.task, await self._backend.read_dependencies()
@@ -241,23 +261,24 @@ class TaskContext:
         return [stored[task_id] for task_id in task.depends_on if task_id in stored]
 
     async def dependency_results(self) -> dict[str, Any]:
-        """Return the results of the dependencies that completed, by id.
+        """Return the results of the completed tasks that this one has waited for, as a dict by task id.
 
         Raises:
-            TaskNotFoundError: as for `dependencies`.
+            TaskNotFoundError: a dependency was deleted or purged, as in `dependencies`.
         """
         return {
             task.id: task.result for task in await self.dependencies() if task.status is TaskStatus.COMPLETED
         }
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the queue's event loop and return its result; for plain-function handlers only.
+        """Run a coroutine from a function that is not ``async``, and return its result.
 
-        In a process or on a cluster it runs in an event loop of that process, where no queue can be used.
+        The coroutine runs in the queue's event loop. In a process or on a cluster it runs in an event loop of that
+        process, where it cannot use a queue.
 
         Raises:
-            QueueStateError: called from the event loop itself, where it would deadlock: use await there. Or
-                from a process that the handler has forked.
+            QueueStateError: the call comes from the event loop itself, where you must await instead. Or it comes from a
+                process that your function has forked.
             RuntimeError: the event loop has been closed.
         """
         return self._backend.call(coroutine)
