@@ -31,7 +31,7 @@ AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all coverage test-windows system-packages lint types check docs build torture soak bench audit clean
+.PHONY: help run test test-all coverage test-windows system-packages lint types check api docs build torture soak bench audit clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -74,7 +74,11 @@ types: $(DEV_READY) ## Check types for Linux, Windows and macOS
 
 check: lint types docs test-all ## Everything that must pass before a commit
 
-docs: $(DOCS_READY) ## Build the documentation site; a warning or a broken link fails
+api: $(DOCS_READY) ## Write the API pages in docs/reference from the docstrings
+	$(BIN)/python -m tests.docs.api_pages
+
+docs: $(DOCS_READY) ## Build the documentation site; a warning, a broken link or an outdated API page fails
+	$(BIN)/python -m tests.docs.api_pages --check
 	$(BIN)/python -m tests.docs.build_site
 	@echo "Read it at http://127.0.0.1:8000 after: $(PYTHON) -m http.server --bind 127.0.0.1 --directory build/site"
 

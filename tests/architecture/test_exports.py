@@ -4,12 +4,12 @@ import ast
 import re
 from functools import cache
 from importlib import import_module
-from itertools import pairwise
 
 import pytest
 
 import durable_queue
 from tests.architecture.sources import MODULES, NEED_EXTRAS, PUBLIC_MODULES, RELEASED, ROOT
+from tests.docs import api_contents
 from tests.docs.pages import PAGES
 
 
@@ -39,28 +39,10 @@ def unlisted(names):
     return sorted(f"{module}.{name}" for module, name in names if name not in listed(module))
 
 
-def names_with_docstrings(module):
-    """Return what the reference shows of a whole module, apart from the imported names in its `__all__`."""
-    names = []
-    for statement, following in pairwise([*statements(module), None]):
-        if isinstance(statement, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
-            if ast.get_docstring(statement):
-                names.append(statement.name)
-        elif isinstance(following, ast.Expr) and isinstance(following.value, ast.Constant):
-            names.append(assigned_name(statement))
-    return [name for name in names if name and not name.startswith("_")]
-
-
 def names_in_the_reference():
-    for page in (ROOT / "docs/reference/api").glob("*.md"):
-        for path, options in re.findall(r"^::: (\S+)\n((?: .*\n)*)", page.read_text("utf-8"), re.MULTILINE):
-            if path not in MODULES:
-                module, _, name = path.rpartition(".")
-                yield module, name
-            elif members := re.search(r"\bmembers: \[(.*)\]", options):
-                yield from ((path, name) for name in members[1].split(", "))
-            else:
-                yield from ((path, name) for name in names_with_docstrings(path))
+    for page in api_contents.PAGES:
+        for module, names in page.names.items():
+            yield from ((module, name) for name in names.split())
 
 
 def names_that_the_docs_import():

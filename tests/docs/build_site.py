@@ -1,12 +1,11 @@
-"""Build the site for `make docs`, and fail on the faults that the generator lets pass.
+"""Build the site for `make docs`, and fail on the faults that Zensical lets pass.
 
-Zensical's strict mode covers links between pages and their anchors. It does not cover warnings about docstrings, links
-to other files, the navigation, or names that are missing from the reference.
+Zensical's strict mode covers links between pages and their anchors. It does not cover links to other files, or the
+navigation.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import subprocess
@@ -16,10 +15,6 @@ from html.parser import HTMLParser
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-import durable_queue
-import durable_queue.storage
-import durable_queue.testing
-import durable_queue_sqlite
 from tests.docs.pages import PAGES, ROOT, name_of
 
 SOURCE = ROOT / "build" / "pages"
@@ -27,25 +22,22 @@ SITE = ROOT / "build" / "site"
 
 
 class Page(HTMLParser):
-    """The ids of a built page, where it links, and what it makes the browser load."""
+    """Where a built page links, and what it makes the browser load."""
 
     def __init__(self, file: Path) -> None:
         super().__init__()
-        self.ids: set[str] = set()
         self.links: set[str] = set()
         self.loads: set[str] = set()
         self.feed(file.read_text("utf-8"))
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         for name, value in attrs:
-            if value and name == "id":
-                self.ids.add(value)
-            elif value and name in ("href", "src"):
+            if value and name in ("href", "src"):
                 (self.links if tag == "a" else self.loads).add(value)
 
 
 def build() -> list[str]:
-    """Build from a copy of the pages, and return the generator's complaints."""
+    """Build from a copy of the pages, and return Zensical's complaints."""
     shutil.rmtree(SOURCE, ignore_errors=True)
     shutil.copytree(ROOT / "docs", SOURCE / "docs", ignore=shutil.ignore_patterns("__pycache__", "*.db*"))
     for file in [*ROOT.glob("*.md"), ROOT / "LICENSE"]:
@@ -53,8 +45,6 @@ def build() -> list[str]:
     built = subprocess.run(
         [sys.executable, "-m", "zensical", "build", "--strict", "--clean"],
         cwd=ROOT,
-        # mkdocstrings formats signatures with the ruff that it finds there.
-        env={**os.environ, "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])},
         capture_output=True,
         text=True,
         check=False,
@@ -78,12 +68,6 @@ def faults() -> Iterator[str]:
     listed = set(re.findall(r'"([^"]+\.md)"', (ROOT / "zensical.toml").read_text("utf-8")))
     for name in sorted(set(map(name_of, PAGES)) - listed):
         yield f"{name} is not in the navigation of zensical.toml"
-    documented = {
-        anchor.rpartition(".")[2] for page in pages.values() for anchor in page.ids if "." in anchor
-    }
-    for module in durable_queue, durable_queue.storage, durable_queue.testing, durable_queue_sqlite:
-        for name in sorted(set(module.__all__) - documented):
-            yield f"{module.__name__}.{name} has no docstring, or is on no page of docs/reference/api"
 
 
 if __name__ == "__main__":

@@ -1,165 +1,72 @@
-"""The API page has every public method, and the signatures, options and defaults of the code."""
+"""The generated API pages agree with the library as it runs. `make docs` checks that they are up to date."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
 import re
-from datetime import timedelta
-from enum import Enum
 
 import pytest
 
 import durable_queue
 from durable_queue import (
     BlockingQueue,
-    Call,
     DurableQueue,
     FakeQueueClock,
     MemoryQueueStorage,
     TaskContext,
-    TaskFunction,
-    run,
+    errors,
     task,
 )
 from durable_queue._options import EnqueueOptions
 from durable_queue._register_options import RegisterOptions
-from durable_queue_sqlite import SqliteQueueStorage
-from tests.docs.pages import ROOT
+from tests.docs.pages import ROOT, anchors, blocks
 
-PAGE = (ROOT / "docs" / "reference" / "api.md").read_text("utf-8")
+API = ROOT / "docs" / "reference" / "api"
 
 
-def section(heading):
+def section(file, heading):
     """The text between a heading and the next one."""
-    return PAGE.split(f"# {heading}\n", 1)[1].split("\n#", 1)[0]
+    return (API / file).read_text("utf-8").split(f"# {heading}\n", 1)[1].split("\n#", 1)[0]
 
 
-def options_under(heading):
-    """The table of options of a section: each default, as it is written."""
-    return dict(re.findall(r"^\| `(\w+)` \| `([^`]+)` \|", section(heading), re.MULTILINE))
+def public(kind):
+    return {name for name in dir(kind) if not name.startswith("_")}
 
 
-def entries_of(receiver):
-    """The lines that begin with a member of `receiver`, by its name: the parameters as written, and the rest."""
-    found = re.findall(rf"^(?:\| )?`{receiver}\.(\w+)(\([^`]*\))?`(.*)", PAGE, re.MULTILINE)
-    return {name: (parameters, rest) for name, parameters, rest in found}
+@pytest.mark.parametrize(("file", "kind"), [("queue.md", DurableQueue), ("handlers.md", TaskContext)])
+def test_every_method_has_a_heading(file, kind):
+    assert {f"{kind.__name__.lower()}{name}" for name in public(kind)} <= anchors(API / file)
 
 
-def public(thing):
-    return {name for name in dir(thing) if not name.startswith("_")}
+def test_every_method_of_the_blocking_queue_is_linked():
+    linked = re.findall(
+        r"\[`(\w+)`\]\(\S*#(?:durable|blocking)queue\1\)", section("blocking.md", "BlockingQueue")
+    )
+
+    assert set(linked) == public(BlockingQueue)
 
 
-def attributes_of(kind):
-    """The attributes of instances, which the docstring of their class lists."""
-    return set(re.findall(r"^    (\w+):", inspect.getdoc(kind).partition("Attributes:")[2], re.MULTILINE))
+def test_every_option_of_task_is_explained():
+    explained = set(re.findall(r"^- `(\w+)`:", section("queue.md", "DurableQueue.register"), re.MULTILINE))
+
+    assert RegisterOptions.__optional_keys__ <= explained
 
 
-def written(default):
-    """A default as the page writes it."""
-    match default:
-        case str():
-            return f'"{default}"'
-        case timedelta():
-            return f"{default.total_seconds():g}"
-        case Enum():
-            return f"{type(default).__name__}.{default.name}"
-        case frozenset():
-            return "{" + ", ".join(sorted(map(written, default))) + "}"
-    return repr(default)
+def test_no_page_cites_a_clause():
+    """The numbered rules are for maintainers, and a user should not need them."""
+    text = "".join(page.read_text("utf-8") for page in API.glob("*.md"))
+
+    assert re.findall(r".{0,40}\b[SC]\d+\.\d+", text) == []
 
 
-def keywords_of(function):
-    parameters = inspect.signature(function).parameters.values()
-    return {one.name: written(one.default) for one in parameters if one.kind is one.KEYWORD_ONLY}
+def defaults_of_enqueue():
+    """Each option in the docstring of `enqueue`, with its default as it is written."""
+    return dict(re.findall(r"\* ``(\w+)=(.+?)``:", inspect.getdoc(DurableQueue.enqueue)))
 
 
-class Verbatim(str):
-    """A default that a signature prints without quotes."""
-
-    __slots__ = ()
-    __repr__ = str.__str__
-
-
-def parameters_of(function):
-    """The parameters as the page writes them: without annotations, and long lists of options as `**options`."""
-    parameters = [
-        one.replace(
-            annotation=one.empty,
-            default=one.empty if one.default is one.empty else Verbatim(written(one.default)),
-        )
-        for one in inspect.signature(function).parameters.values()
-        if one.name != "self"
-    ]
-    if function in (DurableQueue, BlockingQueue, DurableQueue.register):
-        parameters = [one for one in parameters if one.kind is not one.KEYWORD_ONLY]
-        parameters.append(inspect.Parameter("options", inspect.Parameter.VAR_KEYWORD))
-    return str(inspect.Signature(parameters))
-
-
-@pytest.mark.parametrize(
-    ("receiver", "kind", "names"),
-    [
-        ("queue", DurableQueue, public(DurableQueue)),
-        (
-            "blocking",
-            BlockingQueue,
-            public(BlockingQueue) - public(DurableQueue) | attributes_of(BlockingQueue),
-        ),
-        ("context", TaskContext, public(TaskContext) - {"current"} | attributes_of(TaskContext)),
-        ("call", Call, {"output", "output_or", "options"}),
-        ("function", TaskFunction, {"bind"}),
-    ],
-    ids=["queue", "blocking", "context", "call", "function"],
-)
-def test_every_member_is_there_with_its_signature(receiver, kind, names):
-    members = {name: getattr(kind, name, None) for name in names}
-
-    assert {name: parameters for name, (parameters, _) in entries_of(receiver).items()} == {
-        name: parameters_of(member) if callable(member) else "" for name, member in members.items()
-    }
-
-
-def test_the_marks_say_which_methods_to_await():
-    queue, context = entries_of("queue"), entries_of("context")
-
-    assert {
-        name for name, (parameters, rest) in queue.items() if parameters and "*no await*" not in rest
-    } == {name for name in public(DurableQueue) if inspect.iscoroutinefunction(getattr(DurableQueue, name))}
-    # `step` is a plain method that returns a coroutine.
-    assert {name for name, (_, rest) in context.items() if "*async*" in rest} == {"step"} | {
-        name for name in public(TaskContext) if inspect.iscoroutinefunction(getattr(TaskContext, name))
-    }
-
-
-@pytest.mark.parametrize(
-    "function",
-    [task, run, TaskContext.current, DurableQueue, BlockingQueue, SqliteQueueStorage, MemoryQueueStorage],
-    ids=lambda function: function.__qualname__,
-)
-def test_a_function_or_class_is_there_with_its_signature(function):
-    assert f"`{function.__qualname__}{parameters_of(function)}`" in PAGE
-
-
-def test_the_storage_for_postgresql_is_there_with_its_signature():
-    pytest.importorskip("psycopg")
-    from durable_queue.postgres import PostgresQueueStorage  # noqa: PLC0415 - needs the extra
-
-    assert f"`PostgresQueueStorage{parameters_of(PostgresQueueStorage)}`" in PAGE
-
-
-def test_the_options_of_task_have_their_defaults():
-    assert options_under("Task functions") == keywords_of(DurableQueue.register)
-    assert options_under("Task functions").keys() == RegisterOptions.__optional_keys__
-
-
-@pytest.mark.parametrize("kind", [DurableQueue, BlockingQueue])
-def test_the_options_of_the_queue_have_their_defaults(kind):
-    assert options_under("The queue") == keywords_of(kind)
-
-
-def test_enqueue_has_every_option():
-    assert options_under("Enqueue").keys() == EnqueueOptions.__optional_keys__
+def test_every_option_of_enqueue_is_explained():
+    assert defaults_of_enqueue().keys() == EnqueueOptions.__optional_keys__
 
 
 def enqueued_twice(**options):
@@ -184,9 +91,22 @@ def enqueued_twice(**options):
 
 
 def test_the_defaults_of_enqueue_change_nothing():
-    """No signature has them, so each is passed as the page writes it."""
+    """No signature has them, so each is passed as the docstring writes it."""
     names = {name: getattr(durable_queue, name) for name in durable_queue.__all__}
-    defaults = {name: eval(text, names) for name, text in options_under("Enqueue").items()}
+    defaults = {name: eval(text, names) for name, text in defaults_of_enqueue().items()}
 
     assert enqueued_twice(**defaults) == enqueued_twice()
     assert enqueued_twice(**defaults | {"deduplication_key": "k"}) == enqueued_twice(deduplication_key="k")
+
+
+def test_the_tree_of_errors_has_every_error_under_its_bases():
+    tree = blocks(API / "errors.md")[0]
+    parents, shown = ["Exception"], {}
+    for indent, name, second in re.findall(r"^(\W*?)(\w+)(?: \((\w+)\))?$", tree.code, re.MULTILINE):
+        parents[len(indent) // 4 + 1 :] = [name]
+        shown[name] = [parents[-2], *filter(None, [second])]
+    assert shown == {
+        name: [base.__name__ for base in error.__bases__]
+        for name, error in vars(errors).items()
+        if isinstance(error, type) and issubclass(error, errors.DurableQueueError)
+    }

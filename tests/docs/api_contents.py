@@ -1,0 +1,196 @@
+"""Which public name is on which page of docs/reference/api, and how each page begins. `make api` writes the pages."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Page(NamedTuple):
+    """One page of the API.
+
+    Attributes:
+        file: its name in docs/reference/api.
+        title: its heading.
+        introduction: the Markdown below the heading.
+        names: the names on the page in their order, separated by spaces, under the module to import them from.
+    """
+
+    file: str
+    title: str
+    introduction: str
+    names: dict[str, str]
+
+
+INDEX = """\
+# API
+
+These pages are generated from the docstrings, so `help(name)` in Python shows the same text.
+Most programs need only `task`, `run` and `TaskContext`, or a `DurableQueue` or `BlockingQueue` in place of `run`.
+The options of `@task` are listed under `DurableQueue.register`, and those of one task under `DurableQueue.enqueue`.
+
+- Import a name from `durable_queue` unless a module is given. Modules whose names begin with `_` are private.
+- A *handler* is the code that runs a task: a task function, or the function that is registered for a task class.
+  [The glossary](glossary.md) has the other terms.
+- Every duration may be a `timedelta` or a number of seconds.
+- Every `datetime` in an option must have a time zone.
+- [Limits](limits.md) has the largest sizes, and [Field types](field-types.md) has the values that can be stored.
+"""
+
+EARLIER_NAMES = {
+    f"durable_queue.mailbox.{name}" for name in ("MOST_ARRIVALS", "News", "answers", "is_borrowing")
+}
+"""These are exported only for adapters that were written for an earlier release, and are on no page."""
+
+PAGES = [
+    Page(
+        "handlers.md",
+        "Task functions and scripts",
+        "The guides are [Command-line tools](../../how-to/command-line-tools.md), [Caching](../../how-to/caching.md), "
+        "[Outputs and children](../../how-to/outputs-and-children.md) and [Long work](../../how-to/long-work.md). "
+        "[Field types](../field-types.md) lists what an argument or a result may be.",
+        {
+            "durable_queue": "task run TaskContext TaskFunction Call TaskId Middleware Task",
+            "durable_queue.serialization": "make_converter task_type_name",
+            "durable_queue.dask": "DaskRunner",
+        },
+    ),
+    Page(
+        "queue.md",
+        "The queue",
+        "[Run it](../../how-to/run-it.md) shows a queue in a program. "
+        "Without an event loop, use [the blocking queue](blocking.md), which has the same options and methods.",
+        {
+            "durable_queue": "DurableQueue TaskGraph RunState DrainResult Preview stop_on_signals",
+            "durable_queue.signals": "Stopping BlockingStopping",
+            "durable_queue.encryption": "Keys new_key cipher_of",
+        },
+    ),
+    Page(
+        "blocking.md",
+        "The blocking queue",
+        "[Run it](../../how-to/run-it.md) shows a queue in a program.",
+        {"durable_queue": "BlockingQueue BlockingSubscription"},
+    ),
+    Page(
+        "policies.md",
+        "Retries, limits and schedules",
+        "The guides are [When tasks fail](../../how-to/when-tasks-fail.md), "
+        "[When tasks start](../../how-to/when-tasks-start.md) and [Scaling](../../how-to/scaling.md).",
+        {
+            "durable_queue": """
+                RetryPolicy DependencyFailurePolicy RateLimit ManualGate PollingGate Schedule ScheduleRule
+                AdaptiveConcurrency ConcurrencyDecision ConcurrencyReason SystemLoad
+            """
+        },
+    ),
+    Page(
+        "records.md",
+        "Records and dead letters",
+        "A record is what the queue stores about one task. "
+        "[When tasks fail](../../how-to/when-tasks-fail.md) shows how to list and retry failed tasks.",
+        {
+            "durable_queue": "StoredTask TaskStatus TaskFailure DeadLetter DeadReason ReplayResult",
+            "durable_queue.outcomes": "Completed Failed GateClosed HandedOff Interrupted Parked Postponed Requeued",
+        },
+    ),
+    Page(
+        "health.md",
+        "Health and explanations",
+        "A queue reports these values about itself. The guides are [In production](../../how-to/in-production.md), "
+        "[Middleware and traces](../../how-to/middleware-and-traces.md) and [Dashboard](../../how-to/dashboard.md).",
+        {
+            "durable_queue": """
+                QueueHealth AttemptDurations RecoveryReport Consumer Outage ProgressReport
+                Explanation ExplanationReason ReasonKind GroupExplanation
+            """,
+            "durable_queue.telemetry": "instrument",
+            "durable_queue.web": "dashboard",
+        },
+    ),
+    Page(
+        "events.md",
+        "Events",
+        "`DurableQueue.subscribe` delivers these events. The `repr` of an event shows no data of your application. "
+        "To get that data, read the event's `failure.error`, `result` or `message`.",
+        {
+            "durable_queue": """
+                Subscription QueueEvent TaskEvent TaskEnqueued TaskStarted TaskProgress TaskRetryScheduled
+                TaskPostponed TaskHandedOff TaskCompleted TaskFailed TaskCancelled QueueStorageFailure EventsMissed
+            """
+        },
+    ),
+    Page(
+        "errors.md",
+        "Errors",
+        "Every error of the library is a `DurableQueueError`. The tree shows a second base class in parentheses. "
+        "Some errors are never raised to a caller, and only appear by name in a task's `last_failure.error_type`.",
+        {
+            "durable_queue": """
+                DurableQueueError TaskFailedError QueueStateError QueueClosedError QueueInUseError
+                TaskNotFoundError TaskAlreadyExistsError TaskStateError UnknownTaskTypeError DuplicateTaskTypeError
+                PayloadError DependencyCycleError TaskCancelledError DependencyFailedError TaskInterruptedError
+                TaskStoppedError TaskParkedError TaskExpiredError TaskTimeoutError EffectDoneError
+                EncryptionError DecryptionError HandOffError HandOffExpiredError
+                StorageError CorruptRecordError SchemaTooNewError
+            """,
+            "durable_queue.errors": """
+                StorageClosedError RecordLockedError LockUnavailableError StoredTraceback StorageErrorKind FailureKind
+            """,
+        },
+    ),
+    Page(
+        "sqlite.md",
+        "SQLite",
+        "The guides are [SQLite](../../how-to/sqlite.md) and [Transactions](../../how-to/transactions.md).",
+        {"durable_queue_sqlite": "SqliteQueueStorage SqliteEnqueuer SqliteEffects ReadOnlySqliteStorage"},
+    ),
+    Page(
+        "postgres.md",
+        "PostgreSQL",
+        "These classes need the extra `durable-queue[postgres]`. "
+        "The guides are [PostgreSQL](../../how-to/postgresql.md) and [Transactions](../../how-to/transactions.md).",
+        {"durable_queue.postgres": "PostgresQueueStorage PostgresEnqueuer PostgresEffects"},
+    ),
+    Page(
+        "testing.md",
+        "Clocks and test tools",
+        "[Test your program](../../how-to/test-your-program.md) shows these tools at work.",
+        {
+            "durable_queue.testing": """
+                make_context FakeTaskContext outline run_until_idle advance crash each_crash Crashes
+                collect_events CollectedEvents FlakyStorage Gate OPERATIONS WRITES MemoryEffects FAKE_START
+            """,
+            "durable_queue": "MemoryQueueStorage FakeQueueClock SystemQueueClock QueueClock",
+            "durable_queue.clock": "Duration TimerHandle",
+        },
+    ),
+    Page(
+        "adapters.md",
+        "Storage adapters",
+        "Only the author of a storage adapter needs these names. "
+        "[Write a storage adapter](../../maintainers/write-a-storage-adapter.md) is the guide, "
+        "and [the storage contract](../../maintainers/storage-contract.md) has the rules.",
+        {
+            "durable_queue": "QueueStorage Capability ForwardingStorage Save Update Delete",
+            "durable_queue.storage": """
+                Change TaskChange Preconditions KnownDependents WriteConflictError ForgetSteps SaveEntry Answer
+                CacheEntry Children ExternalChanges KeyHeads KeysInUse ReadyHead Rewrite StorageListener StoredMarker
+                StoredStep Survey TaskFilter CallsUnderWay PAGE_SIZE can_be_claimed can_expire ready_since check_limit
+                fold_changes fold_entries pages run_inline
+            """,
+            "durable_queue.capabilities": "Request MAX_ARRIVALS",
+            "durable_queue.mailbox": "Mailbox Stopwatch REQUEST_TIMEOUT QUERY_TIMEOUT SHORT_TIMEOUT ABANDONED_AFTER",
+            "durable_queue.submission": "Submitter Submission Lookups TransactionReader",
+            "durable_queue.transactional": """
+                Enqueuer Effects MarkerWriter SyncConnection AsyncConnection SyncAlchemy AsyncAlchemy
+                is_sqlalchemy run_sync run_with_sqlalchemy
+            """,
+            "durable_queue.effects": "step_of usual_converter marker_result stored_step note_marker second_marker",
+            "durable_queue.tasks": """
+                ACTIVE_STATUSES CLAIMABLE_STATUSES TERMINAL_STATUSES effect_key format_instant to_micros from_micros
+            """,
+            "durable_queue.serialization": "JsonText PayloadCodec encode_result",
+            "contract_tests": "QueueStorageContract OpenStorage Damage LoseClaim WriteMarker make_task",
+        },
+    ),
+]

@@ -1,0 +1,118 @@
+"""The generator of the API pages, on a small package of its own."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.docs.api_contents import Page
+
+pytestmark = pytest.mark.integration
+
+SOURCE = '''
+from typing import TypedDict, Unpack
+
+__all__ = ["Shop", "buy"]
+
+_USUAL = "cash"
+
+
+class _Options(TypedDict, total=False):
+    gift: bool
+
+
+class Shop:
+    """Sells things.
+
+    Attributes:
+        name: its name.
+    """
+
+    name: str
+
+    async def sell(self, thing: str, /, *, pay: str = _USUAL, **options: Unpack[_Options]) -> int:
+        """Sell a thing to `buy`, and not to ``buy``.
+
+        Args:
+            thing: what to
+                sell.
+
+        Returns:
+            Note: the price,
+            in cents.
+
+        Raises:
+            KeyError: there is none.
+        """
+
+
+def buy():
+    """Buy a thing."""
+'''
+
+SELL = """\
+### Shop.sell
+
+```py
+async def sell(thing: str, /, *, pay: str = "cash", **options) -> int
+```
+
+Sell a thing to [`buy`](#buy), and not to `buy`.
+
+**Arguments:**
+
+- `thing`: what to sell.
+
+**Returns:** Note: the price, in cents.
+
+**Raises:**
+
+- `KeyError`: there is none.
+
+**Keywords for `options`:** `gift=`
+"""
+
+
+@pytest.fixture
+def generate(tmp_path):
+    from tests.docs.api_pages import Reference, load  # noqa: PLC0415 - `make test` has no griffe
+
+    def generate(source=SOURCE, names="Shop buy"):
+        (tmp_path / "shop.py").write_text(source, "utf-8")
+        return Reference(
+            load(tmp_path, ("shop",)), [Page("shop.md", "The shop", "Welcome.", {"shop": names})]
+        )
+
+    return generate
+
+
+def test_a_method_has_its_signature_and_its_docstring(generate):
+    reference = generate()
+
+    assert reference.faults == []
+    assert SELL in reference.files["api/shop.md"]
+    assert "[`Shop`](api/shop.md#shop)" in reference.files["api.md"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "fault"),
+    [
+        ("thing: what", "item: what", "item, which is no argument"),
+        ("name: its", "title: its", "title, which is no attribute"),
+        ("thing: what", "thing what", "Failed to get 'name: description' pair"),
+        ('"""Buy a thing."""', "pass", "shop.buy has no docstring"),
+        ('"Shop", "buy"', '"Shop"', "buy, which is not in shop.__all__"),
+    ],
+)
+def test_a_faulty_source_is_reported(generate, before, after, fault):
+    (reported,) = generate(SOURCE.replace(before, after)).faults
+
+    assert fault in reported
+
+
+@pytest.mark.parametrize(
+    ("names", "fault"), [("Shop", "shop.buy is on no page"), ("Shop buy buy", "#buy twice")]
+)
+def test_a_missing_or_repeated_name_is_reported(generate, names, fault):
+    (reported,) = generate(names=names).faults
+
+    assert fault in reported
