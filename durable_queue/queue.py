@@ -744,8 +744,10 @@ class DurableQueue:
     ) -> DrainResult:
         """Wait until no task is running or ready to start.
 
+        It does not wait for a task that is postponed, handed off, held or behind a closed gate.
+
         Args:
-            within: also wait for the tasks that are due within this time.
+            within: also wait for the tasks and the runs of schedules that are due within this time.
             timeout: how long to wait at most. By default there is no limit.
             retries: whether to also wait for scheduled retries, except those of tasks that are held or whose gate is
                 closed.

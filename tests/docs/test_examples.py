@@ -28,7 +28,8 @@ from tests.docs.pages import PAGES, ROOT, Block, blocks, name_of
 
 pytestmark = pytest.mark.integration
 
-LANGUAGES = {"", "console", "python", "text", "toml", "sql", "json", "mermaid"}
+# `py` is for the signatures on the API pages, which do not run.
+LANGUAGES = {"", "console", "py", "python", "text", "toml", "sql", "json", "mermaid"}
 
 
 def program(page: Path) -> str:
