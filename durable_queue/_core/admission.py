@@ -111,62 +111,150 @@ async def admit(
         TaskNotFoundError: a dependency is neither a draft nor stored.
         TaskStateError: a task of another type holds the deduplication key of an output.
     """
-    if drafts and drafts[0].is_keyed:
-        ids = {draft.name: draft.record.id for draft in drafts if draft.is_keyed}
-        if await tx.get_many(ids.values()):
-            return ids
-        _expect_unused(tx, ids.values())
+    if drafts and drafts[0].is_keyed and (stored_ids := await _find_keyed_graph(tx, drafts)):
+        return stored_ids
     keyed = {draft.record.id for draft in drafts if draft.record.key is not None}
     holders = _Holders(tx, access, spawner, await read_states(tx, keyed) if keyed else {})
-    first_sequence = await tx.take_sequences(len(drafts))
-    id_of: dict[str, str] = {}
-    records: dict[str, StoredTask] = {}
-    wanted, has_edges = [*outputs], False
-    inputs = {draft.name: draft for draft in drafts if draft.is_input}
-    left = [draft for draft in drafts if not draft.is_input]
-    for index, draft in enumerate(left):
-        if index and index % CHECKPOINT_EVERY == 0:
-            await checkpoint()
-        copy = thaw(draft.record)
-        copy.created_at, copy.sequence = created_at, first_sequence + index
-        record = freeze(copy)
-        if record.metadata_text is not None and not tx.storage.keeps_metadata:
-            raise NotImplementedError(NO_METADATA)
-        if record.key is not None or record.deduplication_key is not None:
-            taken = await holders.take(draft, record)
-            if isinstance(taken, str):
-                id_of[draft.name] = taken
-                continue
-            record = taken
-        id_of[draft.name], records[draft.name] = record.id, record
-        has_edges = has_edges or bool(record.depends_on)
-        if draft.outputs:
-            if record.tolerated and not tx.storage.keeps_children:
-                raise NotImplementedError(NO_CHILDREN)
-            wanted += draft.outputs
-            # An input is stored only if a task that takes its output is, so it joins the loop here.
-            left += [inputs.pop(name) for name in draft.outputs if name in inputs]
-    if holders.mistyped and (name := next(filter(holders.mistyped.__contains__, wanted), "")):
-        raise TaskStateError(
-            f"task {id_of[name]!r} has the deduplication key of a call whose output is used, but is of another type, "
-            "so its result would not fit; give the two different keys"
-        )
+    admission = _Admission(tx, drafts, holders, outputs)
+    await admission.make_records(created_at, await tx.take_sequences(len(drafts)))
+    if holders.mistyped:
+        admission.check_output_types()
     if ids_may_repeat:
-        await _check_ids_unused(tx, [record.id for record in records.values()])
-    idle = holders.set_aside(id_of.values()) if holders.states or keyed else {}
+        await admission.check_ids_unused()
+    idle = holders.set_aside(admission.id_of.values()) if keyed or holders.states else {}
+    # Asked before anything is put, because a caller that needs the lock has to begin again.
     revives = bool(idle) and access.may_change()
-    if has_edges:
-        # Their takers are stored as waiting, and are evaluated when the consumer has resumed them.
-        used = {id_of[name] for name in wanted} if idle else ()
-        resumed = {id_: _ACTIVE for id_, state in idle.items() if state.can_resume and id_ in used}
-        stored = {draft.name: draft for draft in left if draft.name in records}
-        await _put_graph(tx, stored, records, id_of, holders.states | resumed)
+    if admission.has_edges:
+        await admission.put_graph(idle)
     else:
-        for record in records.values():
-            tx.put(record, TaskEnqueued)
+        admission.put_independent()
     if revives:
-        await _revive(tx, left, id_of, idle, outputs=outputs, is_held=spawner is not None and spawner.held)
-    return id_of
+        await admission.revive_asked_for(idle, spawner)
+        await admission.revive_inputs(idle)
+    return admission.id_of
+
+
+async def _find_keyed_graph(tx: Transaction, drafts: Sequence[Draft]) -> dict[str, str] | None:
+    """Return the ids of a graph with a key if any of its tasks is stored; otherwise the write expects that none is."""
+    ids = {draft.name: draft.record.id for draft in drafts if draft.is_keyed}
+    if await tx.get_many(ids.values()):
+        return ids
+    _expect_unused(tx, ids.values())
+    return None
+
+
+class _Admission:
+    """The steps of `admit`, in their order, and what they know about the drafts of one call.
+
+    The argument `idle` of a step has the stored tasks that stand for drafts and have to be revived, by id.
+
+    Attributes:
+        id_of: for the name of a draft, the id of its record or of the task that holds its key.
+        has_edges: whether any record to store has a dependency.
+    """
+
+    def __init__(
+        self, tx: Transaction, drafts: Sequence[Draft], holders: _Holders, outputs: Collection[str]
+    ) -> None:
+        self.id_of: dict[str, str] = {}
+        self.has_edges = False
+        self._tx, self._holders, self._outputs = tx, holders, outputs
+        self._drafts: list[Draft] = []
+        self._inputs: dict[str, Draft] = {}
+        for draft in drafts:
+            if draft.is_input:
+                self._inputs[draft.name] = draft
+            else:
+                self._drafts.append(draft)
+        self._records: dict[str, StoredTask] = {}
+        self._used_outputs = [*outputs]
+
+    async def make_records(self, created_at: datetime, first_sequence: int) -> None:
+        """Make a numbered record of each draft, except those that are deduplicated and the inputs of only those."""
+        # The list grows meanwhile, because an input is stored only if a task that takes its output is.
+        for index, draft in enumerate(self._drafts):
+            if index and index % CHECKPOINT_EVERY == 0:
+                await checkpoint()
+            copy = thaw(draft.record)
+            copy.created_at, copy.sequence = created_at, first_sequence + index
+            record = freeze(copy)
+            if record.metadata_text is not None and not self._tx.storage.keeps_metadata:
+                raise NotImplementedError(NO_METADATA)
+            if record.key is not None or record.deduplication_key is not None:
+                taken = await self._holders.take(draft, record)
+                if isinstance(taken, str):
+                    self.id_of[draft.name] = taken
+                    continue
+                record = taken
+            self.id_of[draft.name], self._records[draft.name] = record.id, record
+            if record.depends_on:
+                self.has_edges = True
+            if draft.outputs:
+                self._add_inputs(draft, record)
+
+    def _add_inputs(self, draft: Draft, record: StoredTask) -> None:
+        """Move the inputs of a draft that will be stored to the end of the list that `make_records` goes through."""
+        if record.tolerated and not self._tx.storage.keeps_children:
+            raise NotImplementedError(NO_CHILDREN)
+        self._used_outputs += draft.outputs
+        self._drafts += [self._inputs.pop(name) for name in draft.outputs if name in self._inputs]
+
+    def check_output_types(self) -> None:
+        """Refuse to take an output from a task of another type that holds the same deduplication key."""
+        for name in self._used_outputs:
+            if name in self._holders.mistyped:
+                raise TaskStateError(
+                    f"task {self.id_of[name]!r} has the deduplication key of a call whose output is used, "
+                    "but is of another type, so its result would not fit; give the two different keys"
+                )
+
+    async def check_ids_unused(self) -> None:
+        """Refuse an id that a stored task or another new task has."""
+        ids = [record.id for record in self._records.values()]
+        # The storage would refuse a stored id too, but not one that another call of this transaction has just taken.
+        taken = set(await self._tx.get_many(ids))
+        for task_id in ids:
+            if task_id in taken:
+                raise TaskAlreadyExistsError(task_id)
+            taken.add(task_id)
+
+    def put_independent(self) -> None:
+        """Put records of which none has a dependency."""
+        for record in self._records.values():
+            self._tx.put(record, TaskEnqueued)
+
+    async def put_graph(self, idle: Mapping[str, DependencyState]) -> None:
+        """Put records of which some have dependencies."""
+        # A task whose output is used counts as active if it can be resumed. Its takers are then stored as waiting,
+        # and are evaluated when the consumer has resumed it.
+        used = {self.id_of[name] for name in self._used_outputs} if idle else ()
+        resumed = {id_: _ACTIVE for id_, state in idle.items() if state.can_resume and id_ in used}
+        drafts = {draft.name: draft for draft in self._drafts if draft.name in self._records}
+        await _put_graph(self._tx, drafts, self._records, self.id_of, self._holders.states | resumed)
+
+    async def revive_asked_for(self, idle: Collection[str], spawner: StoredTask | None) -> None:
+        """Revive the stored tasks that the caller returns, enqueues or spawns."""
+        id_of = self.id_of
+        if returned := [id_of[name] for name in self._outputs if id_of[name] in idle]:
+            await revive(self._tx, returned, Need(is_held=spawner is not None and spawner.held))
+        for draft in self._drafts:
+            if id_of[draft.name] in idle and not (draft.is_input or draft.record.parent_id):
+                # The draft itself is not stored, but its options say when the caller wants the task.
+                others = set(draft.record.depends_on).difference(draft.outputs)
+                user = changed(draft.record, depends_on=tuple(id_of.get(one, one) for one in others))
+                await revive_as(self._tx, [id_of[draft.name]], user)
+
+    async def revive_inputs(self, idle: Collection[str]) -> None:
+        """Revive the stored tasks whose outputs new tasks take, and evaluate these new tasks again."""
+        tx = self._tx
+        takers = [
+            draft.record.id
+            for draft in self._drafts
+            if draft.record.id in tx.new and any(self.id_of.get(name) in idle for name in draft.outputs)
+        ]
+        await revive_for(tx, takers)
+        waiting = [task for task in (await tx.get_many(takers)).values() if task.status is TaskStatus.WAITING]
+        await settle(tx, await evaluate_waiting(tx, waiting))
 
 
 class _Holders:
@@ -221,34 +309,6 @@ class _Holders:
         return {id_: states[id_] for id_ in ids if id_ in states and states[id_].is_set_aside}
 
 
-async def _revive(
-    tx: Transaction,
-    drafts: Sequence[Draft],
-    id_of: Mapping[str, str],
-    idle: Collection[str],
-    *,
-    outputs: Collection[str],
-    is_held: bool,
-) -> None:
-    """Revive the stored tasks that the caller returns, enqueues or spawns, and those whose outputs new tasks take."""
-    if returned := [id_of[name] for name in outputs if id_of[name] in idle]:
-        await revive(tx, returned, Need(is_held=is_held))
-    for draft in drafts:
-        if id_of[draft.name] in idle and not (draft.is_input or draft.record.parent_id):
-            # The draft itself is not stored, but its options say when the caller wants the task.
-            others = set(draft.record.depends_on).difference(draft.outputs)
-            user = changed(draft.record, depends_on=tuple(id_of.get(one, one) for one in others))
-            await revive_as(tx, [id_of[draft.name]], user)
-    takers = [
-        draft.record.id
-        for draft in drafts
-        if draft.record.id in tx.new and any(id_of.get(name) in idle for name in draft.outputs)
-    ]
-    await revive_for(tx, takers)
-    waiting = [task for task in (await tx.get_many(takers)).values() if task.status is TaskStatus.WAITING]
-    await settle(tx, await evaluate_waiting(tx, waiting))
-
-
 def _linked(draft: Draft, record: StoredTask, id_of: Mapping[str, str]) -> StoredTask:
     """Return a record with ids in place of the names of drafts."""
     if not record.depends_on:
@@ -277,42 +337,15 @@ async def _put_graph(
     """Put records with their dependencies first, and evaluate each at once: a dependency may have ended (S2.4)."""
     name_of = {record.id: name for name, record in records.items()}
     linked = {record.id: _linked(drafts[name], record, id_of) for name, record in records.items()}
-
-    def in_order() -> list[str]:
-        # By name, so that the error about a cycle has the names.
-        return dependencies_first(
-            {
-                name_of[id_]: [name_of[one] for one in task.depends_on if one in name_of]
-                for id_, task in linked.items()
-            }
-        )
-
-    order = in_order()
+    order = _names_in_order(linked, name_of)
     if any(
         draft.turn is not NO_TURN or (draft.outputs and records[name].behind)
         for name, draft in drafts.items()
     ):
-        turns = {
-            id_of[name]: draft.turn._replace(after=tuple(id_of.get(one, one) for one in draft.turn.after))
-            for name, draft in drafts.items()
-            if draft.turn is not NO_TURN
-        }
-        inputs = {id_of[name] for name, draft in drafts.items() if draft.is_input}
-        linked |= with_turns(linked, inputs, turns, can_tolerate=tx.storage.keeps_children)
-        order = in_order()
+        linked |= _delayed_inputs(tx, drafts, linked, id_of)
+        order = _names_in_order(linked, name_of)
     outside = {id_ for task in linked.values() for id_ in task.depends_on if id_ not in name_of}
-    # Not read again: the caller has not named the holder of a key, and must not be refused because it has gone.
-    states = {id_: state for id_, state in holders.items() if id_ in outside and id_ not in tx.records}
-    states |= await read_states(tx, outside - states.keys())
-    for task_id, state in states.items():
-        if not state.is_readable:
-            raise CorruptRecordError("cannot be read, so nothing can depend on it", task_id=task_id)
-        if state.status is None:
-            raise TaskNotFoundError(
-                task_id, f"no task with id {task_id!r} is stored, so nothing was enqueued; {WHY_NOT_STORED}"
-            )
-        if task_id not in tx.records:
-            tx.reads.expect_status(task_id, _MAY_BECOME[state.status])
+    states = await _read_dependencies(tx, outside, holders)
     for index, name in enumerate(order, 1):
         record = linked[id_of[name]]
         verdict = evaluate(record, states)
@@ -328,17 +361,50 @@ async def _put_graph(
         await _check_reused_keys(tx, {id_: task.depends_on for id_, task in linked.items() if task.key})
 
 
+def _names_in_order(linked: Mapping[str, StoredTask], name_of: Mapping[str, str]) -> list[str]:
+    """Return the names of new tasks with dependencies first. The error about a cycle has the names too."""
+    return dependencies_first(
+        {
+            name_of[id_]: [name_of[one] for one in task.depends_on if one in name_of]
+            for id_, task in linked.items()
+        }
+    )
+
+
+def _delayed_inputs(
+    tx: Transaction, drafts: Mapping[str, Draft], linked: Mapping[str, StoredTask], id_of: Mapping[str, str]
+) -> Mapping[str, StoredTask]:
+    """Return the records that change because inputs wait for the turn of the calls that take them, by id."""
+    turns = {
+        id_of[name]: draft.turn._replace(after=tuple(id_of.get(one, one) for one in draft.turn.after))
+        for name, draft in drafts.items()
+        if draft.turn is not NO_TURN
+    }
+    inputs = {id_of[name] for name, draft in drafts.items() if draft.is_input}
+    return with_turns(linked, inputs, turns, can_tolerate=tx.storage.keeps_children)
+
+
+async def _read_dependencies(
+    tx: Transaction, ids: set[str], holders: Mapping[str, DependencyState]
+) -> dict[str, DependencyState]:
+    """Return the states of the stored tasks that new ones depend on; refuse one that is missing or unreadable."""
+    # Not read again: the caller has not named the holder of a key, and must not be refused because it has gone.
+    states = {id_: state for id_, state in holders.items() if id_ in ids and id_ not in tx.records}
+    states |= await read_states(tx, ids - states.keys())
+    for task_id, state in states.items():
+        if not state.is_readable:
+            raise CorruptRecordError("cannot be read, so nothing can depend on it", task_id=task_id)
+        if state.status is None:
+            raise TaskNotFoundError(
+                task_id, f"no task with id {task_id!r} is stored, so nothing was enqueued; {WHY_NOT_STORED}"
+            )
+        if task_id not in tx.records:
+            tx.reads.expect_status(task_id, _MAY_BECOME[state.status])
+    return states
+
+
 async def _check_reused_keys(tx: Transaction, needs: Mapping[str, Sequence[str]]) -> None:
     """Refuse a cycle through stored tasks that still depend on the deleted holders of some keys."""
     dependents = await tx.dependents_of(list(needs), without=tx.new) if needs else ()
     for task_id in sorted({id_ for task in dependents for id_ in task.depends_on if id_ in needs}):
         await check_acyclic(tx, task_id, needs[task_id])
-
-
-async def _check_ids_unused(tx: Transaction, ids: Sequence[str]) -> None:
-    # The storage would refuse a stored id too, but not one that another call of the same transaction has just taken.
-    taken = set(await tx.get_many(ids))
-    for task_id in ids:
-        if task_id in taken:
-            raise TaskAlreadyExistsError(task_id)
-        taken.add(task_id)
