@@ -96,59 +96,110 @@ async def claim_next(
         without: ids that must not be claimed.
         successors: the keys whose next holders have to wait.
     """
-    claimed: list[StoredTask] = []
-    skipped = set(without)
-    skipped_by_type: dict[str, int] = {}
-    given_up: set[str] = set()
-    while len(claimed) < slots:
-        count = max(slots - len(claimed), len(skipped))
-        ready = None
-        if not (given_up or (limits and limits.has_closed_types) or (keyed and keyed.has_ready)):
-            ready = await _next_ready(tx, cache, count, skipped, None)
-        if ready is None or (keyed and any(task.type in keyed.types for task in ready)):
-            # Asked for by name, so that the backlog of a type or a key that has to wait is not walked.
-            types = await _ready_types(tx)
-            if keyed:
-                keyed.keep_only(types)
-            types = {name for name in types - given_up if limits is None or not limits.is_closed(name)}
-            ready = await _next_of_types(tx, cache, count, skipped, types, keyed=keyed)
+    search = _Search(tx, slots, limits, keyed, without)
+    while len(search.claimed) < slots:
+        ready = await search.read_ready(cache)
         if successors is not None:
             # A holder may have expired in this transaction.
             successors.add(tx.stopping)
         # After the read, because another process may have inserted a successor just before it.
-        if ready and successors and await successors.hold_back(tx):
+        if not ready or (successors and await successors.hold_back(tx)):
             break
+        skipped_before = len(search.skipped)
+        if expired := await search.claim_among(ready, reason_to_park, keeps_back):
+            await settle(tx, [end_expired(tx, task) for task in expired])
+            if search.has_changed_too_much():
+                break
+        elif len(search.skipped) == skipped_before:
+            # No task has dropped out, so another read would find nothing new.
+            break
+    return search.claimed
+
+
+class _Search:
+    """The steps of `claim_next`, and what it remembers from one read of ready tasks to the next.
+
+    Attributes:
+        claimed: the running records so far.
+        skipped: the ids that further reads leave out.
+    """
+
+    def __init__(
+        self,
+        tx: Transaction,
+        slots: int,
+        limits: StartLimits | None,
+        keyed: KeyedTasks | None,
+        without: Collection[str],
+    ) -> None:
+        self.claimed: list[StoredTask] = []
+        self.skipped = set(without)
+        self._tx, self._slots = tx, slots
+        self._limits, self._keyed = limits, keyed
+        self._skipped_by_type: dict[str, int] = {}
+        self._given_up: set[str] = set()
+
+    async def read_ready(self, cache: ReadyCache) -> list[StoredTask]:
+        """Return the next ready tasks in order, without the skipped ones."""
+        limits, keyed = self._limits, self._keyed
+        count = max(self._slots - len(self.claimed), len(self.skipped))
+        if self._given_up or (limits and limits.has_closed_types) or (keyed and keyed.has_ready):
+            return await self._read_by_type(cache, count)
+        ready = await _next_ready(self._tx, cache, count, self.skipped, None)
+        if keyed and any(task.type in keyed.types for task in ready):
+            return await self._read_by_type(cache, count)
+        return ready
+
+    async def _read_by_type(self, cache: ReadyCache, count: int) -> list[StoredTask]:
+        """Read only the types that may start, so that the backlog of a type or a key that has to wait is not walked."""
+        limits, keyed = self._limits, self._keyed
+        types = await _ready_types(self._tx)
+        if keyed:
+            keyed.keep_only(types)
+        types = {name for name in types - self._given_up if limits is None or not limits.is_closed(name)}
+        return await _next_of_types(self._tx, cache, count, self.skipped, types, keyed=keyed)
+
+    async def claim_among(
+        self,
+        ready: Sequence[StoredTask],
+        reason_to_park: Callable[[StoredTask], str | None],
+        keeps_back: Callable[[StoredTask, Sequence[StoredTask]], Awaitable[bool]] | None,
+    ) -> list[StoredTask]:
+        """Claim or skip these tasks in order while slots are free; return those that were found expired."""
+        tx = self._tx
         expired = []
-        skipped_before, hides_others = len(skipped), False
+        hides_others = False
         for task in ready:
             if task.expires_at is not None and is_expired(task, tx.now):
                 expired.append(task)
-            elif len(claimed) == slots:
+            elif len(self.claimed) == self._slots:
                 break
-            elif keeps_back and may_have_to_wait(task) and await keeps_back(task, claimed):
+            elif keeps_back and may_have_to_wait(task) and await keeps_back(task, self.claimed):
                 # It does not count towards `MAX_SKIPPED`, because what it waits for may be further back in its type.
-                skipped.add(task.id)
-                hides_others |= keyed is not None and task.type in keyed.types
+                self.skipped.add(task.id)
+                hides_others |= self._keyed is not None and task.type in self._keyed.types
             elif hides_others:
                 # Only as many tasks of a key were read as may start, so the next of that key may come before this one.
                 break
-            elif (reason := reason_to_park(task)) is None and (limits is None or limits.admits(task)):
-                claimed.append(claim(tx, task))
+            elif (reason := reason_to_park(task)) is not None:
+                tx.put(transitions.park(task, parked_failure(task, reason, at=tx.now), tx.now))
+                self._skip(task)
+            elif self._limits is None or self._limits.admits(task):
+                self.claimed.append(claim(tx, task))
             else:
-                if reason is not None:
-                    tx.put(transitions.park(task, parked_failure(task, reason, at=tx.now), tx.now))
-                skipped.add(task.id)
-                skipped_by_type[task.type] = skipped_by_type.get(task.type, 0) + 1
-                if skipped_by_type[task.type] > MAX_SKIPPED:
-                    given_up.add(task.type)
-        if expired:
-            await settle(tx, [end_expired(tx, task) for task in expired])
-            if keyed and keyed.has_ready and len(tx.records) > MAX_HIDDEN:
-                # A key is read on past whatever has changed; the next transaction ends the rest.
-                break
-        elif len(skipped) == skipped_before:
-            break
-    return claimed
+                self._skip(task)
+        return expired
+
+    def _skip(self, task: StoredTask) -> None:
+        """Leave a task out of further reads, and its whole type after `MAX_SKIPPED` such tasks."""
+        self.skipped.add(task.id)
+        self._skipped_by_type[task.type] = self._skipped_by_type.get(task.type, 0) + 1
+        if self._skipped_by_type[task.type] > MAX_SKIPPED:
+            self._given_up.add(task.type)
+
+    def has_changed_too_much(self) -> bool:
+        """Whether to leave the rest to the next transaction, because a read by key has to pass every changed task."""
+        return bool(self._keyed and self._keyed.has_ready) and len(self._tx.records) > MAX_HIDDEN
 
 
 class Hits(Protocol):
