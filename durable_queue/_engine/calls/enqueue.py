@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from durable_queue._core.admission import admit
@@ -87,15 +88,15 @@ async def _store(
     drafts = await Drafting(drafter, nodes, now, metadata).collect(check_open)
     if not drafts:
         return {}
-    created_at, access = drafter.created_at(now), Access.MAY_LOCK
+    created_at = drafter.created_at(now)
 
-    async def decide(tx: Transaction) -> dict[str, str]:
+    async def decide(tx: Transaction, without_lock: Access = Access.MAY_LOCK) -> dict[str, str]:
         id_of = await admit(
             tx,
             drafts,
             created_at,
             ids_may_repeat=drafter.id_generator is not None,
-            access=Access.CONSUMER if parts.lock.is_ours else access,
+            access=Access.CONSUMER if parts.lock.is_ours else without_lock,
         )
         return ids_of(nodes, id_of)
 
@@ -107,11 +108,18 @@ async def _store(
         # Another process has used the key since the lookup, and the storage checks no preconditions.
         return await writer.submit(decide)
     except NeedsLockError:
-        # If a consumer has the lock, it changes the stored task when it comes to it.
-        access = Access.INSERT_ONLY
+        pass  # Go on outside this block, so that no traceback shows the internal error.
+    return await _submit_with_lock_if_free(writer, partial(decide, without_lock=Access.INSERT_ONLY))
+
+
+async def _submit_with_lock_if_free(
+    writer: Writer, decide: Callable[[Transaction], Awaitable[dict[str, str]]]
+) -> dict[str, str]:
+    """Return the ids of an enqueue that has to change a stored task, which only the holder of the lock may do."""
     try:
         return await writer.change(decide)
     except (QueueInUseError, LockUnavailableError):
+        # Only insert the new tasks. The consumer changes the stored task when it comes to that task.
         return await writer.submit(decide)
 
 
