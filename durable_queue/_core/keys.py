@@ -82,18 +82,30 @@ def _outputs_without_default(task: StoredTask) -> list[str]:
 
 
 async def _is_in_tree(tx: Transaction, task: StoredTask, top: StoredTask) -> bool:
-    """Whether a task is another one, or lies in its tree. It looks upwards, because every leaf of a tree may ask."""
+    """Whether a task is another one, or lies in its tree."""
+    if task.id == top.id:
+        return True
+    if await _may_be_in_tree(tx, task, top):
+        async for one in walk(tx, [top]):
+            if one.id == task.id:
+                return True
+    return False
+
+
+async def _may_be_in_tree(tx: Transaction, task: StoredTask, top: StoredTask) -> bool:
+    """Whether the ancestors of a task leave it possible. This spares the many leaves of other trees a walk each.
+
+    `parent_id` cannot prove it: the input of a child with a key has a parent, but is not in the tree of that parent.
+    """
     current: StoredTask | None = task
-    while current is not None and current.is_owned and current.parent_id != top.id:
-        # An input does not name its user, but is stored together with it.
-        is_beside = top.takes_outputs and current.created_at == top.created_at
-        if is_beside and current.id in [one.id async for one in walk(tx, [top])]:
+    while current is not None and current.is_owned:
+        # An input does not name the tasks that take its output, but is stored together with them.
+        may_be_input = top.takes_outputs and current.created_at == top.created_at
+        if may_be_input or current.parent_id is None or current.parent_id == top.id:
             return True
-        if current.parent_id is None:
-            return False
         await tx.keep([current.parent_id])
         current = (await tx.get_many([current.parent_id])).get(current.parent_id)
-    return current is not None and (current.is_owned or current.id == top.id)
+    return False
 
 
 async def _has_begun(tx: Transaction, task: StoredTask) -> bool:

@@ -32,6 +32,11 @@ def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_key():
     tell_stories([640405])
 
 
+def test_the_input_of_a_child_with_a_key_spawns_no_successor():
+    """S2.10: that input has a parent, but is not in the tree of the parent."""
+    tell_stories([640509])
+
+
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     monkeypatch.setattr(Oracle, "rest", lambda self, noticed, after_fault: 1 / 0)

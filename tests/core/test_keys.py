@@ -1,0 +1,52 @@
+"""A task that is spawned under the key of an active task follows that task only if the spawner is in its tree."""
+
+import pytest
+
+from durable_queue import DurableQueue, MemoryQueueStorage, TaskContext, task
+
+
+@task
+async def follow_up() -> None:
+    pass
+
+
+@task
+async def spawner() -> int:
+    TaskContext.current().spawn(follow_up.bind(), deduplication_key="feed")
+    return 1
+
+
+@task
+async def echo(value: int) -> int:
+    return value
+
+
+@task
+async def holder(place: str) -> int:
+    """Return an output that needs a call of `spawner`."""
+    leaf = spawner.bind()
+    if place == "input of a child and of a spawned task":
+        TaskContext.current().spawn(echo.bind(leaf.output))
+    options = {
+        "input of a child with a key": {"key": "shared"},
+        "input of a child with a deduplication key": {"deduplication_key": "shared"},
+    }
+    return echo.bind(leaf.output).options(**options.get(place, {})).output
+
+
+@pytest.mark.parametrize(
+    ("place", "successors"),
+    [
+        ("input of a child", 1),
+        ("input of a child and of a spawned task", 1),
+        ("input of a child with a key", 0),
+        ("input of a child with a deduplication key", 0),
+    ],
+)
+async def test_only_a_task_of_the_holders_tree_spawns_a_successor(place, successors):
+    """S2.3, S2.10, S23.7: the tree is the one that `cancel` reaches, whatever `parent_id` says."""
+    async with DurableQueue(MemoryQueueStorage(), tasks=[follow_up, spawner, echo, holder]) as queue:
+        task_id = await queue.enqueue(holder.bind(place), deduplication_key="feed")
+        await queue.drain()
+        assert await queue.result(task_id) == 1
+        assert len(await queue.get_tasks(type=follow_up)) == successors
