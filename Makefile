@@ -88,7 +88,7 @@ build: $(DEV_READY) ## Build the wheel and the source archive
 # Some of it: `make torture ONLY="writes model"`, of writes, recoveries, random, tree, script, command, model, calls, cache, trees, multi-process, postgres, pool and rotation.
 # The same draws again: `make torture SEED=1234`.
 # Only the stages calls, trees and postgres need psycopg and a server.
-torture: $(if $(filter calls trees postgres,$(or $(ONLY),postgres)),$(DEV_READY) system-packages,$(TEST_READY)) ## Kill processes at every write and look for what was lost (minutes)
+torture: $(if $(filter calls trees postgres,$(or $(ONLY),postgres)),$(DEV_READY) system-packages,$(TEST_READY)) ## Kill processes at every write and look for what was lost (over an hour)
 	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))
 
 # For ten minutes, and into build/soak.md: `make soak SECONDS=600 WRITE=1`.

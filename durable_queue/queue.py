@@ -386,9 +386,9 @@ class DurableQueue:
     ) -> None:
         """Limit how often tasks of several functions start, in total or for each key.
 
-        Every attempt counts. A task that has to wait keeps its place, and does not delay tasks of other functions. With
-        `key_of`, one busy key can delay the other keys of the same function once more than 500 of its tasks are
-        waiting. The option `limit_by` of `register` avoids that.
+        Every attempt counts. A task that has to wait keeps its place, and does not delay tasks of other functions.
+
+        For a limit on each key of one function, prefer the option `limit_by` of `register`.
 
         Args:
             name: the name of the limit, which `explain` shows.
@@ -923,8 +923,10 @@ class DurableQueue:
     async def cancel(self, task_id: str, *, force: bool = False) -> bool:
         """Cancel a task, together with the unfinished inputs and children in its tree.
 
-        A running task is asked to stop. The tree is cancelled even if the task itself has ended. An input or a child
-        continues if a task outside the tree still needs it.
+        A running task is asked to stop. The tree is cancelled even if the task itself has ended.
+
+        An input or a child continues if it has a key of either kind, if you enqueued it yourself, or if a task outside
+        the tree still needs it.
 
         Args:
             task_id: the id of the task.
@@ -975,6 +977,8 @@ class DurableQueue:
         parent that has returned its children is not called again. A task that is postponed or is waiting for its next
         attempt stops waiting.
 
+        The task loses the deadline that `expires_in` or `expires_at` has set.
+
         A task that has never started keeps its `delay` or `run_at`. There is one exception: the task with this id
         starts at once if it was cancelled by its id or by its group.
 
@@ -986,7 +990,7 @@ class DurableQueue:
                 Children without a key are cancelled.
             causes: whether to also retry the failed and cancelled tasks that keep this one from running, at any depth.
                 Every other task that ended because of those tasks, or because of this one, is retried too. They all
-                keep their retry policies and steps.
+                keep their retry policies and steps. The retry of a parent always works this way.
 
         Returns:
             The id of the task.
@@ -1078,7 +1082,9 @@ class DurableQueue:
         """Keep a task and its tree, or a group, from starting until `release`. A hold survives a restart.
 
         A held task keeps its place and its status. It can still expire or be cancelled. The tasks that it returns or
-        spawns are held with it. An input or a child is not held if a task outside the tree still needs it.
+        spawns are held with it.
+
+        The inputs and children that `cancel` would spare are not held.
 
         Args:
             task_id: the id of the task.

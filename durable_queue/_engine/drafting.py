@@ -326,7 +326,8 @@ def keyed_id(task_type: str, key: str) -> str:
 def _random_ids(now: datetime) -> Iterator[str]:
     """Yield UUIDs of version 7 that grow by random steps.
 
-    Tasks that run one after the other are then neighbours in a storage's indexes, and one commit touches few pages.
+    Such an id begins with the time, so a storage's indexes grow at one end. Tasks that run one after the other are
+    neighbours there, and one commit touches few pages.
     """
     prefix = ((now - EPOCH) // _MILLISECOND % 2**48) << 80 | _UUID7_MARKS
     number = int.from_bytes(urandom(10))

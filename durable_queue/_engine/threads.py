@@ -160,7 +160,7 @@ class _HeadStart:
     """How long the first thread of a round may run its jobs alone. A round lasts until no job is left.
 
     Short jobs are quickest back to back in one thread. Several threads would pass the GIL around at every system call,
-    and their outcomes would not share a commit.
+    and their outcomes would not share a commit. A script that reads small files would take half as long again.
 
     The head start is half the gap since the last round, in which the queue has stored that round's outcomes. So it is
     long enough only for jobs that take less time than their own bookkeeping. Each time that it is too short, more

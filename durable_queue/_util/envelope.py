@@ -3,6 +3,9 @@
 An encrypted text is canonical JSON, so every storage can keep it: ``{"$encrypted":"<id of the key>.<base64>"}``. An
 encrypted payload may have further members, which stay readable. No parameter or field can be called ``$encrypted``, so
 the payload shows whether a record is encrypted.
+
+A field of the record would not do, because encryption must work on adapters that drop new fields. Nor would the
+result, because a plain result can be any JSON.
 """
 
 from __future__ import annotations

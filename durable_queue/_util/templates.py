@@ -5,6 +5,9 @@ path to where the result of that task goes. Until the result is filled in, the d
 default of `output_or`.
 
 The data itself has no marks, so none of it can be mistaken for an output. No parameter can be called ``$outputs``.
+
+The text itself shows that it is a template, because outputs as arguments must work on adapters that drop new fields of
+a record. Only the payload of a function is ever filled in.
 """
 
 from __future__ import annotations

@@ -352,7 +352,10 @@ _PREFIXED: Final = _Prefixed()
 
 
 class _SharedConnection:
-    """A connection that adds the prefix to the table and index names of each statement."""
+    """A connection that adds the prefix to the table and index names of each statement.
+
+    One set of statements and migrations can then serve the tables with and without a prefix.
+    """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         object.__setattr__(self, "_connection", connection)

@@ -216,7 +216,7 @@ def main() -> int:
     if arguments.round:
         good = Stage("rounds", folder, arguments.seed).play(map(Round.parse, arguments.round))
     else:
-        print(f"The same draws again: --seed {arguments.seed}. This takes some minutes.", flush=True)
+        print(f"The same draws again: --seed {arguments.seed}. Each stage takes some minutes.", flush=True)
         names = arguments.stages or STAGES
         # All of them are played, whatever one finds.
         answers = [STAGES[name](Stage(name, folder, arguments.seed)) for name in names]
