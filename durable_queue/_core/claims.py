@@ -256,13 +256,22 @@ async def _next_of_types(
     if keyed is None or plain == types:
         return ready
     # What lies behind one of these places could overtake a task that has not been read, or whose key is unknown.
-    ends = [ready_key(ready[-1])] if ready else []
+    ends = [ready_key(ready[-1])] if ready else _places_of_made_ready(tx, plain, without)
     for name in types - plain:
         tasks, unknown = await keyed.next_ready(name, limit, without)
         ready += tasks
         ends += [unknown] if unknown else []
     end = min(ends, default=None)
     return sorted((task for task in ready if end is None or ready_key(task) <= end), key=ready_key)[:limit]
+
+
+def _places_of_made_ready(tx: Transaction, types: set[str], without: set[str]) -> list[ReadyKey]:
+    """Return the places of the tasks of some types that the transaction has made ready. A read may leave them out."""
+    return [
+        ready_key(task)
+        for task in tx.records.values()
+        if task and task.type in types and task.id not in without and is_eligible(task, tx.now)
+    ]
 
 
 async def _next_ready(

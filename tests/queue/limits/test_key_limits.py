@@ -227,6 +227,26 @@ async def test_keys_that_were_not_stored_are_stored_in_order(make, storage, monk
     assert all(one.limit_key for one in await storage.get_pending())
 
 
+async def test_a_task_with_a_key_does_not_overtake_one_that_has_just_been_released(make):
+    """S14.12, S3.6: also if the only stored task of the other types has to wait for its rate."""
+    queue, held = make(max_concurrent_tasks=2), Held()
+    queue.register(Work, held, max_concurrent=1, limit_by=hundreds)
+    queue.register(Other, held)
+    queue.add_rate_limit("each", RateLimit(1, per=HOUR), types=[Other], key_of=lambda other: other.n)
+    await queue.enqueue_all([Work(0), Work(1)])
+    first = await queue.enqueue(Other(-1))
+    await queue.start()
+    await settle()
+    await queue.enqueue(Other(-1))
+    await queue.enqueue(Other(-2), depends_on=[first])
+    await queue.enqueue(Work(100))
+
+    held.end(-1)
+    await settle()
+
+    assert held.started == [0, -1, -2]
+
+
 async def test_a_payload_that_this_program_cannot_read_gets_no_key(make, storage):
     """S14.13, S16.4: one of a later version is parked as it is, and one that does not fit fails."""
     producer = make()
