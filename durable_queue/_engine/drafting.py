@@ -21,6 +21,7 @@ from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn
 from durable_queue._engine.arguments import arguments_of
 from durable_queue._engine.hooks import Enqueueing, Hooks
+from durable_queue._engine.notices import outputs_bypass_wrapper
 from durable_queue._engine.readings import WrappedType
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import TaskType
@@ -236,10 +237,14 @@ class Drafting:
         """Encode a call by the wrapper's parameters, or else by those of the function itself."""
         try:
             return self._encode(node, node.task, task_type, record)
-        except PayloadError:
+        except PayloadError as error:
             if (call := task_type.second_reading(node.task)) is not None:
                 with suppress(PayloadError):
-                    return self._encode(node, call, task_type.for_form(call.form), record)
+                    outputs = self._encode(node, call, task_type.for_form(call.form), record)
+                    if outputs:
+                        # If the wrapper supplies an argument, an output is now decoded for the wrong parameter.
+                        task_type.notices.warn(outputs_bypass_wrapper(error.reason))
+                    return outputs
             raise
 
     def _encode(self, node: Node, task: object, task_type: TaskType, record: Any) -> Sequence[str]:

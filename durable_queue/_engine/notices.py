@@ -67,6 +67,16 @@ def argument_becomes_json(parameter: str, found: Any, annotation: Any) -> Notice
     )
 
 
+def outputs_bypass_wrapper(reason: str) -> Notice:
+    """For a call with outputs that the wrapper's parameters refuse, and those of the decorated function accept."""
+    return Notice(
+        "wrapper",
+        f"a call of {{}} does not fit the parameters of its wrapper ({reason}), so it is read by those of the "
+        "decorated function. If the wrapper supplies an argument, an output may arrive as another value: correct the "
+        "call or the annotation. Otherwise give the wrapper's parameters the names that they have in the function",
+    )
+
+
 def result_is_guessed(read: type) -> Notice:
     """For a function without a return annotation whose output goes to a `bytes` or a `timedelta`."""
     return Notice(

@@ -30,6 +30,12 @@ def became_json_with_a_warning(program, where, got, warned):
     return where in program.slots and bool(program.slots[where].untyped & warned)
 
 
+def escaped_refusal_with_a_warning(program, warnings):
+    """An output that would be misread also fits the parameter that a wrapper supplies, and the log says so."""
+    about_wrappers = (one for one in warnings if "does not fit the parameters of its wrapper" in one)
+    return any("would be misread" in one and _functions_in(one, program) for one in about_wrappers)
+
+
 def is_same_instant_in_utc(plain, got):
     """A datetime loses its time zone."""
     return type(plain) is type(got) is datetime and got == plain and got.tzinfo == UTC
@@ -175,6 +181,8 @@ def _faults_of_error(run, leaf, encrypted):
 
 def _differences(program, plain, queued, encrypted):
     """Yield the kind and the details of each difference that the table does not allow."""
+    if program.is_refusable and escaped_refusal_with_a_warning(program, queued.warnings):
+        return
     plain_calls, seen = dict(plain.module.journal.read()), list(queued.module.journal.read())
     calls, refusal = dict(seen), _refusal(queued)
     needy, warned = _needing_annotations(program, plain, plain_calls), set()

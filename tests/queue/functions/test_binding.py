@@ -8,8 +8,9 @@ import sqlite3
 import weakref
 from collections.abc import Callable
 from contextlib import closing
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
+from pathlib import Path
 from types import ModuleType
 from uuid import UUID
 
@@ -190,6 +191,52 @@ async def test_a_parameter_keeps_its_type_if_a_wrapper_renames_it(result_of):
     assert (
         await result_of(task(functools.wraps(year_of)(lambda value=None: year_of(value))).bind(DAY)) == 2030
     )
+
+
+@task
+async def pause() -> timedelta:
+    return timedelta(seconds=5)
+
+
+@memory_only
+async def test_the_log_warns_if_a_refused_output_fits_the_parameter_that_a_wrapper_supplies(
+    result_of, caplog
+):
+    """S22.14: without the default, the call would fit only the wrapper, and would be refused."""
+
+    async def wrong(session, day: int = 0) -> str:
+        return repr(day)
+
+    async def right(session, day: timedelta = HOUR) -> str:
+        return repr(day)
+
+    call = task(with_session(right)).bind(pause.bind().output)
+    assert await result_of(call, pause) == repr(timedelta(seconds=5))
+    assert caplog.messages == []
+
+    await result_of(task(with_session(wrong)).bind(pause.bind().output), pause)
+    assert (
+        "'wrong' does not fit the parameters of its wrapper (this output's timedelta would be" in caplog.text
+    )
+
+
+@memory_only
+async def test_an_output_that_a_wrapper_passes_on_under_another_name_is_not_refused(result_of):
+    """S22.14: by the names alone, this wrapper cannot be told from one that supplies `source`."""
+
+    @task
+    def locate() -> Path:
+        return Path("in.txt")
+
+    def copy_to(source, path: str = "out.txt") -> str:
+        return f"{source} to {path}"
+
+    @task
+    @functools.wraps(copy_to)
+    def wrapper(path, *args):
+        return copy_to(path, *args)
+
+    assert await result_of(wrapper.bind(locate.bind().output), locate) == "in.txt to out.txt"
 
 
 @memory_only
