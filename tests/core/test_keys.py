@@ -1,8 +1,17 @@
-"""A task that is spawned under the key of an active task follows that task only if the spawner is in its tree."""
+"""When a new task is stored although another task holds its deduplication key."""
 
 import pytest
 
-from durable_queue import DurableQueue, MemoryQueueStorage, TaskContext, task
+from durable_queue import (
+    DurableQueue,
+    FakeQueueClock,
+    ForwardingStorage,
+    MemoryQueueStorage,
+    TaskAlreadyExistsError,
+    TaskContext,
+    TaskStatus,
+    task,
+)
 
 
 @task
@@ -50,3 +59,27 @@ async def test_only_a_task_of_the_holders_tree_spawns_a_successor(place, success
         await queue.drain()
         assert await queue.result(task_id) == 1
         assert len(await queue.get_tasks(type=follow_up)) == successors
+
+
+async def test_an_enqueue_that_loses_a_race_for_its_key_can_still_take_the_lock():
+    """S22.6, S8.3: at its second try it finds an expired holder of its deduplication key, and has to end that task."""
+    inner, clock = MemoryQueueStorage(), FakeQueueClock()
+    other = DurableQueue(inner, tasks=[echo], clock=clock)
+    rivals = []
+
+    class Raced(ForwardingStorage):
+        async def apply(self, changes):
+            if not rivals:
+                rivals.append(await other.enqueue(echo.bind(1), key="input"))
+                rivals.append(await other.enqueue(echo.bind(2), deduplication_key="feed", expires_in=1))
+                clock.advance(2)
+                raise TaskAlreadyExistsError(rivals[0])
+            await super().apply(changes)
+
+    queue = DurableQueue(Raced(inner), tasks=[echo], clock=clock)
+    task_id = await queue.enqueue(
+        echo.bind(echo.bind(1).options(key="input").output), deduplication_key="feed"
+    )
+
+    assert (await queue.get_task(task_id)).depends_on == (rivals[0],)
+    assert (await queue.get_task(rivals[1])).status is TaskStatus.CANCELLED

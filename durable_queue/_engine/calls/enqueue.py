@@ -101,10 +101,11 @@ async def _store(
         return ids_of(nodes, id_of)
 
     try:
-        return await writer.submit(decide)
-    except TaskAlreadyExistsError:
-        if not any(draft.is_keyed or draft.record.key for draft in drafts):
-            raise
+        try:
+            return await writer.submit(decide)
+        except TaskAlreadyExistsError:
+            if not any(draft.is_keyed or draft.record.key for draft in drafts):
+                raise
         # Another process has used the key since the lookup, and the storage checks no preconditions.
         return await writer.submit(decide)
     except NeedsLockError:
