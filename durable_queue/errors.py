@@ -280,6 +280,7 @@ class TaskTimeoutError(DurableQueueError, TimeoutError):
     """The attempt took longer than the ``timeout`` of its function.
 
     This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
+    Middleware may see it.
     """
 
 

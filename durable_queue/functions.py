@@ -99,8 +99,7 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
     the queue's ``tasks=``.
 
     The tasks are stored under the function's name, without its module. Arguments and result are stored as JSON, and are
-    checked and decoded by their annotations. A task that a crash interrupts runs again, unless `rerun_interrupted` is
-    False.
+    checked and decoded by their annotations.
 
     You can also decorate a method. Take the task function from an instance then, as in ``tasks=[app.upload]`` and
     ``app.upload.bind(...)``. The instance is not stored.

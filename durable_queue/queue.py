@@ -479,8 +479,8 @@ class DurableQueue:
                   queue's `capture` returns, it may take 8,192 bytes of JSON.
                 * ``idempotency_key=None``: the value of ``context.idempotency_key``, which by default is the task's id.
                   It does not prevent a second task.
-                * ``deduplication_key=None``: like `key`, but the key becomes free again when its task ends. Give only
-                  one of the two.
+                * ``deduplication_key=None``: if an unfinished task of any function has this key, `enqueue` returns its
+                  id and stores nothing. The key is free again when that task ends. Do not give it together with `key`.
                 * ``deduplicate_running=True``: with False, `enqueue` stores a second task with the same
                   `deduplication_key` if the first has already begun. The second starts after the first has ended in any
                   way.
@@ -561,7 +561,8 @@ class DurableQueue:
             group: the group of the nodes that have no group of their own.
 
         Returns:
-            The id of each node, by its name. If an active task already has a node's key, the id is that task's.
+            The id of each node, by its name. If a task already holds a node's `key` or `deduplication_key`, the id is
+            that task's.
 
         Raises:
             DependencyCycleError: some nodes depend on each other in a cycle. The error's `cycle` names them.

@@ -278,7 +278,7 @@ class StoredTask:
         status: see `TaskStatus`.
         attempts: how many attempts have begun.
         retry_policy: see `RetryPolicy`.
-        created_at: when the task was enqueued. Tasks are ordered by this time.
+        created_at: when the task was enqueued. Tasks of equal priority start in this order.
         updated_at: when it last changed.
         sequence: a number that orders the tasks with the same `created_at`.
         next_attempt_at: the earliest start, or None.

@@ -135,7 +135,10 @@ async def admit(
 
 
 async def _find_keyed_graph(tx: Transaction, drafts: Sequence[Draft]) -> dict[str, str] | None:
-    """Return the ids of a graph with a key if any of its tasks is stored; otherwise the write expects that none is."""
+    """Return the ids of a graph with a key if any of its tasks is stored.
+
+    Otherwise make the write fail if another process stores one of them first.
+    """
     ids = {draft.name: draft.record.id for draft in drafts if draft.is_keyed}
     if await tx.get_many(ids.values()):
         return ids
@@ -170,7 +173,7 @@ class _Admission:
         self._used_outputs = [*outputs]
 
     async def make_records(self, created_at: datetime, first_sequence: int) -> None:
-        """Make a numbered record of each draft, except those that are deduplicated and the inputs of only those."""
+        """Make a numbered record of each draft that is not deduplicated, and of its inputs."""
         # The list grows meanwhile, because an input is stored only if a task that takes its output is.
         for index, draft in enumerate(self._drafts):
             if index and index % CHECKPOINT_EVERY == 0:

@@ -93,7 +93,7 @@ async def _is_in_tree(tx: Transaction, task: StoredTask, top: StoredTask) -> boo
 
 
 async def _may_be_in_tree(tx: Transaction, task: StoredTask, top: StoredTask) -> bool:
-    """Whether the ancestors of a task leave it possible. This spares the many leaves of other trees a walk each.
+    """Whether the ancestors of a task leave it possible. This spares a walk for the children of other trees.
 
     `parent_id` cannot prove it: the input of a child with a key has a parent, but is not in the tree of that parent.
     """
@@ -101,6 +101,7 @@ async def _may_be_in_tree(tx: Transaction, task: StoredTask, top: StoredTask) ->
     while current is not None and current.is_owned:
         # An input does not name the tasks that take its output, but is stored together with them.
         may_be_input = top.takes_outputs and current.created_at == top.created_at
+        # An input without a parent may be shared by a spawned task and a child, so only the walk can tell.
         if may_be_input or current.parent_id is None or current.parent_id == top.id:
             return True
         await tx.keep([current.parent_id])

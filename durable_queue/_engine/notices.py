@@ -71,9 +71,9 @@ def outputs_bypass_wrapper(reason: str) -> Notice:
     """For a call with outputs that the wrapper's parameters refuse, and those of the decorated function accept."""
     return Notice(
         "wrapper",
-        f"a call of {{}} does not fit the parameters of its wrapper ({reason}), so it is read by those of the "
-        "decorated function. If the wrapper supplies an argument, an output may arrive as another value: correct the "
-        "call or the annotation. Otherwise give the wrapper's parameters the names that they have in the function",
+        "a call of {} does not fit the parameters of its wrapper, so it is read by those of the decorated function. "
+        "If the wrapper only passes its arguments on, the call is right: give the wrapper's parameters the function's "
+        f"names. If the wrapper supplies an argument, an output may arrive as another value: {reason}",
     )
 
 

@@ -9,7 +9,6 @@ The source is read and never imported, so the pages do not depend on the version
 from __future__ import annotations
 
 import argparse
-import gc
 import logging.handlers
 import posixpath
 import re
@@ -151,7 +150,8 @@ def parameters_of(thing: griffe.Object) -> list[griffe.Parameter] | None:
         return constructor(thing)
     if not thing.is_function:
         return None
-    return list(thing.parameters)[thing.parent.is_class and "staticmethod" not in thing.labels :]
+    has_self = thing.parent.is_class and "staticmethod" not in thing.labels
+    return list(thing.parameters)[1:] if has_self else list(thing.parameters)
 
 
 # Text
@@ -269,7 +269,7 @@ class Reference:
         written = list(self._parameters(parameters))
         start, end = f"class {thing.name}(", ")"
         if thing.is_function:
-            start = f"{'async ' * ('async' in thing.labels)}def {thing.name}("
+            start = f"async def {thing.name}(" if "async" in thing.labels else f"def {thing.name}("
             if thing.returns and not (thing.overloads and str(thing.returns) == "Any"):
                 end += f" -> {self._code(thing.returns)}"
         text = start + ", ".join(written) + end
@@ -337,8 +337,9 @@ class Reference:
                 yield from self._section(thing, section)
         for parameter in parameters_of(thing) or ():
             # A docstring that has each option with its default needs no list of them.
-            if not all(f"``{option}=" in thing.docstring.value for option in self._options(parameter)):
-                names = ", ".join(f"`{option}=`" for option in self._options(parameter))
+            options = self._options(parameter)
+            if any(f"``{option}=" not in thing.docstring.value for option in options):
+                names = ", ".join(f"`{option}=`" for option in options)
                 yield f"**Keywords for `{parameter.name}`:** {names}"
         if thing.is_class:
             yield from self._about_class(entry, attributes)
@@ -360,7 +361,9 @@ class Reference:
                 yield "\n".join(item(str(one.annotation), one.description) for one in section.value)
             case Section.returns | Section.yields:
                 # Griffe takes each line for a value of its own, and a word before a colon for its name.
-                lines = (f"{one.name}: " * bool(one.name) + one.description for one in section.value)
+                lines = (
+                    f"{one.name}: {one.description}" if one.name else one.description for one in section.value
+                )
                 yield f"**{section.kind.value.title()}:** {markdown(' '.join(lines))}"
             case _:
                 self.faults.append(f"the docstring of {thing.path} has a section that no page can show")
@@ -414,19 +417,29 @@ class Reference:
         return re.sub(r"(?<![\[\w`])`([\w.]+)`(?!`)", link, text).replace("``", "`")
 
 
+def out_of_date(files: dict[str, str], folder: Path) -> list[str]:
+    """Return the names of the pages that a folder lacks, or has with another text."""
+    return [
+        name
+        for name, text in files.items()
+        if not (folder / name).exists() or (folder / name).read_text("utf-8") != text
+    ]
+
+
 def main() -> None:
     """Write or check the pages, and exit with the faults."""
     parser = argparse.ArgumentParser(prog="python -m tests.docs.api_pages", description=__doc__)
     parser.add_argument("--check", action="store_true", help="write nothing; fail if a page is out of date")
     is_check = parser.parse_args().check
-    gc.disable()  # All that is read stays in use, and the collector would take a third of the time.
     reference = Reference(load(ROOT, PACKAGES), PAGES)
-    for name, text in reference.files.items():
-        file = ROOT / "docs" / "reference" / name
-        if not is_check:
-            file.write_text(text, "utf-8", newline="\n")
-        elif not file.exists() or file.read_text("utf-8") != text:
-            reference.faults.append(f"docs/reference/{name} is out of date; run `make api`")
+    folder = ROOT / "docs" / "reference"
+    if is_check:
+        reference.faults += [
+            f"{name} is out of date; run `make api`" for name in out_of_date(reference.files, folder)
+        ]
+    else:
+        for name, text in reference.files.items():
+            (folder / name).write_text(text, "utf-8", newline="\n")
     sys.exit("\n".join(reference.faults) or None)
 
 

@@ -116,3 +116,13 @@ def test_a_missing_or_repeated_name_is_reported(generate, names, fault):
     (reported,) = generate(names=names).faults
 
     assert fault in reported
+
+
+def test_a_changed_or_missing_page_is_out_of_date(tmp_path):
+    from tests.docs.api_pages import out_of_date  # noqa: PLC0415 - `make test` has no griffe
+
+    (tmp_path / "same.md").write_text("new")
+    (tmp_path / "changed.md").write_text("old")
+    files = dict.fromkeys(["same.md", "changed.md", "missing.md"], "new")
+
+    assert out_of_date(files, tmp_path) == ["changed.md", "missing.md"]

@@ -182,6 +182,7 @@ def _faults_of_error(run, leaf, encrypted):
 def _differences(program, plain, queued, encrypted):
     """Yield the kind and the details of each difference that the table does not allow."""
     if program.is_refusable and escaped_refusal_with_a_warning(program, queued.warnings):
+        # The misread value may reach any later call, so the whole program goes unchecked.
         return
     plain_calls, seen = dict(plain.module.journal.read()), list(queued.module.journal.read())
     calls, refusal = dict(seen), _refusal(queued)

@@ -15,6 +15,7 @@ if __name__ == "__main__":
         for block in [*blocks(guides / "postgresql.md"), *blocks(guides / "transactions.md")]
         if block.language == "python" and "DATABASE_URL" in block.code
     )
+    assert "PostgresEnqueuer" in source
     with Server() as server, TemporaryDirectory() as folder:
         environment = {**os.environ, "DATABASE_URL": server.dsn}
         subprocess.run(

@@ -215,9 +215,8 @@ async def test_the_log_warns_if_a_refused_output_fits_the_parameter_that_a_wrapp
     assert caplog.messages == []
 
     await result_of(task(with_session(wrong)).bind(pause.bind().output), pause)
-    assert (
-        "'wrong' does not fit the parameters of its wrapper (this output's timedelta would be" in caplog.text
-    )
+    assert "'wrong' does not fit the parameters of its wrapper" in caplog.text
+    assert "may arrive as another value: this output's timedelta would be" in caplog.text
 
 
 @memory_only
