@@ -241,7 +241,7 @@ class Drafting:
             if (call := task_type.second_reading(node.task)) is not None:
                 with suppress(PayloadError):
                     outputs = self._encode(node, call, task_type.for_form(call.form), record)
-                    if outputs:
+                    if outputs and _takes_plain_arguments(task_type, node.task):
                         # If the wrapper supplies an argument, an output is now decoded for the wrong parameter.
                         task_type.notices.warn(outputs_bypass_wrapper(error.reason))
                     return outputs
@@ -326,6 +326,17 @@ def tolerated_among(outputs: Mapping[str, bool]) -> frozenset[str]:
 def keyed_id(task_type: str, key: str) -> str:
     """Return the id that every program, and every release, makes for a key (S22.6)."""
     return blake2b(f"{task_type}\0{key}".encode(), digest_size=16, person=b"task key").hexdigest()
+
+
+def _takes_plain_arguments(task_type: TaskType, call: Any) -> bool:
+    """Whether the parameters of a type accept those arguments of a call that hold no outputs."""
+    try:
+        task_type.codec.write(
+            {name: value for name, value in call.arguments.items() if not has_outputs(value)}
+        )
+    except PayloadError:
+        return False
+    return True
 
 
 def _random_ids(now: datetime) -> Iterator[str]:

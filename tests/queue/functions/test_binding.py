@@ -239,6 +239,26 @@ async def test_an_output_that_a_wrapper_passes_on_under_another_name_is_not_refu
 
 
 @memory_only
+async def test_no_warning_if_a_wrapper_refuses_only_a_value_beside_an_output(result_of, caplog):
+    """S22.14: the wrapper's own names have no annotations, and a path is not JSON."""
+
+    @task
+    def locate() -> Path:
+        return Path("b")
+
+    def join(*paths: Path) -> str:
+        return Path(*paths).as_posix()
+
+    @task
+    @functools.wraps(join)
+    def wrapper(first, second):
+        return join(first, second)
+
+    assert await result_of(wrapper.bind(Path("a"), locate.bind().output), locate) == "a/b"
+    assert caplog.messages == []
+
+
+@memory_only
 async def test_the_log_warns_of_a_second_form_of_a_task_function(make_queue, caplog, monkeypatch):
     """S22.14: `functools.wraps` has copied `bind`, so both names give the same calls."""
 
