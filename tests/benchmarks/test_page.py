@@ -85,8 +85,14 @@ def test_no_section_keeps_the_figures_of_an_earlier_run(before):
     assert text() == before
 
 
-def test_the_page_names_the_modules_and_the_versions_of_the_other_queues():
+def test_the_page_names_the_versions_of_the_other_queues():
     pins = re.findall(r"(\S+)==(\S+)", (ROOT / "tests/benchmarks/requirements.txt").read_text("utf-8"))
-    names = [*map(" ".join, pins), *(f"`{name}`" for name in command.MODULES)]
 
-    assert [name for name in names if name not in text().lower()] == []
+    assert pins
+    assert [pin for pin in pins if " ".join(pin) not in text().lower()] == []
+
+
+def test_contributing_names_the_modules():
+    contributing = (ROOT / "CONTRIBUTING.md").read_text("utf-8")
+
+    assert [name for name in command.MODULES if f"`{name}`" not in contributing] == []

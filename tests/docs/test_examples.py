@@ -41,6 +41,11 @@ def program(page: Path) -> str:
     return source
 
 
+def module_of(page: Path) -> str:
+    """An identifier for a page. A guide and its reference page have the same file name."""
+    return re.sub(r"\W", "_", name_of(page))
+
+
 def keyring_in_memory():
     from keyring.backend import KeyringBackend  # noqa: PLC0415 - `make test` has no keyring
 
@@ -66,8 +71,9 @@ def run_page(tmp_path, monkeypatch, request):
         monkeypatch.chdir(tmp_path)
         if "DATABASE_URL" in program(page):
             postgres = request.getfixturevalue("postgres")
-            postgres.execute("CREATE DATABASE documentation")
-            monkeypatch.setenv("DATABASE_URL", postgres.dsn_of(database="documentation"))
+            database = module_of(page).lower()
+            postgres.execute(f"CREATE DATABASE {database}")
+            monkeypatch.setenv("DATABASE_URL", postgres.dsn_of(database=database))
         # Never the passwords of whoever runs the tests.
         monkeypatch.setattr("keyring.core._keyring_backend", keyring_in_memory())
         # Classes find their module here when their annotations are resolved.
@@ -130,8 +136,7 @@ def test_the_migration_example_reads_the_first_version(run_page):
 def test_the_python_of_all_pages_passes_mypy(tmp_path):
     """One process checks all pages and the example files."""
     for page in PAGES:
-        module = re.sub(r"\W", "_", name_of(page))
-        (tmp_path / f"{module}.py").write_text(program(page), "utf-8")
+        (tmp_path / f"{module_of(page)}.py").write_text(program(page), "utf-8")
     files = [*tmp_path.glob("*.py"), *(ROOT / "docs" / "examples").glob("*.py")]
     checked = subprocess.run(
         [sys.executable, "-m", "mypy", "--strict", *files],

@@ -160,7 +160,10 @@ def test_the_example_in_the_help_is_a_jobs_file(cli):
 
 
 def test_the_reference_has_every_option(cli):
-    page = (ROOT / "docs/reference/operating-a-queue.md").read_text("utf-8")
+    page = "".join(
+        (ROOT / "docs/reference" / name).read_text("utf-8")
+        for name in ("operating-a-queue.md", "encryption.md")
+    )
     commands = set(re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)) - {"run", "web", "work"}
     assert "why" in commands
     common = {"--help", "--json", "--key-file", "--schema"}
