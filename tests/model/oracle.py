@@ -1060,18 +1060,25 @@ class Oracle:
             else:
                 self._fail(item, "TaskInterruptedError")
 
-    def rest(self, noticed: Collection[str] = (), *, after_fault: bool = False) -> None:
+    def rest(
+        self, noticed: Collection[str] = (), *, after_fault: bool = False, went_ahead: Collection[str] = ()
+    ) -> None:
         """Let everything happen that the clauses have happen now.
 
         Args:
             noticed: what a storage that is not prompt is known to have found expired.
             after_fault: whether a write may have failed. Its claim is then repeated alone, so such a storage ends the
                 expired tasks before that one only at a later claim (S10.5).
+            went_ahead: the tasks that have started, if they may have passed a claim that failed three times (S10.5).
         """
         self._passed_over.clear()
         may_overlook = after_fault and not self._is_prompt
         overlooked = {item.id for item in self._overdue() if may_overlook and item.id not in noticed}
         active = [item for item in self.items.values() if item.is_active]
+        last_runs = {item.id for item in active if _is_last_run(item, item.attempts + 1)}
+        if not last_runs.isdisjoint(went_ahead):
+            # S7.18: the task whose claim has failed now has to wait for the one that has passed it.
+            overlooked |= last_runs.difference(went_ahead)
         for task_id in self.running:
             if self.items[task_id].is_forced:
                 self._end(self.items[task_id], "cancelled", "CancelledError")

@@ -429,6 +429,7 @@ class Side:
         self.oracle.rest(
             {task.id for task in self.records if _reason(task) == expired and task.status.is_terminal},
             after_fault=self._has_failed,
+            went_ahead=() if self._is_orderly else _starts(_told(self.events[self._seen :])),
         )
         self.oracle.learn_outlasted({task.id: task.depends_on for task in self.records})
         self._has_failed = False

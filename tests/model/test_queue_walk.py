@@ -39,7 +39,7 @@ def test_the_input_of_a_child_with_a_key_spawns_no_successor():
 
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
-    monkeypatch.setattr(Oracle, "rest", lambda self, noticed, after_fault: 1 / 0)
+    monkeypatch.setattr(Oracle, "rest", lambda self, noticed, **how: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         go(walks=1, steps=1)
     assert capsys.readouterr().out.count("This walk went wrong:\nstate.open(") == 1
