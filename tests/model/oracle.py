@@ -1089,7 +1089,7 @@ class Oracle:
                 [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
             )
             or self._judge(self.items)
-            or self._cancel_inputs_of_expired()
+            or self._cancel_inputs_of_expired(noticed)
             or self._claim(overlooked)
         ):
             pass
@@ -1121,13 +1121,16 @@ class Oracle:
         self._expired += [item.id for item in items if item.inputs]
         return bool(items)
 
-    def _cancel_inputs_of_expired(self) -> bool:
+    def _cancel_inputs_of_expired(self, noticed: Collection[str] = ()) -> bool:
         """S23.7: after the dependents have had their verdicts."""
         while self._expired and self._judge(self.items):
             pass
         expired, self._expired = self._expired, []
         for item in filter(None, map(self.items.get, expired)):
             if _dead_reason(item) == "expired":
+                # S8.2: a storage that is not prompt may have found an input expired before the task that takes it.
+                inputs = {one.id for one in self._below([item])}.intersection(noticed)
+                self._expire([one for one in self._overdue() if one.id in inputs])
                 self._cancel_trees([item])
         return bool(expired)
 
