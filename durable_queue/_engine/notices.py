@@ -191,6 +191,12 @@ SPAWNS_ITSELF = Notice(
     "without end; use key= to run a call only once, or give the spawn a delay",
 )
 
+REPEATED_AFTER_SIGNAL = Notice(
+    "signal",
+    "a call of {} has returned, but will be repeated, because Ctrl+C or SIGTERM may have ended its subprocess and "
+    "left half a result; if the function must not run twice, give it rerun_interrupted=False",
+)
+
 MIGRATION_LOSES_FACTS = Notice(
     "migrate",
     "migrate of {} has moved or removed a value that was stored with its subclass or its unset fields; at a new place, "

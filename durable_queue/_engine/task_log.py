@@ -29,10 +29,15 @@ class TaskLog:
         self._shows_tracebacks = shows_tracebacks
         self._parked_types: set[str] = set()
         self._types_on_last_run: set[str] = set()
+        self._logged_failures: set[tuple[str, str]] | None = None
 
     def show_tracebacks(self) -> None:
         """Log the text and the traceback of each failed attempt from now on."""
         self._shows_tracebacks = True
+
+    def keep_to_first_failures(self) -> None:
+        """Warn only about the first failure of each type and error class, for a caller that lists them all itself."""
+        self._logged_failures = set()
 
     @contextmanager
     def expecting_failure(self, task_id: str, raised_at: str | None) -> Iterator[None]:
@@ -75,7 +80,7 @@ class TaskLog:
         # A retried parent fails again without an attempt of its own.
         attempt = f" (attempt {task.attempts} of {task.retry_policy.max_attempts})" if task.attempts else ""
         logger.log(
-            logging.DEBUG if is_between else logging.WARNING,
+            logging.DEBUG if is_between or self._is_repetition(task) else logging.WARNING,
             "task %r of type %r failed%s: %s",
             task.id,
             task.type,
@@ -83,6 +88,15 @@ class TaskLog:
             _failure_summary(task, raised_at, self._registry, is_confidential=self._is_confidential),
             extra={"task_id": task.id, "task_type": task.type},
         )
+
+    def _is_repetition(self, task: StoredTask) -> bool:
+        """Note a failure, and return whether the warning about an earlier one stands for it."""
+        if self._logged_failures is None or task.last_failure is None:
+            return False
+        failure = task.type, task.last_failure.error_type
+        is_known = failure in self._logged_failures
+        self._logged_failures.add(failure)
+        return is_known
 
     def parked(self, task: StoredTask) -> None:
         """Log the first parked task of each type."""

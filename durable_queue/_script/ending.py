@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from durable_queue._operator.display import describe_count, label
 from durable_queue._script.failures import FailureList
-from durable_queue._script.messages import Messages, advice, is_on_terminal, say
+from durable_queue._script.messages import Messages, advice, is_on_terminal, next_run_repeats, say
 from durable_queue._script.stored_run import StoredRun
 from durable_queue.blocking import BlockingQueue
 from durable_queue.errors import QueueStateError, TaskFailedError
@@ -47,6 +47,8 @@ class Ending:
             say("\n".join([listing.text(with_data=with_data), *listing.hints()]))
         unfinished = [task for task in run.tops if task.status is not TaskStatus.COMPLETED]
         if not unfinished:
+            if repeated := self._uncached_successes_beside(tolerated):
+                say(next_run_repeats(repeated))
             return
         failures = run.fatal_failures()
         unsafe = list(filter(run.needs_manual_retry, failures))
@@ -55,15 +57,23 @@ class Ending:
             self._stuck(active) if active else self._failed(unfinished[0], needs_manual_retry=bool(unsafe))
         )
         if failures:
-            heading = f"{len(failures):,} of {describe_count(len(run.tasks), 'task')} failed:"
-            listing = FailureList(heading, failures, run, self.messages)
+            count = f"{len(failures):,} of {describe_count(len(run.tasks), 'task')} failed"
+            listing = FailureList(f"{count}:", failures, run, self.messages)
             if with_data:
                 say(listing.text(with_data=True))
-            for note in (listing.text(with_data=False), *listing.hints()):
-                error.add_note(note)
+                error.add_note(f"{count}; run has listed the failures on the terminal, above this error.")
+            else:
+                error.add_note(listing.text(with_data=False))
+            for hint in listing.hints():
+                error.add_note(hint)
         if unsafe:
             error.add_note(self.messages.manual_retry(unsafe))
         raise error
+
+    def _uncached_successes_beside(self, failures: Sequence[StoredTask]) -> list[StoredTask]:
+        """Return the completed calls of the uncached functions that have these failures, except for parents."""
+        functions = {task.type for task in failures if not self.run.is_cached(task)}
+        return [task for task in self.run.completed() if task.type in functions and task.children is None]
 
     def _stuck(self, top: StoredTask) -> Exception:
         error = self.messages.stuck(explanation_of(top, self.queue))

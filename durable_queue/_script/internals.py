@@ -65,6 +65,10 @@ class Internals:
         """Have the cache write why calls run again with this function, instead of to the log."""
         self._engine.services.cache.say = say
 
+    def log_only_first_failures(self) -> None:
+        """Have the log warn only about the first failure of each function and error class."""
+        self._engine.log.keep_to_first_failures()
+
     def write(self, rule: Callable[[Transaction], Awaitable[T]]) -> T:
         """Run a rule in one transaction, and return its answer."""
         return self._queue.call(self._engine.writer.change(rule))

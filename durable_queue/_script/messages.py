@@ -14,11 +14,12 @@ from durable_queue._operator.display import describe_count, describe_time, label
 from durable_queue._script.marks import ROOT_KEY
 from durable_queue._script.stored_run import StoredRun
 from durable_queue._util.storage_faults import advice_on_fault, fault_of, with_cause
-from durable_queue.errors import QueueStateError, StorageError
+from durable_queue.errors import QueueInUseError, QueueStateError, StorageError
 from durable_queue.tasks import StoredTask, TaskStatus
 
 TO_BEGIN_ANEW = "To begin anew, pass fresh=True."
 TO_REPEAT_THEM = "To begin anew and repeat them, pass fresh=True."
+WORK_IS_KEPT = "Stopped. The finished work is kept for the next run."
 
 
 def say(text: str) -> None:
@@ -36,10 +37,17 @@ def is_on_terminal() -> bool:
     return False
 
 
-def continuing(root: StoredTask, done: int, total: int) -> str:
+def continuing(root: StoredTask, run: StoredRun) -> str:
     """Return the line of a run that goes on."""
+    done, total = len(run.completed()), len(run.tasks)
     verb = "is" if 1 in (done, total) else "are"
-    return f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
+    line = f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
+    if not (done or run.parents or run.has_spawned):
+        return line
+    return (
+        f"{line}. It keeps its list of calls and their finished results, even if files, folders or code have "
+        "changed; fresh=True begins anew."
+    )
 
 
 def beginning_anew(reason: str) -> str:
@@ -51,6 +59,14 @@ def calls_are_repeated(tasks: Sequence[StoredTask], adjective: str) -> str:
     """Return the clause that beginning anew would repeat some calls."""
     functions = listed(list(dict.fromkeys(task.type for task in tasks)))
     return f"{describe_count(len(tasks), f'{adjective} call')} of {functions} would be repeated"
+
+
+def next_run_repeats(tasks: Sequence[StoredTask]) -> str:
+    """Return the line of a run that returns with failures, about the calls that trying them again would repeat."""
+    return visible(
+        f"The next run begins anew, so {calls_are_repeated(tasks, 'completed')}. "
+        "With cache_by=, a function skips each call that has completed since it got that option."
+    )
 
 
 def has_kept(*, plan: bool, results: bool) -> str | None:
@@ -127,6 +143,13 @@ class Messages:
         return QueueStateError(
             f"this storage is the queue of an application: it has the task {task.id!r} of {task.type!r}, which run "
             "has not made. Give run a file or a schema of its own"
+        )
+
+    def in_use(self, consumer: object) -> QueueInUseError:
+        """Return the error for a storage that another queue consumes; `consumer` is None if that one is unknown."""
+        return QueueInUseError(
+            f"this storage is in use by {consumer or 'another queue'}, and a storage holds one run at a time. "
+            "Wait until that has ended, or give this run a file or a schema of its own"
         )
 
     def other_run(self, root: StoredTask, kept: str, where: str) -> QueueStateError:

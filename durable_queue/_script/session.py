@@ -30,7 +30,13 @@ from durable_queue._script.stored_run import StoredRun, has_finished
 from durable_queue._script.waiting import Waiting
 from durable_queue._util.checks import check_kind
 from durable_queue.calls import Call, Output, declaration_of
-from durable_queue.errors import QueueClosedError, QueueStateError, StorageError, TaskFailedError
+from durable_queue.errors import (
+    QueueClosedError,
+    QueueInUseError,
+    QueueStateError,
+    StorageError,
+    TaskFailedError,
+)
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
@@ -115,6 +121,7 @@ class Session:
         self._registry, self._clock = self._internals.registry, self._internals.clock
         self._registry.leave_to_others(marks.why_foreign)
         self._internals.write_cache_lines_with(lambda line: say(visible(line)))
+        self._internals.log_only_first_failures()
         self._queue = queue
         self._stop_grace = options.get("stop_grace")
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
@@ -129,7 +136,7 @@ class Session:
         # First, so that a call which cannot be stored leaves the last run as it is.
         identity = marks.identity_of(call, self._registry, self._clock)
         self._check_before_start()
-        queue.start(paused=True)
+        self._start()
         program = Program(self._registry)
         has_returned = self._has_last_run_returned()
         if not (fresh or has_returned) and (going_on := self._going_on(identity, program)):
@@ -148,6 +155,13 @@ class Session:
         ]
         # A task that does not decrypt is left to `start`, whose error names the missing key.
         self._refuse_foreign(task for task in first if not task.is_encrypted)
+
+    def _start(self) -> None:
+        try:
+            self._queue.start(paused=True)
+        except QueueInUseError:
+            # The storage's own error advises a standby, which `run` refuses.
+            raise self._messages.in_use(self._queue.consumer()) from None
 
     def _has_last_run_returned(self) -> bool:
         # The root is the oldest task.
@@ -208,7 +222,7 @@ class Session:
         self._internals.write(reopen)
         self._internals.call_before_writes(recorder.before_write)
         completed = last.completed()
-        for line in (*not_taken_up, messages.continuing(root, len(completed), len(last.tasks))):
+        for line in (*not_taken_up, messages.continuing(root, last)):
             say(line)
         try:
             return self._finish(root.id, progress, sum(task.skipped for task in completed), not_taken_up)
@@ -222,8 +236,14 @@ class Session:
         self, root_id: str, progress: Progress, hits: int = 0, not_taken_up: Sequence[str] = ()
     ) -> Any:
         root = self._queue.get_task(root_id)
-        with showing(progress, self._queue, visible(root.type if root else ""), hits) as tick:
-            self._work(tick)
+        try:
+            with showing(progress, self._queue, visible(root.type if root else ""), hits) as tick:
+                self._work(tick)
+        except KeyboardInterrupt:
+            # A storage that fails may lack the last results.
+            if not self._internals.is_storage_failing:
+                say(messages.WORK_IS_KEPT)
+            raise
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
             run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)

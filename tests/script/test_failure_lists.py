@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
+import logging
 import re
 import sys
 from pathlib import Path
 
 import pytest
 
-from durable_queue import MemoryQueueStorage, TaskFailedError, run, task
+from durable_queue import BlockingQueue, MemoryQueueStorage, TaskFailedError, run, task
 from durable_queue.encryption import Keys, new_key
 
 
@@ -75,6 +76,76 @@ def test_a_terminal_gets_the_arguments_and_the_first_line_of_each_error(
         r"no such \\x1b\[31mdomain: ada@",
         without_ids(capsys.readouterr().err)[2],
     )
+
+
+def test_a_terminal_gets_the_list_once(on_terminal, capsys):
+    """S30.6: the exception keeps the count."""
+    on_terminal()
+    error = failure_of(merge.bind(["ada@"]))
+    assert "1 of 3 tasks failed; run has listed" in error
+    assert (capsys.readouterr().err + error).count("1 call of send with ValueError") == 1
+
+
+def logged_failures(caplog):
+    warnings = (record.message for record in caplog.records if record.levelno >= logging.WARNING)
+    return sorted(re.findall(r"of type '(\w+)' failed.*?: (\w+)", "\n".join(warnings)))
+
+
+def test_the_log_has_the_first_failure_of_each_function_and_error_class(caplog):
+    """S30.6: that holds for each call of `run`."""
+    storage = MemoryQueueStorage()
+    for _ in range(2):
+        caplog.clear()
+        failure_of(merge.bind(["a", "nobody", "b", "nobody"]), storage)
+        assert logged_failures(caplog) == [
+            ("merge", "DependencyFailedError"),
+            ("send", "KeyError"),
+            ("send", "ValueError"),
+        ]
+
+
+def test_all_failures_are_logged_with_tracebacks_and_in_any_other_queue(caplog):
+    """S30.6, S22.19."""
+    call = merge.bind(["a", "b"], tolerates=True)
+    run(call, MemoryQueueStorage(), log_tracebacks=True)
+    assert caplog.text.count("of type 'send' raised:") == 2
+    caplog.clear()
+    with BlockingQueue(MemoryQueueStorage(), tasks=[merge, clean, send]) as queue:
+        queue.result(queue.enqueue(call))
+    assert logged_failures(caplog) == [("send", "ValueError")] * 2
+
+
+@pytest.mark.parametrize(
+    ("cache", "tolerated", "needed", "repeated"),
+    [
+        (False, ["a", "bad", "b", "parent"], [], ["3 completed calls of mail"]),
+        (True, ["a", "bad"], [], []),
+        (False, ["bad"], [], []),
+        (False, ["a", "b"], [], []),
+        (False, ["a", "bad"], ["bad"], []),
+    ],
+    ids=["uncached", "cached", "none completed", "none failed", "the run fails"],
+)
+def test_a_run_that_returns_with_failures_says_what_the_next_one_repeats(
+    capsys, cache, tolerated, needed, repeated
+):
+    """S30.6: the child of the parent counts. The parent does not, and neither does `clean`, which has no failure."""
+
+    @task(cache=cache)
+    def mail(to: str) -> None:
+        if to == "bad":
+            raise ConnectionError
+        return mail.bind("child").output if to == "parent" else None
+
+    @task
+    def mail_all() -> tuple[Path, list[None]]:
+        outputs = [mail.bind(to).output_or(None) for to in tolerated]
+        return clean.bind(Path("list")).output, outputs + [mail.bind(to).output for to in needed]
+
+    with pytest.raises(TaskFailedError) if needed else contextlib.nullcontext():
+        run(mail_all.bind(), MemoryQueueStorage(), tasks=[mail, mail_all, clean])
+    line = r"The next run begins anew, so (.*) would be repeated\. With cache_by="
+    assert re.findall(line, capsys.readouterr().err) == repeated
 
 
 @pytest.mark.parametrize("tolerates", [False, True])

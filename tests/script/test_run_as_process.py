@@ -52,14 +52,18 @@ def test_a_killed_run_goes_on_and_a_pipe_gets_no_bar():
         pass
     done = finish("a", "b", "c")
     assert done.stdout.splitlines() == ["a b c", "False"]
-    assert re.fullmatch(r"Continuing the run of [-\d :]+: 1 of 4 tasks is done\n", done.stderr)
+    assert re.fullmatch(r"Continuing the run of [-\d :]+: 1 of 4 tasks is done\. It keeps .*\n", done.stderr)
     assert calls() == ["a", "b", "b", "c"]
 
 
 def test_a_second_process_is_refused():
     """S30.7."""
     with blocked_in("a", "a"):
-        assert "QueueInUseError" in finish("a").stderr
+        error = finish("a").stderr
+    assert error.count("Traceback") == 1
+    assert re.search(
+        r"InUseError: this storage is in use by process \d+ .* Wait until .* of its own\n$", error
+    )
     assert calls() == ["a"]
 
 
@@ -86,7 +90,9 @@ def test_ctrl_c_waits_for_the_running_task():
             process.stderr.readline() == "Waiting for 1 running task. Press Ctrl+C again to stop at once.\n"
         )
         Path("block a").unlink()
-        assert process.stderr.read().endswith("KeyboardInterrupt\n")
+        said = process.stderr.read()
+        assert said.startswith("Stopped. The finished work is kept for the next run.\n")
+        assert said.endswith("KeyboardInterrupt\n")
         assert process.wait() == -signal.SIGINT
     assert calls() == ["a"]
     assert finish("a", "b").stdout.startswith("a b\n")
@@ -210,9 +216,11 @@ def test_a_call_that_returns_a_path_after_ctrl_c_has_ended_its_subprocess_runs_a
         os.killpg(process.pid, signal.SIGINT)
         next(line for line in process.stderr if "Waiting for 1 running task" in line)
         Path("block").unlink()
+        said = process.stderr.read()
         assert process.wait() == -signal.SIGINT
     subprocess.run([sys.executable, "convert.py"], check=True)
     assert Path("out").read_text() == left
+    assert ("a call of 'convert' has returned, but will be repeated" in said) == (left == "whole")
 
 
 @not_on_windows("it cannot tell that a subprocess has ended")

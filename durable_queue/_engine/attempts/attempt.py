@@ -76,6 +76,7 @@ from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
 from durable_queue._engine.caching.cache import Miss
 from durable_queue._engine.caching.calls import CachedCall
+from durable_queue._engine.notices import REPEATED_AFTER_SIGNAL
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
@@ -316,6 +317,7 @@ class Attempt:
 
         self._phase = "returned"
         if may_be_spoiled and await self._is_spoiled(task_type, value, subprocesses):
+            task_type.notices.warn(REPEATED_AFTER_SIGNAL)
             return Requeued()
         if miss is None and self._is_simple_result(value):
             return task_type.completed(value, self._elapsed())
