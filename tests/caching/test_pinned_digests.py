@@ -1,0 +1,26 @@
+"""The digests are a stored format. Release 0.5.0 has produced the expected ones, so do not record them anew."""
+
+import importlib
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.platforms import IS_WINDOWS
+
+PINNED = Path(__file__).with_name("pinned")
+EXPECTED = PINNED / "{}.{}.json".format(*sys.version_info)
+OF_POSIX = ("paths", "relative_path", "folder", "folders")
+
+
+@pytest.mark.skipif(not EXPECTED.exists(), reason="pinned_digests.py says how to pin them for this Python")
+def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch):
+    """S29.20."""
+    monkeypatch.syspath_prepend(PINNED)
+    expected = json.loads(EXPECTED.read_text())
+
+    found = importlib.import_module("pinned_digests").stored_digests()
+
+    names = [name for name in expected if not (IS_WINDOWS and name.endswith(OF_POSIX))]
+    assert {name: found.get(name) for name in names} == {name: expected[name] for name in names}
