@@ -65,7 +65,8 @@ class UndeclaredSchedules:
             self._has_warned = True
             logger.warning(
                 "stored schedules run that this program has not declared: %s%s; a schedule goes on after its "
-                "schedule() call is renamed or removed, so end those that you no longer want with unschedule(name)",
+                "schedule() call is renamed or removed, so end those that you no longer want with unschedule(name). "
+                "Schedules that were made at run time, such as those of your users, are fine",
                 ", ".join(map(repr, names[:_MOST_NAMES])),
                 f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else "",
                 extra={"task_id": None, "task_type": None},

@@ -35,6 +35,7 @@ async def test_a_renamed_schedule_is_named_once_for_each_start(release, clock, c
 
     assert "has not declared: 'old'; " in caplog.messages[0]
     assert "unschedule" in caplog.messages[0]
+    assert "made at run time, such as those of your users, are fine" in caplog.messages[0]
 
 
 async def test_at_most_three_are_named(release, clock, caplog):
