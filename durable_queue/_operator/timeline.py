@@ -65,7 +65,7 @@ class Span:
 
     @property
     def lost(self) -> timedelta:
-        """How long its other attempts and the pauses between them took, including the wait for the next one."""
+        """How long its other attempts took, with the waits before the first, between them and for the next one."""
         pause = self.ended - self.stopped
         return pause + (self.started - self.ready) if self.is_repeated else pause
 

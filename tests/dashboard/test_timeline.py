@@ -274,7 +274,15 @@ def test_the_moment_until_a_failure_is_stored_is_no_other_attempt(queue, mount):
     root = Site(queue).crawl(1, broken=[0])
     text = mount(queue).get("timeline", id=root).text
     assert "failed with OSError · critical path" in text
-    assert "the pauses between them took" not in text
+    assert "Other attempts" not in text
+
+
+def test_the_time_of_other_attempts_is_said_to_include_the_wait_before_them(file, web):
+    times = {"created_at": NOON, "started_at": NOON + 4 * SECOND, "updated_at": NOON + 4 * SECOND}
+    flaky = record("flaky", "completed", attempts=2, **times)
+    store(flaky, record("last", "completed", attempts=1, needs=["flaky"], **times), path=file)
+    text = web(file).get("timeline", id="id-last").text
+    assert "Other attempts and the waits before and between them took 4" in text
 
 
 def test_it_says_what_is_sampled_or_deleted(queue, mount, monkeypatch):
