@@ -11,6 +11,7 @@ import pytest
 
 from durable_queue import BlockingQueue, TaskStatus
 from durable_queue.__main__ import main
+from durable_queue._runners.process.log import ChildLog
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import IS_WINDOWS
 
@@ -45,9 +46,21 @@ async def cancelled_after_signal(is_asked):
         raise ConnectionError
     raise TaskCancelledError
 
+async def cancel_one_and_expire_one():
+    await queue.cancel(await queue.enqueue(step.bind("None"), delay=60))
+    late = await queue.enqueue(step.bind("None"), depends_on=[TaskContext.current().task_id], expires_in=0.01)
+    with queue.subscribe(TaskCancelled) as events:
+        if not (await queue.get_task(late)).status.is_terminal:
+            await anext(events)
+    send(signal.SIGTERM)
+
 @task(run_in="process")
 def echo(text: str) -> str:
     return text
+
+@task(run_in="process")
+def evaluate(code: str) -> None:
+    exec(code)
 
 def send(number):
     signal.raise_signal(number) if os.name == "nt" else os.kill(os.getpid(), number)
@@ -59,7 +72,7 @@ async def hang(number):
 storage = SqliteQueueStorage("q.db")
 
 def make(kind=DurableQueue, **options):
-    return kind(storage, tasks=[step, fail, echo, block], **options)
+    return kind(storage, tasks=[step, fail, echo, evaluate, block], **options)
 
 queue, blocking, standby = make(), make(BlockingQueue), make(standby=True)
 impatient, impatient_blocking = make(stop_grace=0), make(BlockingQueue, stop_grace=0)
@@ -120,6 +133,7 @@ def folder(tmp_path, monkeypatch, caplog):
     (tmp_path / "shop.py").write_text(APP)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(ChildLog, "style", None)
     caplog.set_level(logging.INFO, "durable_queue")
     yield
     sys.modules.pop("shop", None)
@@ -339,6 +353,30 @@ def test_each_attempt_is_logged_without_data_and_processes_find_the_module(start
         "'echo' completed",
     ):
         assert log.count(line) == 1
+
+
+@pytest.mark.slow
+def test_a_task_in_a_process_logs_like_the_command_until_it_configures_the_log():
+    """S13.14."""
+    lines = "log = logging.getLogger('shop'); log.debug('detail'); log.info('first')"
+    configures = "logging.basicConfig(stream=sys.stdout, format='own %(message)s'); log.warning('second')"
+    enqueue(("evaluate", f"{lines}; {configures}"), ("step", TERMINATE))
+
+    with command("shop:queue") as process:
+        out, log = process.communicate()
+
+    assert [line.split(" ", 2)[2] for line in log.splitlines() if " shop: " in line] == ["INFO shop: first"]
+    assert out == "own second\n"
+
+
+def test_an_expiry_is_not_called_a_cancel(caplog):
+    """S13.14."""
+    enqueue(("step", "cancel_one_and_expire_one()"))
+
+    assert main(["work", "shop:queue"]) == 0
+
+    ends = [line.partition("'step' ")[2] for line in caplog.messages if "cancel" in line or "expire" in line]
+    assert ends == ["is cancelled", "has expired: it had not started in time"]
 
 
 @pytest.mark.slow

@@ -6,6 +6,7 @@ import logging
 from datetime import timedelta
 
 from durable_queue._operator.display import describe_duration
+from durable_queue._runners.process.log import ChildLog, LogStyle
 from durable_queue.events import (
     EventsMissed,
     QueueEvent,
@@ -17,24 +18,26 @@ from durable_queue.events import (
     TaskRetryScheduled,
     TaskStarted,
 )
+from durable_queue.tasks import kind_of
 
 logger = logging.getLogger("durable_queue.work")
 
 LOGGED = (TaskStarted, TaskCompleted, TaskRetryScheduled, TaskPostponed, TaskHandedOff, TaskCancelled)
 """The events that get a line. The queue itself logs `TaskFailed`."""
 
+_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+
 
 def configure(level: str | None) -> None:
     """Log to standard error, unless the application has given the queue's log a handler."""
     library = logging.getLogger("durable_queue")
     if not library.hasHandlers():
-        logging.basicConfig(
-            level=level or logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s"
-        )
+        logging.basicConfig(level=level or logging.INFO, format=_FORMAT)
         # Two lines for each call to the storage would bury the rest.
         logging.getLogger("aiosqlite").setLevel(logging.WARNING)
     if level is not None:
         library.setLevel(level)
+    ChildLog.style = LogStyle(logging.root.level, _FORMAT)
 
 
 def log_event(event: QueueEvent) -> None:
@@ -56,6 +59,8 @@ def log_event(event: QueueEvent) -> None:
             )
         case TaskHandedOff():
             _log(logging.INFO, event, f"is handed off (attempt {event.attempt})")
+        case TaskCancelled() if kind_of(event.failure) == "expired":
+            _log(logging.INFO, event, "has expired: it had not started in time")
         case TaskCancelled():
             _log(logging.INFO, event, "is cancelled")
         case EventsMissed():

@@ -20,6 +20,7 @@ from typing import Any
 from durable_queue._engine.attempts.runner import RemoteProcess
 from durable_queue._runners.process import group
 from durable_queue._runners.process.group import Channel, task_lock
+from durable_queue._runners.process.log import ChildLog
 from durable_queue._runners.remote import POLL_SECONDS, RemoteBackend, RemoteError, dump_result
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
@@ -105,7 +106,9 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
-    handler, task, middleware, attempt, lock_name, directory, is_cached = loaded
+    handler, task, middleware, attempt, lock_name, directory, log_style, is_cached = loaded
+    # After the import of the handler, whose module may configure the log.
+    ChildLog.adopt(log_style)
     with suppress(OSError):
         # The queue's process or an earlier handler may have changed its directory.
         os.chdir(directory)

@@ -32,6 +32,7 @@ from durable_queue._engine.task_type import TaskType
 from durable_queue._runners.importing import import_problem, importable
 from durable_queue._runners.process.child import CANCEL, MAIN_NAMES
 from durable_queue._runners.process.group import Channel, ProcessGroup
+from durable_queue._runners.process.log import ChildLog
 from durable_queue._runners.remote import POLL_SECONDS, RemoteError, UnpicklableResult
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import call_in
@@ -137,6 +138,7 @@ class ProcessRunner(Runner):
             (record, dependencies, simulated_time, backend.marker_cipher()),
             lock_name,
             _current_directory(),
+            ChildLog.style,
             bool(task_type.cache),
         )
         try:
