@@ -289,7 +289,7 @@ def test_what_the_tasks_fill_themselves_is_no_change(start, edited, store, capsy
         with pytest.raises(TaskFailedError):
             run(script.merge.bind(), store)
         script.subject("filled")
-    assert "changed" not in capsys.readouterr().err
+    assert all(line.startswith("Continuing the run") for line in capsys.readouterr().err.splitlines())
 
 
 TOOL = """

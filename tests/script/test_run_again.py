@@ -73,7 +73,7 @@ def test_a_failed_run_goes_on(store, capsys):
     assert run(each.bind(["a", "b", "c"]), store) == ["A", "B", "C"]
     assert world.taken() == ["b"]
     [line] = capsys.readouterr().err.splitlines()
-    assert line.endswith(": 2 of 4 tasks are done")
+    assert ": 2 of 4 tasks are done. " in line
 
 
 def test_a_call_with_inputs_goes_on(store):
