@@ -149,6 +149,10 @@ class BlockingQueue:
         self._stop_grace: Duration | None = options.get("stop_grace")
         with without_our_frames:
             self.asynchronous = self._asynchronous_class(storage, **{**options, "clock": self._clock})
+        # A standby is usually part of a web worker, which would go on without its queue. The next worker would then
+        # take the same task over, and lose its queue too.
+        engine = engine_of(self.asynchronous)
+        engine.services.set_survives_exits(survives=engine.options.standby)
         self._storage = storage
         self._variables = contextvars.copy_context()
         self._is_closed = False

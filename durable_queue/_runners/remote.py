@@ -18,7 +18,7 @@ import cattrs
 
 from durable_queue._core.failures import trace_of
 from durable_queue._engine.arguments import Arguments
-from durable_queue._engine.attempts.backend import Backend, HandlerReturn, current_backend
+from durable_queue._engine.attempts.backend import Backend, HandlerReturn, current_backend, exit_error
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.middleware import Middleware, call_inside
 from durable_queue._engine.attempts.places import place_of
@@ -304,7 +304,7 @@ class RemoteError(_PickledError):
         self._trace, self._place = trace_of(error), place_of(error, handler)
         if isinstance(error, (KeyboardInterrupt, SystemExit)):
             # They are about that process, and must not end the queue's program.
-            error = RuntimeError(f"the handler raised {type(error).__name__}({text_of(error)})")
+            error = exit_error(error)
         super().__init__(error, dumps, {}, 0)
 
     def rebuild(self) -> RaisedElsewhere:

@@ -9,6 +9,7 @@ import functools
 import json
 import os
 import sqlite3
+import sys
 import threading
 from collections import defaultdict
 from contextlib import closing
@@ -96,6 +97,10 @@ async def throw(context, wait, what):
         "CancelledError": asyncio.CancelledError(),
         "Abort": Abort(),
     }[what]
+
+
+async def exit_with(context, wait, status):
+    sys.exit(int(status))
 
 
 async def parse(context, wait):

@@ -69,6 +69,8 @@ class _Service:
             # Only now: a handler of ours would disable the `basicConfig` of the module or the factory.
             log.configure(self._log_level)
             inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
+            # This process ends with its queue, so a supervisor notices an exit and starts another.
+            engine_of(inner).services.set_survives_exits(survives=False)
             if self._tracebacks:
                 engine_of(inner).log.show_tracebacks()
             if self._grace is None:

@@ -39,6 +39,7 @@ never retried or requeued, whichever reason decides.
 
 When the program exits, the attempt ends without an outcome. Nothing is written, and the next start recovers the task.
 The signs of an exit are `SystemExit`, `KeyboardInterrupt`, and a cancellation that does not come from `Attempt.stop`.
+In a queue that survives exits, a handler's `SystemExit` is an error like any other.
 """
 
 from __future__ import annotations
@@ -311,7 +312,11 @@ class Attempt:
         # Ctrl+C does not reach the subprocesses of a pool or a cluster.
         may_be_spoiled = task_type.cache or (task_type.signature is not None and self._runner is None)
         subprocesses = ended_subprocesses() if may_be_spoiled else None
-        value = await self._call_handler(task_type, task_type.handler, instance, miss)
+        try:
+            value = await self._call_handler(task_type, task_type.handler, instance, miss)
+        except SystemExit as error:
+            self._backend.raise_if_exit_fails(error)
+            raise
         self._backend.has_returned = True
         self._raise_if_given_up(value)
 

@@ -18,6 +18,7 @@ from durable_queue._engine.caching.drift import Ran
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
 from durable_queue._util import running
+from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
 from durable_queue.calls import Call
@@ -141,6 +142,9 @@ class Backend(ABC):
         if self.exceeded is not None and isinstance(error, asyncio.CancelledError | TaskCancelledError):
             raise timeout_error(self.exceeded).with_traceback(error.__traceback__) from None
 
+    def raise_if_exit_fails(self, error: SystemExit) -> None:  # noqa: B027 - only a queue's own process has the choice
+        """Raise the error that stands for a handler's SystemExit, if that only fails the attempt here (S13.7)."""
+
     def spawn(self, spawned: Spawned) -> None:
         """See `TaskContext.spawn`."""
         self.process.check()
@@ -177,7 +181,12 @@ class Backend(ABC):
         """Start a coroutine of `call` in an event loop, or close it and raise."""
 
         async def carry() -> Returned:
-            return Returned(await coroutine)
+            try:
+                return Returned(await coroutine)
+            except SystemExit as error:
+                # asyncio would end the event loop before the handler hears of it.
+                self.raise_if_exit_fails(error)
+                raise
 
         carried = carry()
         try:
@@ -251,6 +260,11 @@ class Backend(ABC):
 def timeout_error(limit: timedelta | None) -> TaskTimeoutError:
     """Return the error of an attempt that has run for too long."""
     return TaskTimeoutError(f"the attempt took longer than {limit}")
+
+
+def exit_error(error: KeyboardInterrupt | SystemExit) -> RuntimeError:
+    """Return the error of an attempt whose handler has tried to end a program that must go on."""
+    return RuntimeError(f"the handler raised {type(error).__name__}({text_of(error)})")
 
 
 def calling_backend() -> Backend | None:

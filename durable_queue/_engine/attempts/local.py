@@ -14,7 +14,7 @@ import cattrs
 
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.outputs import argument_results
-from durable_queue._engine.attempts.backend import Backend, calling_backend
+from durable_queue._engine.attempts.backend import Backend, calling_backend, exit_error
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.attempts.references import default_reference
 from durable_queue._engine.attempts.running_step import RunningStep
@@ -68,7 +68,11 @@ class PatientReader:
 
 
 class Services:
-    """What all attempts of one worker share."""
+    """What all attempts of one worker share.
+
+    Attributes:
+        survives_exits: whether a handler's SystemExit only fails its attempt, and does not end the event loop.
+    """
 
     def __init__(
         self,
@@ -86,6 +90,7 @@ class Services:
         self.limiter, self.progress, self.drafter, self.encrypting = limiter, progress, drafter, encrypting
         self.is_started = is_started
         self.threads = HandlerThreads()
+        self.survives_exits = False
         self._step_store: StepStore | None = None
         self.cache = Cache(
             self.storage,
@@ -101,13 +106,19 @@ class Services:
         """Run plain handlers in other threads from now on, for a test that has to wait for them."""
         self.threads = threads
 
-    def steps_of(self, task: StoredTask, cancel_requested: asyncio.Event) -> Steps:
+    def set_survives_exits(self, *, survives: bool) -> None:
+        """Choose what a handler's SystemExit does from now on."""
+        self.survives_exits = survives
+
+    def steps_of(
+        self, task: StoredTask, cancel_requested: asyncio.Event, on_exit: Callable[[SystemExit], None]
+    ) -> Steps:
         """Return the steps of a new attempt."""
         from durable_queue._engine.attempts.step_store import StepStore  # noqa: PLC0415 - as above
         from durable_queue._engine.attempts.steps import Steps  # noqa: PLC0415 - most programs have no steps
 
         self._step_store = self._step_store or StepStore(self.storage, self.faults, self.is_started)
-        return Steps(task, cancel_requested, self._step_store, self.drafter.registry.converter)
+        return Steps(task, cancel_requested, self._step_store, self.drafter.registry.converter, on_exit)
 
     async def argument_results(self, task: StoredTask) -> Results:
         """Return the results that a task takes as arguments; a storage that fails costs it no attempt."""
@@ -156,6 +167,11 @@ class LocalBackend(Backend):
         """Request cancellation."""
         self.is_cancel_requested = True
         self._cancel_requested.set()
+
+    def raise_if_exit_fails(self, error: SystemExit) -> None:
+        # A child that the handler has forked must exit.
+        if self.services.survives_exits and not self.process.in_forked_child:
+            raise exit_error(error).with_traceback(error.__traceback__) from error
 
     def marker_cipher(self) -> MarkerCipher | None:
         return self.services.encrypting.marker_cipher(self.task)
@@ -268,7 +284,7 @@ class LocalBackend(Backend):
 
     def _make_steps(self) -> Steps:
         if self.steps is None:
-            self.steps = self.services.steps_of(self.task, self._cancel_requested)
+            self.steps = self.services.steps_of(self.task, self._cancel_requested, self.raise_if_exit_fails)
             if self._are_steps_stopped:
                 self.steps.stop()
         return self.steps

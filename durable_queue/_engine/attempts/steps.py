@@ -34,6 +34,13 @@ class _Pending(NamedTuple):
 class Steps:
     """The steps of one attempt.
 
+    Args:
+        task: the running record.
+        cancel_requested: is set when the handler is asked to stop.
+        store: has the results.
+        converter: encodes them.
+        on_exit: gets the SystemExit of a plain function, and may raise another error in its place.
+
     Attributes:
         running: those whose functions are being called.
         threads: how many of these run in a thread.
@@ -42,7 +49,12 @@ class Steps:
     """
 
     def __init__(
-        self, task: StoredTask, cancel_requested: asyncio.Event, store: StepStore, converter: cattrs.Converter
+        self,
+        task: StoredTask,
+        cancel_requested: asyncio.Event,
+        store: StepStore,
+        converter: cattrs.Converter,
+        on_exit: Callable[[SystemExit], None],
     ) -> None:
         self.running: set[RunningStep] = set()
         self.threads = 0
@@ -52,6 +64,7 @@ class Steps:
         self._cancel_requested = cancel_requested
         self._store = store
         self._converter = converter
+        self._on_exit = on_exit
         self._stopped = asyncio.Event()
         self._stored: asyncio.Task[frozenset[str]] | None = None
         self._begun: set[str] = set()
@@ -111,6 +124,10 @@ class Steps:
         self.threads += 1
         try:
             value = await self._value_of(running, partial(threads.run, call))
+        except SystemExit as error:
+            # asyncio would end the event loop before the handler hears of it.
+            self._on_exit(error)
+            raise
         finally:
             self.threads -= 1
         return Returned(value if inspect.isawaitable(value) else await self._remember(running, value))
