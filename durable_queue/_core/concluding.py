@@ -24,7 +24,7 @@ from durable_queue.outcomes import (
     Postponed,
     Requeued,
 )
-from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
 
 TEXT_LIMIT = 1_000
 """How many characters of an error's text the failure history keeps."""
@@ -56,10 +56,9 @@ def conclude(
     """
     if task.cancelled_with_parent and not task.cancel_requested:
         # The request was withdrawn, which a handler that had seen it could not know (S23.6).
-        task, outcome = (
-            changed(task, cancelled_with_parent=False),
-            Requeued() if isinstance(outcome, Failed) else outcome,
-        )
+        task = changed(task, cancelled_with_parent=False)
+        if isinstance(outcome, Failed) and kind_of(outcome.failure) != "interrupted":
+            outcome = Requeued()
     if isinstance(outcome, Completed):
         record = transitions.complete(
             task, outcome.result_text, at, result_facts=outcome.result_facts, skipped=outcome.skipped

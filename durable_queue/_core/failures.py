@@ -150,6 +150,12 @@ def interrupted_failure(task: StoredTask, *, at: datetime) -> TaskFailure:
     )
 
 
+def cut_off_failure(task: StoredTask, *, at: datetime) -> TaskFailure:
+    """Return the failure of a task whose function a stop has ended, and must not be repeated."""
+    text = f"attempt {task.attempts} was interrupted: its queue was stopped"
+    return _own_failure("interrupted", TaskInterruptedError, text, task, at)
+
+
 def stopped_failure(task: StoredTask, *, at: datetime) -> TaskFailure:
     """Return the failure that marks a task as left running by a stop."""
     return _own_failure(

@@ -8,6 +8,7 @@ grace ends first, it goes on in three steps:
 
 1. It cancels the handlers. A coroutine gets a CancelledError, and a thread gets only a request to stop. A handler that
    ends because of this is *requeued*: its task is pending again, and the attempt does not count.
+   `attempts/attempt.py` has the exception for a function that must not be repeated.
 2. It waits a second for those outcomes to be written. A handler that was already cleaning up gets up to two.
 3. It *abandons* the handlers that still run, and drops whatever they return later. Their tasks stay running in the
    storage, with a note that tells the next recovery that the task did not crash the program.
@@ -383,7 +384,7 @@ class Lifecycle:
             if not self._is_all_written():
                 await self._interrupt_handlers()
                 await self._abandon_handlers(stop)
-            return list(dict.fromkeys([*self._slots.requeued, *stop.dropped]))
+            return list(dict.fromkeys([*self._slots.interrupted, *stop.dropped]))
         finally:
             # After handlers were abandoned, these three have been done already, and doing them again changes nothing.
             self._status.move(Move.HALT)

@@ -6,6 +6,7 @@ from pathlib import Path
 from subprocess import CalledProcessError
 
 from durable_queue import TaskContext, task
+from durable_queue._engine.attempts.context import backend_of
 
 
 @task
@@ -36,3 +37,27 @@ def finish_when(path: str) -> str:
 @task(rerun_interrupted=False)
 async def finish_when_async(path: str) -> str:
     return await asyncio.to_thread(finish_when, path)
+
+
+@task(rerun_interrupted=False)
+def charge(reads_request: bool) -> None:
+    """Wait for a reply that never comes. A thread cannot be cancelled, so it ends with an error of its own."""
+    context = TaskContext.current()
+    context.report_progress(0)
+    while not backend_of(context).is_cancel_requested:
+        time.sleep(0.01)
+    if reads_request:
+        context.raise_if_cancelled()
+    raise ConnectionError
+
+
+@task(rerun_interrupted=False)
+async def charge_async(reads_request: bool) -> None:
+    context = TaskContext.current()
+    context.report_progress(0)
+    try:
+        await asyncio.Event().wait()
+    except asyncio.CancelledError:
+        if reads_request:
+            context.raise_if_cancelled()
+        raise

@@ -92,3 +92,43 @@ def test_a_call_on_a_cluster_goes_on_with_a_warning(place, caplog):
 
     assert "is held but not interrupted" in caplog.text
     assert_task(place.queue.get_task(task_id), "running", held=True)
+
+
+def begin_charge(place, *, reads_request):
+    handler = stopping.charge_async if place.name == "coroutine" else stopping.charge
+    place.queue.register(handler, run_in=place.run_in, replace=True)
+    task_id = place.queue.enqueue(handler.bind(reads_request), group="test")
+    until(lambda: place.queue.progress_of(task_id))
+    return task_id
+
+
+@only_in("coroutine", "thread", "process")
+def test_a_stop_fails_the_attempt_of_a_function_that_must_not_run_twice(place):
+    """S7.11."""
+    task_id = begin_charge(place, reads_request=False)
+
+    assert place.queue.stop(grace=0) == [task_id]
+
+    task = place.queue.get_task(task_id)
+    assert_task(task, "failed", attempts=1, interruptions=0, error_type="TaskInterruptedError")
+    assert task.last_failure.error == "attempt 1 was interrupted: its queue was stopped"
+
+
+@only_in("coroutine", "thread")
+def test_such_a_function_is_requeued_if_it_reads_the_request_and_ends(place):
+    """S7.11, S5.10."""
+    task_id = begin_charge(place, reads_request=True)
+
+    assert place.queue.stop(grace=0) == [task_id]
+
+    assert_task(place.queue.get_task(task_id), "pending", attempts=0, last_failure=None)
+
+
+@only_in("dask")
+def test_a_stop_lets_such_a_function_go_on_on_a_cluster(place):
+    """S7.11."""
+    task_id = begin_charge(place, reads_request=False)
+
+    assert place.queue.stop(grace=0) == []
+
+    assert_task(place.queue.get_task(task_id), "running", attempts=1)

@@ -32,6 +32,8 @@ handler raises, the reason for the stop decides what follows:
              A cancellation without `force` ends the same way, but it only sets the flag.
     GRACE    The task is requeued, and the attempt does not count. The stopping queue waits `CLEANUP_GRACE` for that.
              Then it abandons the attempt: the handler runs on, its outcome is dropped, and the next start recovers it.
+             A task function with ``rerun_interrupted=False`` that has begun is requeued only if it has itself read the
+             request and ended. Otherwise its attempt fails, as after a crash.
     HOLD     The task is requeued, and the attempt does not count.
 
 Of several reasons the first one decides, except that GRACE overrides the others. A task that is to be cancelled is
@@ -57,7 +59,7 @@ from typing import Any, Literal, Protocol, TypeAlias
 from durable_queue._caching.files import paths_in
 from durable_queue._caching.watch import Watch
 from durable_queue._core.children import NewTasks
-from durable_queue._core.failures import no_handler
+from durable_queue._core.failures import cut_off_failure, no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._engine.attempts.backend import HandlerReturn, current_backend, timeout_error
@@ -93,7 +95,7 @@ from durable_queue.errors import (
     UnknownTaskTypeError,
 )
 from durable_queue.outcomes import Completed, Failed, HandedOff, Outcome, Parked, Postponed, Requeued
-from durable_queue.tasks import StoredTask
+from durable_queue.tasks import StoredTask, kind_of
 
 Report: TypeAlias = Callable[[Transaction], Outcome]
 """Makes the outcome that outside work has reported early, for the transaction that stores it."""
@@ -234,12 +236,13 @@ class Attempt:
         return self.hand_off is not None and (self.outcome is None or isinstance(self.outcome, HandedOff))
 
     @property
-    def is_requeued_by_stop(self) -> bool:
+    def is_interrupted_by_stop(self) -> bool:
         """Whether the stop of the queue, or the signal behind that, has cut it short."""
         outcome = self.outcome
         if isinstance(outcome, Failed):
             is_requeued = outcome.interruption is not None and outcome.interruption.allows_another(self.task)
-            return is_requeued and self._owner.interruptions.is_signalled
+            is_cut_off = kind_of(outcome.failure) == "interrupted"
+            return is_cut_off or (is_requeued and self._owner.interruptions.is_signalled)
         return (
             isinstance(outcome, Requeued) and outcome.has_started and Stopped.HOLD not in self._stop_reasons
         )
@@ -316,6 +319,11 @@ class Attempt:
             value = await self._call_handler(task_type, task_type.handler, instance, miss)
         except SystemExit as error:
             self._backend.raise_if_exit_fails(error)
+            raise
+        except (Exception, asyncio.CancelledError) as error:
+            if self._backend.has_marked and self._fails_by_stop(error):
+                # As in a recovery, a committed marker completes the task.
+                await services.raise_if_marked(task)
             raise
         self._backend.has_returned = True
         self._raise_if_given_up(value)
@@ -471,7 +479,7 @@ class Attempt:
         """Call the handler through its runner, in a thread or as a coroutine, and return its value."""
         if self._runner is not None:
             return await self._runner.run(
-                task_type, self.task, instance, self._backend, self._on_handler_start
+                task_type, self.task, instance, self._backend, self._on_start_elsewhere
             )
         call: Callable[[], Any] = partial(call_handler, handler, instance, self._backend)
         middleware = self._services.drafter.hooks.middleware_for(self.task)
@@ -498,6 +506,10 @@ class Attempt:
             self._start.called()
         if self._type is not None and self._type.timeout is not None and self.is_running:
             self._timers += (self._services.clock.call_later(self._type.timeout, self._on_timeout),)
+
+    def _on_start_elsewhere(self) -> None:
+        self._backend.has_begun = True
+        self._on_handler_start()
 
     def _has_own_thread(self, task_type: TaskType) -> bool:
         """Return whether one of our threads calls the function directly, and so can look at its files too."""
@@ -632,6 +644,9 @@ class Attempt:
             self.raised_at = place_of(error, task_type.handler)
         if other := outcome_without_failure(self.task, error):
             return other
+        if self._fails_by_stop(error):
+            failure = cut_off_failure(self.task, at=self._services.clock.now())
+            return Failed(failure=failure, duration=self._elapsed())
         if self._stopped_by in (Stopped.GRACE, Stopped.HOLD):
             return Requeued()
         if is_from_handler and task_type is not None:
@@ -641,6 +656,16 @@ class Attempt:
         return failed_outcome(
             self.task, task_type, error, at=at, kind=kind, may_retry=kind == "error", duration=duration
         )
+
+    def _fails_by_stop(self, error: BaseException) -> bool:
+        """Whether a stop has cut off a task function that must not be repeated, so that its attempt counts."""
+        task_type, backend = self._type, self._backend
+        if self._stopped_by is not Stopped.GRACE or self.task.cancel_requested or task_type is None:
+            return False
+        runs_once = task_type.signature is not None and not task_type.rerun_interrupted
+        # A cancellation strikes anywhere, even if the function has read the request on its way out.
+        has_given_up = backend.has_read_request and not isinstance(error, asyncio.CancelledError)
+        return runs_once and backend.has_begun and not has_given_up
 
     def _is_from_handler(self, error: BaseException) -> bool:
         # A step's result that cannot be encoded is the queue's error, like a handler's result that cannot.

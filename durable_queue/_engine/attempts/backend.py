@@ -82,7 +82,9 @@ class Backend(ABC):
         task: the record as it was claimed.
         process: the process that the handler was called in.
         is_cancel_requested: whether cancellation was requested; reading this does not count as seeing it.
-        has_seen_request: whether the handler has seen that.
+        has_seen_request: whether the handler has seen that, which includes being cancelled because of it.
+        has_read_request: whether the handler itself has read it from its context.
+        has_begun: whether the handler has been called.
         has_marked: whether it has marked its effect.
         has_ended: whether the attempt is over.
         has_returned: whether the handler has returned; its steps may still run.
@@ -96,7 +98,7 @@ class Backend(ABC):
     """
 
     has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
-    has_read_metadata = is_in_middleware = False
+    has_read_metadata = is_in_middleware = has_read_request = has_begun = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
     context: weakref.ref[Any] | None = None
@@ -131,6 +133,13 @@ class Backend(ABC):
         for witness in steps:
             witness.has_seen_request = True
         return True
+
+    def read_request(self) -> bool:
+        """Do what `see_request` does, for code that asks its context."""
+        is_requested = self.see_request()
+        if is_requested and not self.is_in_middleware:
+            self.has_read_request = True
+        return is_requested
 
     def check_finished(self) -> None:
         """Raise if a task function or a plain handler that has returned None has given up (S5.10)."""

@@ -119,7 +119,7 @@ class TaskContext:
         If your function sees True here and then returns None, the effect is that of `raise_if_cancelled`. This does not
         apply to the ``async`` handler of a task class.
         """
-        return self._backend.see_request()
+        return self._backend.read_request()
 
     def raise_if_cancelled(self) -> None:
         """Raise if the task has been asked to stop. Call it between two parts of long work.
@@ -135,7 +135,7 @@ class TaskContext:
     async def wait_cancelled(self) -> None:
         """Wait until the task is asked to stop; see `cancellation_requested`."""
         await self._backend.wait_cancel_requested()
-        self._backend.see_request()
+        self._backend.read_request()
 
     def hand_off(self, reference: str | None = None, *, deadline: datetime | None = None) -> str:
         """Leave the task running after your function returns, until outside work reports the outcome.
@@ -296,6 +296,7 @@ def context_of(backend: Backend) -> TaskContext:
 
 def call_handler(handler: Callable[..., Any], task: object, backend: Backend) -> Any:
     """Call a task function with its arguments, or the handler of a class with its task and context."""
+    backend.has_begun = True
     return call_with(handler, task) if isinstance(task, Arguments) else handler(task, context_of(backend))
 
 

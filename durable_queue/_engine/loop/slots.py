@@ -46,7 +46,7 @@ class Slots:
         tuner: changes `count`; None if the application has fixed it.
         attempts: those that hold a slot, by task id.
         ended: those of them that have an outcome which no batch has taken.
-        requeued: the ids of the tasks that a stop has interrupted and requeued since the start.
+        interrupted: the ids of the tasks that a stop has interrupted since the start, once their outcomes are stored.
         is_exiting: whether a handler's SystemExit is about to leave the event loop.
         seems_to_exit: whether the program has just shown a sign of ending, so that nothing is claimed for a moment.
         interruptions: tells whether a signal has caused a handler's error.
@@ -78,7 +78,7 @@ class Slots:
             self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_count)
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
-        self.requeued: list[str] = []
+        self.interrupted: list[str] = []
         self.is_exiting = self.seems_to_exit = False
         self.interruptions = interruptions
         self.prepare_exit = prepare_exit
@@ -93,8 +93,8 @@ class Slots:
         self._suspension: TimerHandle | None = None
 
     def start(self) -> None:
-        """Forget what the last stop has requeued."""
-        self.requeued.clear()
+        """Forget what the last stop has interrupted."""
+        self.interrupted.clear()
 
     def stop(self) -> None:
         """Cancel the timers, and drop the outcomes that no batch has taken."""
@@ -191,8 +191,8 @@ class Slots:
         """Free the slots of attempts whose outcomes are stored."""
         for attempt in attempts:
             self.attempts.pop(attempt.task.id, None)
-            if attempt.is_requeued_by_stop:
-                self.requeued.append(attempt.task.id)
+            if attempt.is_interrupted_by_stop:
+                self.interrupted.append(attempt.task.id)
             attempt.on_written()
         self._meter.record([(attempt.task, attempt.outcome) for attempt in attempts])
 
@@ -227,7 +227,7 @@ class Slots:
                 log_not_interrupted(task)
 
     def interrupt_all(self) -> None:
-        """Cancel every running handler. One that ends because of this is requeued without using an attempt."""
+        """Cancel every running handler, as the end of a grace does."""
         for attempt in self.running:
             attempt.stop(Stopped.GRACE)
 

@@ -18,6 +18,7 @@ from durable_queue.queue import engine_of
 from durable_queue.serialization import make_converter
 from durable_queue.testing import crash
 from tests.architecture.sources import ROOT
+from tests.handlers import stopping
 from tests.platforms import needs_pty, needs_signals, needs_windows, not_under_wine
 from tests.queue.common import HOUR, MINUTE, NOW, assert_task, begin_stop, memory_only, tries
 from tests.queue.handlers import succeed
@@ -365,6 +366,26 @@ async def test_a_process_that_does_not_begin_is_named(queue, processes, monkeypa
 
     process.resume()
     assert_task(await queue.wait(task_id), "completed")
+
+
+@not_under_wine("Wine does not show that a process is suspended")
+async def test_a_stop_requeues_a_function_that_its_process_has_not_begun(
+    queue, clock, processes, monkeypatch, caplog
+):
+    """S7.11: although the function must not run twice."""
+    queue.register(stopping.charge, run_in="process")
+    process = psutil.Process((await ended(queue, "pid")).result)
+    monkeypatch.setattr(processes, "START_SECONDS", 0)
+    process.suspend()
+    await eventually(lambda: process.status() == psutil.STATUS_STOPPED)
+    task_id = await queue.enqueue(stopping.charge.bind(reads_request=False))
+    await eventually(lambda: "has not begun" in caplog.text)
+
+    stop = await begin_stop(queue, MINUTE)
+    clock.advance(MINUTE)
+
+    assert await stop == [task_id]
+    assert_task(await queue.get_task(task_id), "pending", attempts=0)
 
 
 async def test_a_result_that_was_sent_before_the_timeout_is_kept(
