@@ -179,6 +179,19 @@ NO_RETRIES = Notice(
     "add retries= or retry_policy=",
 )
 
+OUTLASTS_TIMEOUT = Notice(
+    "outlasts timeout",
+    "a task of {} goes on after its timeout and keeps its slot, because a thread cannot be stopped from outside; "
+    'with run_in="process" the timeout kills it. Or give its blocking calls a timeout of their own, and call '
+    "raise_if_cancelled between them",
+)
+
+NOT_INTERRUPTED = Notice(
+    "not interrupted",
+    "a task of {} is held but not interrupted, because it has rerun_interrupted=False and the release would run it "
+    "again; it goes on to its end. Use cancel to stop it, with force=True for a coroutine or a process",
+)
+
 RETRY_IF_IS_A_CLASS = Notice(
     "retry_if",
     "retry_if of {} is an exception class, so every error is retried; "

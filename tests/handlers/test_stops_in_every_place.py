@@ -57,7 +57,7 @@ def test_any_failure_during_a_stop_for_ctrl_c_is_an_interruption(place, tmp_path
 
 
 @only_in("coroutine", "thread", "process")
-def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
+def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place, caplog):
     """S14.15."""
     task_id = place.begin(cases.until_asked, "")
 
@@ -66,21 +66,26 @@ def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place):
     task = until(lambda: place.queue.get_task(task_id), lambda task: task.status.value != "running")
     assert_task(task, "pending", attempts=0, interruptions=0, held=True, last_failure=None)
     assert place.queue.stop() == []
+    assert "not interrupted" not in caplog.text
 
 
 @only_in("coroutine", "thread", "process")
-def test_a_hold_lets_a_handler_finish_that_must_not_run_twice(place, tmp_path):
-    """S14.15."""
+def test_a_hold_lets_a_handler_finish_that_must_not_run_twice(place, tmp_path, caplog):
+    """S14.15: the log says so, but not for a hold without `interrupt`."""
     handler = stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when
     place.queue.register(handler, run_in=place.run_in, replace=True)
     task_id = place.queue.enqueue(handler.bind(str(tmp_path / "go")), group="test")
     until(lambda: place.queue.progress_of(task_id))
 
+    place.queue.hold(task_id)
+    assert "not interrupted" not in caplog.text
+    place.queue.hold(task_id, interrupt=True)
     place.queue.hold(task_id, interrupt=True)
     (tmp_path / "go").touch()
 
     task = until(lambda: place.queue.get_task(task_id), lambda task: task.status.value != "running")
     assert_task(task, "completed", attempts=1, result="was not asked to stop")
+    assert caplog.text.count(f"a task of {task.type!r} is held but not interrupted") == 1
 
 
 @only_in("dask")

@@ -79,7 +79,7 @@ from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
 from durable_queue._engine.caching.cache import Miss
 from durable_queue._engine.caching.calls import CachedCall
-from durable_queue._engine.notices import REPEATED_AFTER_SIGNAL
+from durable_queue._engine.notices import OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
@@ -105,6 +105,9 @@ _Phase: TypeAlias = Literal["preparing", "calling", "returned", "awaiting_steps"
 
 CLEANUP_GRACE = timedelta(seconds=1)
 """How long a cancelled handler may clean up before it is cancelled again or abandoned."""
+
+OVERDUE_SECONDS = 5.0
+"""How long a thread may go on after its timeout before the queue says so."""
 
 
 class Stopped(Enum):
@@ -160,6 +163,7 @@ class Attempt:
         early_report: a hand-off report that came before the hand-off was stored, and the future of its answer.
         is_in_thread: whether the handler runs or is about to run in a thread, which cannot be cancelled.
         has_timed_out: whether it has taken longer than the `timeout` of its type.
+        is_overdue: whether its thread was still running `OVERDUE_SECONDS` after that.
         is_cancel_deferred: whether a second cancellation is delayed by `CLEANUP_GRACE`.
     """
 
@@ -171,7 +175,7 @@ class Attempt:
     _awaiting: asyncio.Task[Any] | None = None
 
     # How it was stopped: every reason so far, and the one that decides what an error means.
-    has_timed_out = is_cancel_deferred = False
+    has_timed_out = is_overdue = is_cancel_deferred = False
     _stop_reasons: tuple[Stopped, ...] = ()
     _stopped_by: Stopped | None = None
     _cancellation: weakref.ref[_CancelMessage] | None = None
@@ -234,6 +238,11 @@ class Attempt:
     def hands_off(self) -> bool:
         """Whether it is handed off, or will be unless its handler raises."""
         return self.hand_off is not None and (self.outcome is None or isinstance(self.outcome, HandedOff))
+
+    @property
+    def is_interruptible(self) -> bool:
+        """Whether the handler has neither returned nor handed its work off."""
+        return self.is_running and not (self._backend.has_returned or self.hands_off)
 
     @property
     def is_interrupted_by_stop(self) -> bool:
@@ -583,7 +592,7 @@ class Attempt:
 
     def interrupt(self) -> None:
         """Stop the handler for a hold, unless it has returned or has handed its work off."""
-        if self.is_running and not (self._backend.has_returned or self.hands_off):
+        if self.is_interruptible:
             self.stop(Stopped.HOLD)
 
     def _on_timeout(self) -> None:
@@ -594,6 +603,14 @@ class Attempt:
         if self.is_running and self._stopped_by is None:
             self._backend.exceeded = None if self._type is None else self._type.timeout
             self.stop(Stopped.TIMEOUT)
+        if self.is_running and self.is_in_thread:
+            # In real time, because a fake clock can jump ahead before the thread has had a chance to react.
+            self._timers += (self.main_task.get_loop().call_later(OVERDUE_SECONDS, self._on_overdue),)
+
+    def _on_overdue(self) -> None:
+        if self.is_in_thread and self._type is not None:
+            self.is_overdue = True
+            self._type.notices.warn(OUTLASTS_TIMEOUT)
 
     def stop(self, why: Stopped) -> None:
         """Set the handler's flag, and cancel its coroutine, once for each reason.

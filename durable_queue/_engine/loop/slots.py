@@ -22,6 +22,7 @@ from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.loop.timers import Timers
+from durable_queue._engine.notices import NOT_INTERRUPTED
 from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.run_status import RunStatus
@@ -222,6 +223,8 @@ class Slots:
                 task_type = self._types.get(attempt.task.type)
                 if task_type is None or task_type.rerun_interrupted is not False:
                     attempt.interrupt()
+                elif attempt.is_interruptible:
+                    task_type.notices.warn(NOT_INTERRUPTED)
             # Dask does not tell when a dropped call has ended, so a released task could run beside itself.
             if task := self._services.limiter.hand_offs.get(task_id):
                 log_not_interrupted(task)
