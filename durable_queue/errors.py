@@ -80,7 +80,28 @@ timeout. The others are the queue's own, and "payload" includes a result or chil
 # It ends the stored traceback of a "payload" failure, so that the kind is known on an adapter that drops `kind`.
 PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
 
-WHY_NOT_STORED = "if the id is right, retention, purge or delete has removed the task"
+WAYS_BESIDE_CONSUMER = (
+    "to read or to enqueue, use a queue without starting it, that is without start() or a with block; "
+    "to run tasks, stop the other queue, or wait for its end with standby=True"
+)
+
+SHORT_ID_LENGTH = 8
+
+
+def is_short_id(text: object) -> bool:
+    """Whether a text looks like the end of a generated id, which is all that most messages show."""
+    return isinstance(text, str) and len(text) == SHORT_ID_LENGTH and not text.strip("0123456789abcdef")
+
+
+def why_not_stored(task_id: str) -> str:
+    """Return the end of the message about an id that no stored task has."""
+    removed = "if the id is right, retention, purge or delete has removed the task"
+    if not is_short_id(task_id):
+        return removed
+    return (
+        "messages show only the end of an id, and this call needs the whole id, which "
+        f"find_tasks({task_id!r}) finds; {removed}"
+    )
 
 
 class DurableQueueError(Exception):
@@ -110,7 +131,7 @@ class TaskNotFoundError(DurableQueueError, LookupError):
     """
 
     def __init__(self, task_id: str, message: str | None = None) -> None:
-        super().__init__(message or f"no task with id {task_id!r} is stored; {WHY_NOT_STORED}")
+        super().__init__(message or f"no task with id {task_id!r} is stored; {why_not_stored(task_id)}")
         self.task_id = task_id
 
 

@@ -27,11 +27,11 @@ from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._ordering import dependencies_first
 from durable_queue._util.templates import renamed
 from durable_queue.errors import (
-    WHY_NOT_STORED,
     CorruptRecordError,
     TaskAlreadyExistsError,
     TaskNotFoundError,
     TaskStateError,
+    why_not_stored,
 )
 from durable_queue.events import TaskEnqueued
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -399,7 +399,8 @@ async def _read_dependencies(
             raise CorruptRecordError("cannot be read, so nothing can depend on it", task_id=task_id)
         if state.status is None:
             raise TaskNotFoundError(
-                task_id, f"no task with id {task_id!r} is stored, so nothing was enqueued; {WHY_NOT_STORED}"
+                task_id,
+                f"no task with id {task_id!r} is stored, so nothing was enqueued; {why_not_stored(task_id)}",
             )
         if task_id not in tx.records:
             tx.reads.expect_status(task_id, _MAY_BECOME[state.status])

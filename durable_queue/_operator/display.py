@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from durable_queue._times import utc_time
 from durable_queue._util import templates
 from durable_queue.clock import SystemQueueClock
-from durable_queue.errors import PayloadError
+from durable_queue.errors import SHORT_ID_LENGTH, PayloadError
 from durable_queue.health import Consumer
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
@@ -21,7 +21,6 @@ ENCRYPTED = "(encrypted)"
 SKIPPED = "cached or already done"
 """Marks a skipped task. Its record does not say whether the cache or an effect marker had the result."""
 
-SHORT_ID_LENGTH = 8
 
 _GENERATED_ID = r"[0-9a-f-]{32,36}"
 # Controls, line and paragraph separators, marks that reorder text, and surrogates.

@@ -11,9 +11,9 @@ import attrs
 
 from durable_queue._core.family import tops_of
 from durable_queue._engine.drafting import keyed_id
-from durable_queue._operator.display import SHORT_ID_LENGTH, label
+from durable_queue._operator.display import label
 from durable_queue._util.checks import check_name
-from durable_queue.errors import CorruptRecordError
+from durable_queue.errors import CorruptRecordError, is_short_id
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -87,11 +87,7 @@ class Finder:
                 return named
         if self.find_other_names and (named := await self.find_other_names(composed)):
             return named
-        is_suffix = (
-            len(text) >= MIN_SUFFIX
-            if self.takes_any_suffix
-            else re.fullmatch("[0-9a-f]" * SHORT_ID_LENGTH, text)
-        )
+        is_suffix = len(text) >= MIN_SUFFIX if self.takes_any_suffix else is_short_id(text)
         return self._in_group(await queue.find_tasks(text)) if is_suffix else []
 
     def _in_group(self, tasks: list[StoredTask]) -> list[StoredTask]:

@@ -53,7 +53,7 @@ from typing import Final, NoReturn, TypeVar
 import attrs
 import psycopg
 
-from durable_queue.errors import QueueInUseError, RecordLockedError, StorageError
+from durable_queue.errors import WAYS_BESIDE_CONSUMER, QueueInUseError, RecordLockedError, StorageError
 from durable_queue.health import Consumer, Outage
 from durable_queue.postgres._address import Address
 from durable_queue.postgres._background import Background
@@ -198,7 +198,7 @@ class AdvisoryConsumerLock:
                 (await self._open_session(ask_writer)).close()
             if holder is not None or not await self._try_lock(ask_writer):
                 raise QueueInUseError(
-                    f"{self._address}: {holder or 'another queue'} consumes it; stop that, or start with standby=True"
+                    f"{self._address}: {holder or 'another queue'} consumes it; {WAYS_BESIDE_CONSUMER}"
                 )
             tenure, described = secrets.token_hex(16), to_json(self._holder.to_json())
             if not await self._connection.query(

@@ -11,7 +11,9 @@ from typing import Any, get_type_hints
 
 from durable_queue._util.facts import MAKERS, Facts, facts_at, has_fact, put_facts
 from durable_queue._util.json_text import JsonText
+from durable_queue._util.placeholders import Placeholder
 from durable_queue._util.signatures import BY_NAME, CallForm, stored_var_keyword
+from durable_queue._util.tables import way_out
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import is_anything, type_name
 from durable_queue.serialization._codec import ClassCodec, array_advice, write_result
@@ -112,13 +114,18 @@ class FunctionCodec:
             raise PayloadError(error.reason + self._advice(arguments, error.path), error.path) from None
 
     def _advice(self, arguments: Mapping[str, Any], path: str) -> str:
-        """Return the annotation to add if the argument at this path lacks one, and could be stored with it."""
+        """Return the way out if the argument at this path lacks an annotation: one that would store it, if any does."""
         for name, value in arguments.items():
             if is_anything(self._types[name]) and f"{path}.".startswith((f"$.{name}.", f"$.{name}[")):
                 with suppress(TypeError, PayloadError):
                     annotation = annotation_for(value)
                     self._codecs.of(annotation).write(value)
                     return f"; annotate the parameter as {name}: {type_name(annotation)}"
+                if path == f"$.{name}" and _is_object_without_advice(value):
+                    return (
+                        "; pass its values in a dict or a dataclass, or annotate the parameter and register hooks "
+                        "for that class on the converter"
+                    )
         return ""
 
     def fit_in_place(self, data: Any, facts: Facts, form: CallForm | None) -> list[str]:
@@ -203,3 +210,9 @@ def annotation_of(function: Callable[..., Any], name: str) -> Any:
 
 def _name_of(function: Callable[..., Any]) -> str:
     return getattr(function, "__qualname__", "the function")
+
+
+def _is_object_without_advice(value: object) -> bool:
+    """Whether a value is of an application's or a library's class, and its refusal names no way out by itself."""
+    kind = type(value)
+    return kind.__module__ != "builtins" and not way_out(kind) and not isinstance(value, Placeholder)

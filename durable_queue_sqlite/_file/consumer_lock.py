@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from durable_queue.errors import QueueInUseError, StorageError
+from durable_queue.errors import WAYS_BESIDE_CONSUMER, QueueInUseError, StorageError
 from durable_queue.health import Consumer, Outage
 from durable_queue_sqlite._file.folder_lock import FolderLock
 from durable_queue_sqlite._file.opening import MEMORY, Identity, identity
@@ -297,7 +297,7 @@ class FileConsumerLock:
         if not lock.is_locked:
             raise QueueInUseError(
                 f"{self._path}: another live queue consumes this file, in this or another process: "
-                f"{holder or Consumer()}"
+                f"{holder or Consumer()}; {WAYS_BESIDE_CONSUMER}"
             )
         self._lock = lock
         self._write_note()

@@ -304,7 +304,7 @@ async def test_a_storage_that_is_dropped_loses_its_lock(open_postgres, stack):
     stack.push_async_callback(dropped._opened.connection.close)
     await dropped.acquire_consumer()
     async with open_postgres() as other:
-        with pytest.raises(QueueInUseError, match="standby=True"):
+        with pytest.raises(QueueInUseError, match=r"without starting it.*standby=True"):
             await other.acquire_consumer()
 
         del dropped

@@ -50,7 +50,9 @@ async def test_the_claim_is_one_per_file(path, tmp_path):
         await storage.acquire_consumer()
         for other in (path, *aliases, f"{tmp_path}/./queue.db"):
             async with SqliteQueueStorage(other) as second:
-                with pytest.raises(QueueInUseError, match="another live queue"):
+                with pytest.raises(
+                    QueueInUseError, match=r"another live queue.*without starting it.*standby=True"
+                ):
                     await second.acquire_consumer()
                 await second.release_consumer()
         with pytest.raises(QueueInUseError, match="already"):

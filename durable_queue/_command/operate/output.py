@@ -18,7 +18,6 @@ from durable_queue._command.operate.shell_jobs import (
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._core.family import MAX_CHILDREN, Family
 from durable_queue._operator.display import (
-    SHORT_ID_LENGTH,
     SKIPPED,
     describe_count,
     describe_duration,
@@ -30,6 +29,7 @@ from durable_queue._operator.display import (
 )
 from durable_queue._operator.explained import describe_family
 from durable_queue._operator.states import STATUSES, cause_id, is_parked_parent
+from durable_queue.errors import SHORT_ID_LENGTH
 
 MAX_NAMED = 3
 """How many tasks an enumeration names."""

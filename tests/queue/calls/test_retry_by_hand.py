@@ -71,6 +71,16 @@ async def test_a_retry_keeps_its_place_in_the_order(queue):
     assert order == [0, 0, 1]
 
 
+async def test_a_short_id_is_told_how_to_get_the_whole_one(queue):
+    """S6.3, S2.4: any other unknown id is not."""
+    for refused in (queue.retry, lambda short: queue.enqueue(Work(), depends_on=[short])):
+        with pytest.raises(TaskNotFoundError, match=r"needs the whole id, which find_tasks\('8de44aba'\)"):
+            await refused("8de44aba")
+    for other in ("report-1", "0" * 32):
+        with pytest.raises(TaskNotFoundError, match="is stored; if the id is right"):
+            await queue.retry(other)
+
+
 @pytest.mark.parametrize("dependents", [False, True])
 async def test_only_failed_and_cancelled_tasks(queue, handler, dependents):
     """S6.3: any other task is refused with its status and left as it is; an id that is not stored is not found."""

@@ -3,6 +3,7 @@
 import json
 import re
 from abc import ABC, abstractmethod
+from argparse import Namespace
 from collections import OrderedDict, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass
@@ -578,6 +579,7 @@ async def test_a_suggested_annotation_can_be_pasted_into_a_script(result_of, cap
     [
         ([Seconds(1)], r"; annotate the parameter as value: list\[.*Seconds\] \(in"),
         (print, r"is not JSON \(in"),
+        (Namespace(rate=0.1), "Namespace is not JSON; pass its values in a dict or a dataclass, or annotate"),
     ],
 )
 async def test_a_refused_argument_is_told_the_annotation_that_would_store_it(result_of, value, said):
