@@ -21,6 +21,8 @@ def stored_digests():
     storage = MemoryQueueStorage()
     # The working directory is a part of some digests.
     with chdir("/"), patch.dict(os.environ, PINNED_MODEL="small"), suppress(TaskFailedError):
+        # Windows sets this, and the name `os` in the code would then count as that variable.
+        os.environ.pop("OS", None)
         run(everything.bind(Row(1, Size.LARGE, ["ä"]), fails=True), storage, tasks=TASKS)
     found = dict(_entries_in(storage))
     [root] = [task for task in asyncio.run(storage.get_all()) if task.type == "everything"]
