@@ -3,27 +3,30 @@
 from __future__ import annotations
 
 import logging
-import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import PurePath
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from durable_queue._caching.code_instructions import imports_of, texts_of
+from durable_queue._caching.code_instructions import imports_of, uses_of
 from durable_queue._caching.code_objects import (
     attributes_of,
+    cells_of,
+    imported,
     inherited,
     is_a,
     is_standard,
     items_of,
+    loaded,
     module_name,
     module_of,
 )
-from durable_queue._caching.files import looks_like_file_name
+from durable_queue._caching.file_names import file_names_in
 from durable_queue._caching.parts import Kind, Part, Parts
 from durable_queue._caching.reach import Reach
+from durable_queue._caching.scope import Scope
 from durable_queue._util.json_text import SCALARS
 
 _CLOSING = ("close", "aclose", "__exit__", "__aexit__")
@@ -31,7 +34,6 @@ _LEVELS = 3
 """How deep inside a client its connection or its lock may lie."""
 
 _MOST_HELD = 1000
-_MOST_FILE_NAMES = 100
 
 
 class BlindSpots(NamedTuple):
@@ -41,12 +43,14 @@ class BlindSpots(NamedTuple):
         values: the names of the variables that hold an object whose contents cannot be read.
         attributes: those of them that are attributes of a method's instance.
         modules: the user's modules that it imports in a function, or uses as values.
-        file_names: the strings in its code and its variables that may name a file, each with what to call it.
+        in_namespaces: the user's modules that it names through a folder without ``__init__.py``.
+        file_names: the paths that the strings in its code and its variables may stand for, each with what to call it.
     """
 
     values: list[str]
     attributes: list[str]
     modules: list[str]
+    in_namespaces: list[str]
     file_names: dict[str, str]
 
 
@@ -58,9 +62,12 @@ def blind_spots_of(parts: Parts, reach: Reach) -> BlindSpots:
     attributes = [name for name, part in opaque.items() if part.is_of_instance]
     held = (attributes_of(one) for part in read for one in part.objects if is_a(one, ModuleType))
     modules = [module_name(names.get("__name__")) for names in held if scope.has_globals(names)]
-    imported = (name for function in reach.functions for name in imports_of(function.__code__))
-    modules += [name for name in imported if name.startswith(".") or scope.would_import(name)]
-    return BlindSpots(list(opaque), attributes, sorted(set(modules)), _file_names(read, reach))
+    inside = (name for function in reach.functions for name in imports_of(function.__code__))
+    modules += [name for name in inside if name.startswith(".") or scope.would_import(name)]
+    hidden = {name for function in reach.functions for name in _behind_namespaces(function, scope)}
+    return BlindSpots(
+        list(opaque), attributes, sorted(set(modules)), sorted(hidden), file_names_in(read, reach)
+    )
 
 
 def is_read(part: Part, reach: Reach) -> bool:
@@ -75,10 +82,19 @@ def _has_opaque_data(part: Part, parts: Parts) -> bool:
     is_descriptor = part.kind is Kind.MEMBER and inherited(type(value), "__get__") is not None
     if is_descriptor or _can_be_closed(value):
         return False
-    return any(parts.describer.is_opaque(one) and not _is_client_or_logger(one) for one in part.objects)
+    opaque = (one for one in part.objects if parts.describer.is_opaque(one))
+    return any(not (is_client_or_logger(one) or _belongs_to_parser(one, part)) for one in opaque)
 
 
-def _is_client_or_logger(value: object) -> bool:
+def _belongs_to_parser(value: object, part: Part) -> bool:
+    """Whether an object is a view or a helper of a `ConfigParser` in the same part. The parser itself has the data."""
+    if module_of(type(value)) != "configparser":
+        return False
+    parsers = (one for one in part.objects if is_a(one, loaded("configparser.RawConfigParser")))
+    return any(attributes_of(value).get("_parser", parser) is parser for parser in parsers)
+
+
+def is_client_or_logger(value: object) -> bool:
     """Whether an object is a logger, a client or the like, on whose contents no result should depend."""
     if is_a(value, (logging.Logger, logging.LoggerAdapter)) or _is_state_of_standard_library(value):
         return True
@@ -109,15 +125,26 @@ def _held_by(value: Any) -> Iterable[object]:
     return (one for one in [*items_of(value), *attributes_of(value).values()] if type(one) not in SCALARS)
 
 
-def _file_names(read: list[Part], reach: Reach) -> dict[str, str]:
-    found = {part.variable.value: part.name for part in read if type(part.variable.value) is str}
-    for function in reach.functions:
-        found.update((text, repr(text)) for text in texts_of(function.__code__) if text not in found)
-    for function in reach.functions:
-        found.pop(function.__globals__.get("__file__", ""), None)
-    return dict(islice((one for one in found.items() if _may_name_file(one[0])), _MOST_FILE_NAMES))
+def _behind_namespaces(function: FunctionType, scope: Scope) -> Iterator[str]:
+    """Yield the user's modules whose code a function names through a namespace package, as in ``utils.text.clean``.
 
-
-def _may_name_file(text: str) -> bool:
-    # Each call looks for these files, so an address or a sentence with a slash is dropped here.
-    return looks_like_file_name(text) and os.path.isdir(os.path.dirname(text) or os.curdir)  # noqa: PTH112, PTH120 - a Path may raise for a text that is no name
+    Such a package has no file, so the digest takes it for a library.
+    """
+    for use in uses_of(function.__code__):
+        value = imported((function.__globals__ if use.is_global else cells_of(function)).get(use.name))
+        is_hidden, module = False, None
+        for attribute in use.attributes:
+            if not is_a(value, ModuleType):
+                break
+            names = attributes_of(value)
+            if scope.has_globals(names):
+                module = names if is_hidden else None
+            elif "__path__" in names and names.get("__file__") is None:
+                is_hidden = True
+            else:
+                break
+            value = imported(names.get(attribute))
+        if is_hidden and is_a(value, ModuleType) and scope.has_globals(attributes_of(value)):
+            yield module_name(attributes_of(value).get("__name__"))
+        elif module is not None and callable(value):
+            yield module_name(module.get("__name__"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections import deque
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -20,6 +21,8 @@ _COLLECTIONS = (list, tuple, set, frozenset, deque)
 _WITHOUT_PATHS = (str, bytes, int, float, date, time, timedelta, PurePath, type, FunctionType, ModuleType)
 _MOST_NAMES = 100
 _EXECUTABLE = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
+_WITH_LOCKS = (".db", ".db3", ".sqlite", ".sqlite3", ".duckdb", ".lock")
+"""These files count as binary without being opened. Closing a file releases all POSIX locks of the process on it."""
 
 
 class FileState(NamedTuple):
@@ -86,14 +89,30 @@ def looks_like_file_name(text: str) -> bool:
     return "." in text or "/" in text or os.sep in text
 
 
-def data_files_among(texts: Iterable[str]) -> dict[str, FileState]:
-    """Return the states of the regular files that some strings name, except programs."""
+def files_among(texts: Iterable[str]) -> dict[str, FileState]:
+    """Return the states of the regular files that some strings name."""
     found = {}
     for text in texts:
-        with suppress(OSError, ValueError):
-            if not os.stat(text).st_mode & _EXECUTABLE:  # noqa: PTH116 - making a Path takes longer than the call
+        if os.path.isfile(text):  # noqa: PTH113 - a Path may raise for a text that is no name
+            with suppress(OSError, ValueError):
                 found[text] = _state_of(text)
     return found
+
+
+def is_program(path: str) -> bool:
+    """Whether a regular file is executable, and begins with ``#!`` or is binary. On some drives all are executable."""
+    file = Path(path)
+    try:
+        if not file.stat().st_mode & _EXECUTABLE:
+            return False
+        if file.suffix.lower() in _WITH_LOCKS:
+            return True
+        with file.open("rb") as opened:
+            start = opened.read(1024)
+    except OSError:
+        # The function cannot read it either.
+        return True
+    return start.startswith(b"#!") or (b"\0" in start and not start.startswith((BOM_UTF16_LE, BOM_UTF16_BE)))
 
 
 def names_another_file(texts: Iterable[str], paths: Iterable[str]) -> bool:

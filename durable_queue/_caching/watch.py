@@ -10,7 +10,7 @@ from durable_queue._caching.entries import Result
 from durable_queue._caching.files import (
     FileState,
     NoFileError,
-    data_files_among,
+    files_among,
     names_another_file,
     states_of,
 )
@@ -69,9 +69,7 @@ class Watch:
         if self._named:
             self._named_before = states_of_files_among(self._named)
         if self._constants:
-            self._constants_before = data_files_among(
-                text for text, is_file in self._constants.items() if is_file
-            )
+            self._constants_before = files_among(text for text, is_file in self._constants.items() if is_file)
 
     def look_after(self, in_result: Sequence[str]) -> None:
         """Take the states once the function has returned, given the paths in its result; set the attributes."""
@@ -103,7 +101,7 @@ class Watch:
         named = [state for state in states_of_files_among(self._named) if state not in own]
         # A global that names a file which the call has changed, such as a log, is not one of its inputs.
         changed = [state for state in named if state not in self._named_before]
-        constants = data_files_among(self._constants).items()
+        constants = files_among(self._constants).items()
         return files._replace(
             global_files=[state for state in named if state not in changed],
             changed_paths=[state.path for state in changed if state.resolved not in written],

@@ -11,13 +11,15 @@ from collections import defaultdict
 from tests.cached_programs import probe
 from tests.cached_programs.differences import require
 from tests.cached_programs.model import OWN_CODE, OWN_FILES, Reason
+from tests.script.edited import ADVICE, NO_EFFECTS
 
 RUNS_AGAIN, GOES_BACK = "runs again", "goes back"
 BEGINS_ANEW, IS_KEPT = "begins anew", "is kept"
 
+_SOME = "Some calls of "
 _LINES = {
-    RUNS_AGAIN: r'(\w+) runs again, because (.+) ha(?:s|ve) changed\.( To keep its results, use cache="arguments"\.)?',
-    GOES_BACK: r"(\w+) takes its results from before the change of (.+)\.()",
+    RUNS_AGAIN: rf"(?:{_SOME})?(\w+) runs? again, because (.+) ha(?:s|ve) changed\.({re.escape(ADVICE)})?",
+    GOES_BACK: rf"(?:{_SOME})?(\w+) (?:takes its|take their) results from before the change of (.+)\.(){NO_EFFECTS}",
 }
 _UNSET = " was set by root and is unset now"
 _CHANGES = [
@@ -72,6 +74,8 @@ class Output:
         """Return whether it is the first line on one topic for one function."""
         for topic, pattern in _LINES.items():
             if (match := re.fullmatch(pattern, line)) and (topic, match[1]) not in self.lines:
+                is_second = any(function == match[1] for _, function in self.lines)
+                require(line.startswith(_SOME) == is_second, "only a second line is about some calls", line)
                 self.lines[topic, match[1]] = Reason(_names_in(match[2]), bool(match[3])), _is_shortened(line)
                 return True
         return False

@@ -10,6 +10,7 @@ import pytest
 
 from durable_queue.encryption import new_key
 from tests.compat.releases import THIS_RELEASE
+from tests.script.edited import ADVICE, NO_EFFECTS
 from tests.sqlite.earlier_program import archive_of
 
 pytestmark = pytest.mark.slow
@@ -17,7 +18,6 @@ pytestmark = pytest.mark.slow
 SOURCE = Path(__file__).with_name("cached_program.py").read_text()
 BY_ARGUMENTS = ("cache=True", 'cache="arguments"')
 RESULT = "-> SMALL A 0 SMALL A 1 6"
-ADVICE = ' To keep its results, use cache="arguments".'
 
 
 @pytest.fixture(scope="module")
@@ -80,7 +80,7 @@ def test_an_edit_before_the_first_hit_has_no_name_and_can_be_undone(upgrade):
 
     line = f"ask runs again, because its code or globals have changed.{ADVICE}"
     assert start(('"small"', '"large"')) == ("ask ask -> LARGE A 0 LARGE A 1 6", [line])
-    assert start() == (RESULT, ["ask takes its results from before the change of MODEL."])
+    assert start() == (RESULT, [f"ask takes its results from before the change of MODEL.{NO_EFFECTS}"])
 
 
 def test_its_files_are_still_compared(upgrade):

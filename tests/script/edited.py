@@ -15,7 +15,10 @@ from durable_queue import TaskContext, task
 from tests.script import world
 """
 
-ADVICE = ' To keep its results, use cache="arguments".'
+ADVICE = (
+    ' To keep its results, use cache="arguments". Each later edit that matters then needs a higher version=.'
+)
+NO_EFFECTS = " The effects of those calls, such as writes to a database, are not restored."
 
 
 class Run(NamedTuple):

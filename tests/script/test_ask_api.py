@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.script.edited import ADVICE, NO_EFFECTS
 from tests.script.paid_api import answer_to, serving
 from tests.waiting import until
 
@@ -144,11 +145,11 @@ def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
     assert desk.run() == [*TEXTS[100:], "added"]
 
     desk.ask_instead("Is this review polite?")
-    line = 'ask runs again, because PROMPT has changed. To keep its results, use cache="arguments".\n'
+    line = f"ask runs again, because PROMPT has changed.{ADVICE}\n"
     assert desk.run(says=line) == [*TEXTS, "added"]
 
     desk.ask_instead(QUESTION)
-    assert desk.run(says="ask takes its results from before the change of PROMPT.\n") == []
+    assert desk.run(says=f"ask takes its results from before the change of PROMPT.{NO_EFFECTS}\n") == []
 
     desk.edit("    response = client", '    print("asking", file=sys.stderr)\n    response = client')
     desk.edit("cache=True", 'cache="arguments"')

@@ -7,7 +7,7 @@ import pytest
 from durable_queue import MemoryQueueStorage, TaskFailedError, run, task
 from durable_queue._caching import entries
 from tests.script import world
-from tests.script.edited import ADVICE, function
+from tests.script.edited import ADVICE, NO_EFFECTS, function
 
 BY_ARGUMENTS = "cache='arguments'"
 
@@ -35,7 +35,31 @@ def test_only_the_run_that_goes_back_says_so(edited):
 
     lines = [edited(with_model("a")).lines for _ in range(2)]
 
-    assert lines == [["f takes its results from before the change of MODEL."], []]
+    assert lines == [[f"f takes its results from before the change of MODEL.{NO_EFFECTS}"], []]
+
+
+@pytest.mark.parametrize(
+    ("rows", "starts"),
+    [
+        ([0, 1], ["f takes its results from", "Some calls of f run again, because MODEL"]),
+        ([1, 0], ["f runs again, because MODEL", "Some calls of f take their results from"]),
+    ],
+)
+def test_the_second_line_about_a_function_is_about_some_calls(edited, rows, starts):
+    """S29.8, S29.11."""
+    root = """
+@task
+def table(rows: list[int]) -> object:
+    last = 1
+    for row in rows:
+        last = f.bind(row, last).output
+    return last
+"""
+    for model, asked in ("a", [0]), ("b", rows), ("a", rows):
+        source = with_model(model, "MODEL and 1", parameters="row: int, before: object") + root
+        last = edited(source, f"table.bind({asked})")
+
+    assert [line[: len(start)] for line, start in zip(last.lines, starts, strict=True)] == starts
 
 
 def test_an_earlier_version_has_its_results_still(edited):

@@ -1,5 +1,6 @@
 """What the cache cannot compare, it names. An ordinary script gets no warning."""
 
+import sys
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -18,6 +19,7 @@ def of_library(**attributes):
 """
 APPEND = "\ndef append(file):\n    with open(file, 'a') as opened:\n        return opened.write('x')\n"
 HELPERS = "def build(): return 1"
+CONFIG = "import configparser\nCONFIG = configparser.ConfigParser()\nCONFIG.read_string('[a]\\nb = 1')\n"
 
 BLIND_SPOTS = {
     "data in C": ("HEADER = struct.Struct('<H')", "len(HEADER.pack(1))", "the contents of HEADER"),
@@ -54,17 +56,37 @@ BLIND_SPOTS = {
     "module in a list": ("import helpers\nSTEPS = [helpers]", "STEPS[0].build()", "an edit of helpers"),
     "constant": ("", "Path('prompt.txt').read_text()", "a string ('prompt.txt')"),
     "str global": ("PROMPT = 'prompt.txt'", "Path(PROMPT).read_text()", "a string (PROMPT)"),
+    "folder in a constant": ("", "os.path.join('prompts', 'ask.txt')", "a string ('ask.txt')"),
+    "two folders": ("", "Path('prompts') / 'de' / 'frage.txt'", "a string ('frage.txt')"),
+    "folder and name in globals": (
+        "FOLDER, NAME = Path('prompts'), 'ask.txt'",
+        "FOLDER / NAME",
+        "a string (NAME)",
+    ),
+    "joinpath": ("FOLDER = Path('prompts')", "FOLDER.joinpath('ask.txt')", "a string ('ask.txt')"),
+    "namespace package": ("import spaced.text", "spaced.text.build()", "an edit of spaced.text"),
+    "section without its parser": (CONFIG + "PART = CONFIG['a']", "PART['b']", "the contents of PART"),
 }
 
 
+@pytest.fixture
+def files():
+    """Some files for a script to name, and a module in a folder without ``__init__.py``."""
+    for name in "prompt.txt", "prompts/ask.txt", "prompts/de/frage.txt", "out/ask.txt", "spaced/text.py":
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(HELPERS)
+    yield
+    for name in "spaced", "spaced.text":
+        sys.modules.pop(name, None)
+
+
 @pytest.mark.parametrize("case", BLIND_SPOTS)
-def test_a_blind_spot_is_named_in_every_run_until_the_user_takes_over(edited, case):
+def test_a_blind_spot_is_named_in_every_run_until_the_user_takes_over(edited, files, case):
     """S29.12, S29.14: neither way of taking over repeats the call."""
     definitions, body, words = BLIND_SPOTS[case]
-    Path("prompt.txt").write_text("text")
     options = ["cache=True", "cache=True", "cache=True, version=1", "cache='arguments'"]
 
-    runs = [edited(definitions + function(body, options=one), helpers=HELPERS) for one in options]
+    runs = [edited(definitions + function(f"bool({body})", options=one), helpers=HELPERS) for one in options]
 
     assert [one.calls for one in runs] == [1, 0, 0, 0]
     assert [[words in text and "'f'" in text for text in one.warnings] for one in runs] == [
@@ -123,26 +145,61 @@ ORDINARY = {
     "new log": (APPEND, "append('calls.log')"),
     "log that is there": (APPEND + "LOG = 'prompt.txt'", "append(LOG)"),
     "folder": ("OUT = Path('.')", "[OUT.is_dir(), './']"),
+    "file in a folder that is compared": ("A = Path('prompts')", "[(A / 'ask.txt').read_text(), 'out']"),
+    "new log in a folder": (APPEND, "append(os.path.join('out', 'calls.log'))"),
+    "log in a folder that is there": (APPEND, "append(os.path.join('out', 'ask.txt'))"),
+    "file in a folder that the code does not name": ("", "'ask.txt'"),
+    "module from a namespace package": ("from spaced import text", "text.build()"),
+    "setting in a namespace package": ("import spaced.text\nspaced.text.SIZE = 1", "spaced.text.SIZE"),
+    "module of a library": ("import os.path, xml.sax.saxutils", "xml.sax.saxutils.escape(os.path.sep)"),
+    "ConfigParser": (CONFIG, "[CONFIG['a']['b'], CONFIG.getint('a', 'b')]"),
 }
 
 
 @pytest.mark.parametrize("case", ORDINARY)
-def test_an_ordinary_script_writes_nothing(edited, case):
+def test_an_ordinary_script_writes_nothing(edited, files, case):
     """S29.14."""
     definitions, body = ORDINARY[case]
-    Path("prompt.txt").write_text("text")
 
     runs = [edited(definitions + function(body), helpers=HELPERS) for _ in range(2)]
 
     assert [one[1:] for one in runs] == [(1, [], []), (0, [], [])]
 
 
-@needs_posix
-def test_a_program_that_is_named_gets_no_warning(edited):
+@pytest.mark.parametrize("names", ["'prompt.txt'", "'prompts' / 'ask.txt'"])
+def test_a_file_beside_the_module_is_named_from_any_working_directory(edited, files, monkeypatch, names):
     """S29.14."""
-    Path("convert.sh").touch(mode=0o755)
+    monkeypatch.chdir("spaced")
 
-    assert edited(function("'./convert.sh'")).warnings == []
+    [warning] = edited(function(f"(Path(__file__).parent / {names}).read_text()")).warnings
+
+    assert f"a string ({names.split()[-1]})" in warning
+
+
+def test_a_package_with_an_init_file_is_compared_and_gets_no_warning(edited, files):
+    """S29.14: that is the way out which the warning names."""
+    Path("spaced/__init__.py").touch()
+
+    assert edited("import spaced.text" + function("spaced.text.build()")).warnings == []
+
+
+@needs_posix
+@pytest.mark.parametrize(
+    ("name", "content", "warnings"),
+    [
+        ("convert.sh", b"#!/bin/sh", 0),
+        ("convert", b"\x7fELF\0", 0),
+        ("shop.db", b"never opened, because that would release its locks", 0),
+        ("prompt.txt", b"text", 1),
+        ("prompt.txt", "text".encode("utf-16"), 1),
+    ],
+)
+def test_an_executable_is_named_unless_it_is_a_script_or_binary(edited, name, content, warnings):
+    """S29.14."""
+    Path(name).write_bytes(content)
+    Path(name).chmod(0o777)
+
+    assert [len(edited(function(f"'./{name}'")).warnings) for _ in range(2)] == [warnings] * 2
 
 
 @pytest.mark.integration

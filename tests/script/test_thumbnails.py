@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.script.edited import ADVICE
 from tests.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -175,5 +176,5 @@ def test_each_change_makes_only_the_thumbnails_that_it_concerns(desk):
 
     desk.tool.write_text(TOOL.read_text("utf-8").replace("(128, 128)", "(64, 64)"), "utf-8")
     desk.width = 64
-    line = 'thumbnail runs again, because SIZE has changed. To keep its results, use cache="arguments".\n'
+    line = f"thumbnail runs again, because SIZE has changed.{ADVICE}\n"
     assert desk.run(says=line) == NAMES

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 
 from durable_queue._caching.entries import Result
-from durable_queue._caching.files import FileState, data_files_among
+from durable_queue._caching.files import FileState, files_among, is_program
 from durable_queue._caching.states import Reason, State
 from durable_queue._engine.caching import sentences
 from durable_queue._engine.caching.calls import CachedCall
@@ -35,6 +36,7 @@ class Reports:
         self._explained: set[TaskType] = set()
         self._gone_back: set[TaskType] = set()
         self._named_files: dict[State, dict[str, FileState]] = {}
+        self._is_program = cache(is_program)
         self._returned: dict[str, tuple[FileState, TaskType, str]] = {}
 
     # Lines
@@ -55,13 +57,15 @@ class Reports:
         )
         if reason is not None and reason.names and call.task_type not in self._explained:
             self._explained.add(call.task_type)
-            self._line(call, sentences.runs_again(call.task.type, reason))
+            only_some = call.task_type in self._gone_back
+            self._line(call, sentences.runs_again(call.task.type, reason, only_some=only_some))
 
     def went_back(self, call: CachedCall, names: Sequence[str]) -> None:
         """Say that a call takes another result than it did last."""
         if names and call.task_type not in self._gone_back:
             self._gone_back.add(call.task_type)
-            self._line(call, sentences.goes_back(call.task.type, names))
+            only_some = call.task_type in self._explained
+            self._line(call, sentences.goes_back(call.task.type, names, only_some=only_some))
 
     def _line(self, call: CachedCall, text: str) -> None:
         if self._say is None:
@@ -75,7 +79,7 @@ class Reports:
         """Warn of what the code of a call shows by itself. With an explicit version, the user tracks those changes."""
         if call.state in self._named_files:
             return
-        self._named_files[call.state] = data_files_among(call.state.file_names)
+        self._named_files[call.state] = files_among(call.state.file_names)
         if call.task_type.has_explicit_version:
             return
         spots, warn = [code.blind_spots for code in call.state.codes], call.task_type.notices.warn
@@ -84,6 +88,8 @@ class Reports:
             warn(sentences.values_are_not_compared(values))
         if with_code and (modules := [name for one in spots for name in one.modules]):
             warn(sentences.modules_are_not_compared(modules))
+        if with_code and (modules := [name for one in spots for name in one.in_namespaces]):
+            warn(sentences.namespaces_are_not_compared(modules))
 
     def constants_of(self, call: CachedCall) -> Mapping[str, bool]:
         """Return the strings of a call that has been looked up, as `Watch` takes them."""
@@ -105,8 +111,9 @@ class Reports:
         ):
             compared = {one.resolved for one in [*result.own_files, *result.global_files]}
             texts = [text for text, file in named.items() if file.resolved not in compared]
-            if names := [state.file_names[text] for text in texts if text not in result.changed_texts]:
-                warn(sentences.files_are_not_compared(names))
+            texts = [text for text in texts if not (text in result.changed_texts or self._is_program(text))]
+            if names := [state.file_names[text] for text in texts]:
+                warn(sentences.files_are_not_compared(list(dict.fromkeys(names))))
         if result.changed_paths and state.does_code_decide:
             names = [state.paths.get(path, "a global") for path in result.changed_paths]
             warn(sentences.changed_files_are_not_compared(list(dict.fromkeys(names))))

@@ -12,6 +12,9 @@ MOST_GLOBAL_PATHS = 100
 """How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
 
 _MOST_NAMES = 3
+_KEEP_RESULTS = (
+    ' To keep its results, use cache="arguments". Each later edit that matters then needs a higher version=.'
+)
 _OR_VERSION = (
     "or track such changes yourself with version= in @task. version=1 keeps the results so far, and each higher "
     "number runs the calls again"
@@ -31,15 +34,20 @@ def have_changed(names: Sequence[str]) -> str:
     return f"{listed(names)} {'have' if names[1:] or names[0] in PLURALS else 'has'} changed"
 
 
-def runs_again(function: str, reason: Reason) -> str:
+def runs_again(function: str, reason: Reason, *, only_some: bool) -> str:
     """Return the line before the first call that runs again for a reason that all calls of its function share."""
-    advice = ' To keep its results, use cache="arguments".' if reason.is_only_code else ""
-    return f"{function} runs again, because {have_changed(reason.names)}.{advice}"
+    start = f"Some calls of {function} run" if only_some else f"{function} runs"
+    advice = _KEEP_RESULTS if reason.is_only_code else ""
+    return f"{start} again, because {have_changed(reason.names)}.{advice}"
 
 
-def goes_back(function: str, names: Sequence[str]) -> str:
+def goes_back(function: str, names: Sequence[str], *, only_some: bool) -> str:
     """Return the line for a function that takes results other than those that it has used last."""
-    return f"{function} takes its results from before the change of {listed(names)}."
+    start = f"Some calls of {function} take their" if only_some else f"{function} takes its"
+    return (
+        f"{start} results from before the change of {listed(names)}. "
+        "The effects of those calls, such as writes to a database, are not restored."
+    )
 
 
 # What is not compared
@@ -60,6 +68,15 @@ def modules_are_not_compared(names: Sequence[str]) -> Notice:
         "cache: modules",
         f"the cache does not notice an edit of {listed(names)}, which {{}} imports inside a function or uses as a "
         f"value; import the module at the top of the file and name the functions that you call, {_OR_VERSION}",
+    )
+
+
+def namespaces_are_not_compared(names: Sequence[str]) -> Notice:
+    """For modules of the user's that the code names through a namespace package."""
+    return Notice(
+        "cache: namespaces",
+        f"the cache does not notice an edit of {listed(names)}, which {{}} uses through a folder without __init__.py; "
+        f"add an empty __init__.py to that folder, which runs the calls once more, {_OR_VERSION}",
     )
 
 

@@ -1,0 +1,91 @@
+"""Finds the files that the strings in a function may name. The cache does not compare these files, and warns of them.
+
+Which folder goes with which name is not known, so all pairs count.
+"""
+
+# ruff: noqa: PTH112, PTH113, PTH118, PTH119, PTH120 - a Path may raise for a text that is no name
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
+
+from durable_queue._caching.code_instructions import texts_of
+from durable_queue._caching.files import looks_like_file_name
+from durable_queue._caching.parts import Part
+from durable_queue._caching.reach import Reach
+
+_MOST_FILES = 100
+_MOST_FOLDERS = 20
+_MOST_TEXTS = 200
+_LEVELS = 3
+"""How many folder names may follow each other."""
+
+_NAME = re.compile(r"(?=.*\w).{1,255}|\.\.")
+_FILE_NAME = re.compile(r".*\w(\.[A-Za-z]\w{0,7}|/[\w-]+)")
+"""Has a suffix or a folder. Each call looks for these files in each folder, so a sentence with a dot must not fit."""
+
+
+def file_names_in(variables: Iterable[Part], reach: Reach) -> dict[str, str]:
+    """Return the paths that the strings of some code may stand for, each with what to call its string.
+
+    A file that does not exist is among them, because a call may create it.
+    """
+    texts = {part.variable.value: part.name for part in variables if type(part.variable.value) is str}
+    for function in reach.functions:
+        texts.update((text, repr(text)) for text in texts_of(function.__code__) if text not in texts)
+    modules = [
+        file for function in reach.functions if type(file := function.__globals__.get("__file__")) is str
+    ]
+    for file in modules:
+        texts.pop(file, None)
+    # Each call looks for these files, so an address or a sentence with a slash is dropped here.
+    in_working_directory = (text for text in texts if looks_like_file_name(text) and _has_folder(text))
+    found = {text: texts[text] for text in islice(in_working_directory, _MOST_FILES)}
+    # The working directory may have been deleted.
+    with suppress(OSError, ValueError):
+        elsewhere = dict(_in_other_folders(texts, modules, reach))
+        paths = sorted(elsewhere, key=lambda path: not os.path.isfile(path))[:_MOST_FILES]
+        found = {path: elsewhere[path] for path in paths} | found
+    return found
+
+
+def _in_other_folders(
+    texts: Mapping[str, str], modules: list[str], reach: Reach
+) -> Iterator[tuple[str, str]]:
+    """Yield the paths beside the modules, in the folders that globals hold, and in those that the texts name."""
+    words = list(islice(filter(_NAME.fullmatch, texts), _MOST_TEXTS))
+    names = [word for word in words if _FILE_NAME.fullmatch(word) and not os.path.isabs(word)]  # noqa: PTH117
+    if not names:
+        return
+    held = [os.fspath(path) for path, _ in reach.paths[:_MOST_FILES]]
+    # In `FOLDER / "page.html"` the name stands for a file that is compared, and for no other.
+    compared = {os.path.basename(path) for path in held if os.path.isfile(path)}
+    for folder in _folders([*map(os.path.dirname, modules), *held], words):
+        for name in names:
+            if os.path.basename(name) not in compared and _has_folder(path := os.path.join(folder, name)):
+                yield path, texts[name]
+
+
+def _folders(starts: list[str], words: list[str]) -> list[str]:
+    """Return the folders among some paths, and those that the words lead to from there or the working directory."""
+    found = {os.path.realpath(""): ""}
+
+    def add(paths: Iterable[str]) -> list[str]:
+        known = len(found)
+        for path in filter(os.path.isdir, dict.fromkeys(paths)):
+            if len(found) <= _MOST_FOLDERS:
+                found.setdefault(os.path.realpath(path), path)
+        return list(found.values())[known:]
+
+    level = ["", *add(starts)]
+    for _ in range(_LEVELS):
+        level = add(os.path.join(folder, word) for folder in level for word in words)
+    return list(found.values())[1:]
+
+
+def _has_folder(path: str) -> bool:
+    return os.path.isdir(os.path.dirname(path) or os.curdir)
