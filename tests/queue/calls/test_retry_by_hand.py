@@ -73,7 +73,8 @@ async def test_a_retry_keeps_its_place_in_the_order(queue):
 
 async def test_a_short_id_is_told_how_to_get_the_whole_one(queue):
     """S6.3, S2.4: any other unknown id is not."""
-    for refused in (queue.retry, lambda short: queue.enqueue(Work(), depends_on=[short])):
+    queue.register(Other, succeed)
+    for refused in (queue.retry, lambda short: queue.enqueue(Other(), depends_on=[short])):
         with pytest.raises(TaskNotFoundError, match=r"needs the whole id, which find_tasks\('8de44aba'\)"):
             await refused("8de44aba")
     for other in ("report-1", "0" * 32):
