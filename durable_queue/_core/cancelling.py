@@ -6,8 +6,10 @@ The cascade that follows a cancellation is in `dependencies`.
 from __future__ import annotations
 
 from durable_queue._core.dependencies import cancel_trees
+from durable_queue._core.failures import confirmed_failure
 from durable_queue._core.transaction import Transaction
-from durable_queue.tasks import TaskStatus
+from durable_queue._core.transitions import changed
+from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 
 async def cancel(tx: Transaction, task_id: str) -> tuple[bool, list[str]]:
@@ -20,7 +22,24 @@ async def cancel(tx: Transaction, task_id: str) -> tuple[bool, list[str]]:
         TaskNotFoundError: the id is not stored.
     """
     task = await tx.require(task_id)
+    if task.last_failure is not None and await _is_cancelled_by_failure(tx, task):
+        # Otherwise a retry of the failed task with its dependents would run this one after all (S6.11).
+        failure = confirmed_failure(task.last_failure)
+        task = tx.put(changed(task, last_failure=failure, cancelled_with_parent=False))
     return task.status not in (TaskStatus.COMPLETED, TaskStatus.FAILED), await cancel_trees(tx, [task])
+
+
+async def _is_cancelled_by_failure(tx: Transaction, task: StoredTask) -> bool:
+    """Whether a cascade has cancelled a task, and began with a failure and not with a cancellation."""
+    failure = task.last_failure
+    if task.status is not TaskStatus.CANCELLED or failure is None or kind_of(failure) != "dependency":
+        return False
+    # A cause that has been retried since still has its last failure.
+    return any(
+        cause.status is not TaskStatus.CANCELLED
+        and kind_of(cause.last_failure) not in ("cancelled", "expired")
+        for cause in (await tx.get_many(list(filter(None, [failure.cause_task_id])))).values()
+    )
 
 
 async def cancel_group(tx: Transaction, group: str) -> int:

@@ -11,7 +11,6 @@ import attrs
 
 from durable_queue._core.claims import MAX_SKIPPED, ReadyCache
 from durable_queue._core.dependencies import DependencyState, read_states, state_of
-from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.family import Family, family_of
 from durable_queue._core.holding import is_held
 from durable_queue._core.precedence import Ahead, may_have_to_wait
@@ -236,7 +235,7 @@ def _terminal_reasons(task: StoredTask) -> list[ExplanationReason]:
     failure = task.last_failure
     if task.status is TaskStatus.COMPLETED or failure is None:
         return []
-    if failure.cause_task_id is not None and is_dependency_failure(failure):
+    if failure.cause_task_id is not None and kind_of(failure) == "dependency":
         return [ExplanationReason(kind=ReasonKind.DEPENDENCY, task_ids=(failure.cause_task_id,))]
     if kind_of(failure) == "expired":
         return [ExplanationReason(kind=ReasonKind.EXPIRED, until=task.expires_at)]

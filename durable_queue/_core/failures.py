@@ -5,6 +5,8 @@ from __future__ import annotations
 import traceback
 from datetime import datetime
 
+import attrs
+
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
 from durable_queue._util.frames import drop_our_frames
@@ -127,8 +129,22 @@ def dependency_failure(
 
 
 def is_dependency_failure(failure: TaskFailure | None) -> bool:
-    """Whether a failure was made by `dependency_failure` and not raised by a handler."""
-    return kind_of(failure) == "dependency"
+    """Whether a failure was made by `dependency_failure` and not raised by a handler, even if confirmed since."""
+    return kind_of(failure) == "dependency" or is_confirmed(failure)
+
+
+def confirmed_failure(failure: TaskFailure) -> TaskFailure:
+    """Return the failure of a task that a dependency had cancelled, and that a caller has now cancelled too (S6.11).
+
+    It reads as a cancellation on request, so that an earlier release which shares the storage respects it too.
+    """
+    text = f"cancelled on request; before that: {failure.error}"
+    return attrs.evolve(failure, error=text, error_type=TaskCancelledError.__name__, kind="cancelled")
+
+
+def is_confirmed(failure: TaskFailure | None) -> bool:
+    """Whether a failure was made by `confirmed_failure`."""
+    return failure is not None and failure.cause_task_id is not None and kind_of(failure) == "cancelled"
 
 
 def cancelled_failure(task: StoredTask, *, at: datetime) -> TaskFailure:

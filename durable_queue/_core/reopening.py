@@ -20,7 +20,7 @@ from durable_queue._core.dependencies import (
     settle,
     state_for,
 )
-from durable_queue._core.failures import is_dependency_failure, reason_of, status_of
+from durable_queue._core.failures import is_confirmed, is_dependency_failure, reason_of, status_of
 from durable_queue._core.keys import find_holder, succeed
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import complete_parent, needed_outputs
@@ -65,7 +65,8 @@ async def retry(
 def _was_cancelled_by_caller(task: StoredTask) -> bool:
     """Whether a task was cancelled by its id or by its group, and not with its owner, by a dependency or by expiry."""
     is_on_request = task.status is TaskStatus.CANCELLED and kind_of(task.last_failure) == "cancelled"
-    return is_on_request and not (task.cancelled_with_parent and task.is_owned)
+    is_with_owner = task.cancelled_with_parent and task.is_owned
+    return is_on_request and not (is_with_owner or is_confirmed(task.last_failure))
 
 
 async def reopen(
@@ -337,7 +338,8 @@ async def reopen_group(
     parents = [task for task in chosen.values() if task.children is not None]
     needed = await _with_causes(tx, parents, is_strict=False)
     needed = chosen | {id_: task for id_, task in needed.items() if id_ not in chosen}
-    cascaded = await _cascaded_from(tx, needed, without=[*needed, *(task.id for task in members)])
+    without = [*needed, *(task.id for task in members)]
+    cascaded = await _cascaded_from(tx, needed, without=without, with_confirmed=True)
     return len(chosen.keys() & await _reopen_unblocked(tx, needed | cascaded)), []
 
 
@@ -354,9 +356,12 @@ async def reopen_together(tx: Transaction, ids: Collection[str]) -> None:
 
 
 async def _cascaded_from(
-    tx: Transaction, ids: Iterable[str], *, without: Iterable[str]
+    tx: Transaction, ids: Iterable[str], *, without: Iterable[str], with_confirmed: bool = False
 ) -> dict[str, StoredTask]:
-    """Return the dependents of these tasks, at any depth, that ended by a dependency failure."""
+    """Return the dependents of these tasks, at any depth, that ended by a dependency failure.
+
+    One that a caller has cancelled since then is left out, unless `with_confirmed` is set (S6.11).
+    """
     cascaded: dict[str, StoredTask] = {}
     seen = set(without)
     causes = deque(ids)
@@ -366,6 +371,8 @@ async def _cascaded_from(
         await checkpoint()
         for task in dependents:
             seen.add(task.id)
+            if is_confirmed(task.last_failure) and not with_confirmed:
+                continue
             if task.status in REOPENABLE and is_dependency_failure(task.last_failure):
                 cascaded[task.id] = task
                 causes.append(task.id)

@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from tests.model.plans import DEFAULT, FUNCTIONS, SECRET, Node, Plan, Use, nested
+from tests.model.plans import DEFAULT, FUNCTIONS, RERUN, SECRET, Node, Plan, Use, nested
 
 ACTIVE = ("pending", "waiting", "running", "retryScheduled")
 REOPENABLE = ("failed", "cancelled")
@@ -69,6 +69,7 @@ class Item:
         reason: the type of the last recorded failure.
         is_unstorable: whether it has failed because the tasks that it would add were refused.
         roots: the tasks at the root of the cascade that ended it; several when they ended together.
+        is_confirmed: whether a caller has cancelled it by its id after that cascade.
         is_run: whether a schedule has made it.
         every: the interval of the schedule `node.name`, while this is its planned run.
         written_at: when that planned run was last changed.
@@ -119,6 +120,7 @@ class Item:
     reason: str | None = None
     is_unstorable: bool = False
     roots: frozenset[str] = frozenset()
+    is_confirmed: bool = False
     is_run: bool = False
     every: timedelta | None = None
     written_at: datetime | None = None
@@ -178,6 +180,12 @@ class Item:
             self.dependencies += added
 
     @property
+    def error_type(self) -> str | None:
+        """The type that its last failure shows (S6.11)."""
+        is_replaced = self.is_confirmed and self.reason == "DependencyFailedError"
+        return "TaskCancelledError" if is_replaced else self.reason
+
+    @property
     def is_active(self) -> bool:
         """Whether it may still come to an end."""
         return self.status in ACTIVE
@@ -225,6 +233,7 @@ class Oracle:
         self._captured = captured
         self._newest: dict[bool, datetime] = {}
         self._sequences: Mapping[str, int] = {}
+        self._causes: Mapping[str, str | None] = {}
         self._stopping: set[tuple[str, str]] = set()
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
@@ -560,11 +569,22 @@ class Oracle:
                 self._set_time(item, now + item.every)
 
     def cancel(self, task_id: str, *, force: bool) -> bool:
-        """S6.1, S23.7."""
+        """S6.1, S6.11, S23.7."""
         item = self._known(task_id)
+        if (item.status, item.error_type) == ("cancelled", "DependencyFailedError"):
+            cause, on_purpose = (
+                self.items.get(self._causes[task_id]),
+                ("TaskCancelledError", "TaskExpiredError"),
+            )
+            if cause and cause.status != "cancelled" and cause.error_type not in on_purpose:
+                item.is_confirmed, item.with_parent = True, False
         is_in_time = item.status not in ("completed", "failed")
         self._cancel_trees([item], force=force)
         return is_in_time
+
+    def learn_causes(self, causes: Mapping[str, str | None]) -> None:
+        """S4.5: of several tasks that have ended together, any may be named as the cause."""
+        self._causes = causes
 
     def cancel_group(self, group: str) -> int:
         """S6.2, S23.7."""
@@ -663,7 +683,7 @@ class Oracle:
                 item.held_with_owner = item.id in with_owner and (item.held_with_owner or not item.held)
                 if not item.held:
                     item.held, item.written_at, count = True, self.now, count + 1
-                item.is_interrupted |= interrupt and item.holds_slot
+                item.is_interrupted |= interrupt and item.holds_slot and item.node.type != "once"
         return count
 
     def release(self, task_id: str | None, group: str | None) -> int:
@@ -730,7 +750,7 @@ class Oracle:
                 other.id
                 for one in (left if dependents or causes else left - {task_id})
                 for other in self._dependents(one)
-                if other.status in REOPENABLE and other.reason == "DependencyFailedError"
+                if other.status in REOPENABLE and other.error_type == "DependencyFailedError"
             }
             - left
         ):
@@ -1023,9 +1043,13 @@ class Oracle:
         }
 
     def put_back(self) -> None:
-        """S7.11: a stop whose grace is over takes the running attempts back."""
-        for task_id in self.running:
-            self._take_back(self.items[task_id])
+        """S7.11: a stop whose grace is over takes the running attempts back, unless they must not be repeated."""
+        for item in map(self.items.get, self.running):
+            if item.node.type == "once" and not item.asked_to_stop:
+                self._was_resumed(item)
+                self._fail(item, "TaskInterruptedError")
+            else:
+                self._take_back(item)
 
     def _take_back(self, item: Item) -> None:
         self._was_resumed(item)
@@ -1053,7 +1077,7 @@ class Oracle:
             item.interruptions += 1
             if item.interruptions > MOST_INTERRUPTIONS and not item.asked_to_stop:
                 self._end(item, "failed", "TaskInterruptedError")
-            elif item.node.type in FUNCTIONS and not item.asked_to_stop:
+            elif item.node.type in RERUN and not item.asked_to_stop:
                 self._requeue(item)
                 item.reason = "TaskInterruptedError"
                 self.events.append(("TaskRetryScheduled", item.id))
@@ -1364,6 +1388,7 @@ class Oracle:
             item.steps = {}
         else:
             item.reason, item.roots, item.is_unstorable = reason, frozenset([item.id]), False
+            item.is_confirmed = False
         self.events.append((f"Task{status.capitalize()}", item.id))
 
     def _reopen(self, item: Item, one_tree: Collection[str] = ()) -> None:
@@ -1486,7 +1511,7 @@ def _rank(item: Item) -> tuple:
 
 def _is_last_run(item: Item, attempt: int) -> bool:
     """S7.18: it was interrupted before, and one more interruption would fail it."""
-    is_last_attempt = item.node.type not in FUNCTIONS and attempt >= item.node.most
+    is_last_attempt = item.node.type not in RERUN and attempt >= item.node.most
     return item.interruptions > 0 and (is_last_attempt or item.interruptions >= MOST_INTERRUPTIONS)
 
 

@@ -12,7 +12,10 @@ import attrs
 STORED_TYPES = {"free": "work", "single": "other", "rated": "anything"}
 """The stored type of each kind of class task."""
 
-FUNCTIONS = ("function", "limited")
+FUNCTIONS = ("function", "limited", "once")
+
+RERUN = ("function", "limited")
+"""The types whose interruptions use up no attempt."""
 
 DEFAULT = "the default"
 
@@ -36,7 +39,8 @@ class Node:
 
     Attributes:
         type: free; single, of which one runs at a time while the gate is open; rated, of which `RATE` start within
-            `RATE_SPAN`; function; or limited, a function of which one runs at a time in each lane.
+            `RATE_SPAN`; function; limited, a function of which one runs at a time in each lane; or once, a function
+            with ``rerun_interrupted=False``.
         lane: what `limit_by` returns.
         depends_on: names of the same plan, or ids of stored tasks.
         inputs: the outputs that a function takes.

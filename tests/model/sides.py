@@ -425,6 +425,7 @@ class Side:
         self.records = await self.queue.get_tasks()
         self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
         self.oracle.learn_dependencies({task.id: task.depends_on for task in self.records})
+        self.oracle.learn_causes({task.id: _cause(task) for task in self.records})
         expired = "TaskExpiredError"
         self.oracle.rest(
             {task.id for task in self.records if _reason(task) == expired and task.status.is_terminal},
@@ -531,7 +532,7 @@ class Side:
             limited = [
                 one.node.type
                 for one in self.oracle.items.values()
-                if one.is_active and one.node.type not in ("free", "function")
+                if one.is_active and one.node.type not in ("free", "function", "once")
             ]
             times = fault.times if len(set(limited)) == len(limited) else min(fault.times, 2)
             self.storage.fail(WRITES, times=times, after_commit=fault.after_commit)
@@ -574,14 +575,14 @@ def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, 
         "metadata": metadata,
         "secret in the payload": True,
         "secret in the error": item.reason in ("ValueError", "HandOffError"),
-        "reason": item.reason,
+        "reason": item.error_type,
         "roots": item.roots if item.reason == "DependencyFailedError" else None,
     }
 
 
 def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
     known = expected.get(task.id, {})
-    cause = task.last_failure and task.last_failure.cause_task_id
+    cause = _cause(task)
     return {
         "place": (task.created_at, task.sequence, task.id),
         "status": task.status.value,
@@ -612,6 +613,10 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         # One of several that ended together is named.
         "roots": known.get("roots") if cause in (known.get("roots") or ()) else cause and {cause},
     }
+
+
+def _cause(task: StoredTask) -> str | None:
+    return task.last_failure and task.last_failure.cause_task_id
 
 
 def _reason(task: StoredTask) -> str | None:

@@ -40,10 +40,15 @@ class Tasks:
         async def limited(argument, lane, secret, unused=print):
             return await handler(argument, TaskContext.current())
 
+        @as_bound
+        async def once(argument, lane, secret, unused=print):
+            return await handler(argument, TaskContext.current())
+
         self._with_metadata = with_metadata
         self.functions = {
             "function": task(function),
             "limited": task(max_concurrent=1, limit_by=lambda lane: lane)(limited),
+            "once": task(rerun_interrupted=False)(once),
         }
 
     def alone(self, node: Node, *values: object) -> Any:

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_three_queues_and_the_clauses_agree_after_every_step():
-    """S3, S4, S6, S7.2, S10.1, S14, S18, S19.1, S19.3, S20, S22, S23, S25.5, S27.3, S27.5, S27.7.
+    """S3, S4, S6, S7.2, S7.11, S10.1, S14, S18, S19.1, S19.3, S20, S22, S23, S25.5, S27.3, S27.5, S27.7.
 
     In any order, on each storage.
     """

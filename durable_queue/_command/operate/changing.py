@@ -108,7 +108,8 @@ async def cancel(store: Store, options: Namespace, out: Output) -> int:
     ids, refused = await call(preview)
     before = await store.records.get_many({*preview.changes, *ids}.union(*below.values()))
     is_consumed = await store.queue.consumer() is not None
-    if not options.dry_run and any(not task.status.is_terminal for task in before.values()):
+    has_effect = bool(preview.changes) or any(not task.status.is_terminal for task in before.values())
+    if has_effect and not options.dry_run:
         refused = (await store.change(call))[1]
     changed = await _report(store, options, out, preview, before=before, without=refused)
     count = describe_count(sum(task.status is TaskStatus.CANCELLED for task in changed), store.noun)

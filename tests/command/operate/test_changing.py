@@ -121,6 +121,19 @@ def test_a_task_that_has_ended_is_reported(cli):
         assert cli(f"{verb} q.db dump")[::2] == (1, "durable-queue: dump has ended already\n")
 
 
+@pytest.mark.parametrize("is_consumed", [False, True])
+def test_the_cancel_of_a_task_that_a_failure_has_ended_lasts(cli, service, is_consumed):
+    """S6.11."""
+    store(*nightly())
+    if is_consumed:
+        service.start(paused=True)
+
+    assert cli("cancel q.db prune").lines == ["prune  cancelled  -> cancelled", "cancelled 1 task"]
+    cli("retry q.db upload")
+
+    assert states() == {"dump": "completed", "upload": "pending", "prune": "cancelled"}
+
+
 def test_cancel_reaches_a_running_task(cli, service):
     started = threading.Event()
 

@@ -1,11 +1,14 @@
-"""What the next `run` does with a task that a stop has cut off."""
+"""What the next `run` does with a task that a stop has cut off, or that somebody has cancelled."""
 
 import asyncio
 import threading
+from contextlib import closing
 
 import pytest
 
-from durable_queue import TaskFailedError, TaskStatus, run, task
+from durable_queue import BlockingQueue, TaskFailedError, TaskStatus, run, task
+from tests.script import world
+from tests.script.functions import sentence
 
 
 @pytest.mark.medium
@@ -31,3 +34,16 @@ def test_a_function_that_must_not_run_twice_is_not_called_again(store):
         run(charge.bind(), store, tasks=[charge])
 
     assert calls == ["charge"]
+
+
+def test_a_run_that_goes_on_reopens_a_task_whose_cancel_lasts(store):
+    """S6.11: as it reopens any cancelled task that it needs."""
+    world.broken.add("a")
+    with pytest.raises(TaskFailedError):
+        run(sentence.bind(["a", "b"], []), store)
+    world.broken.clear()
+    with closing(BlockingQueue(store)) as queue:
+        [joining] = queue.get_tasks(status=TaskStatus.CANCELLED)
+        queue.cancel(joining.id)
+
+    assert run(sentence.bind(["a", "b"], []), store) == "A B"
