@@ -317,7 +317,8 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
         case ReasonKind.RUNNING:
             began = f", which began at {since}" if since else ""
             asked = ", and has been asked to stop" if task.cancel_requested else ""
-            return f"is running attempt {task.attempts} of {task.max_attempts}{began}{asked}"
+            late = "; its timeout has passed, but its thread goes on" if reason.is_overdue else ""
+            return f"is running attempt {task.attempts} of {task.max_attempts}{began}{asked}{late}"
         case ReasonKind.HANDED_OFF if reason.outage:
             return f"was handed off at {since}, but {reason.outage}"
         case ReasonKind.HANDED_OFF:
@@ -390,6 +391,8 @@ def _root_cause_phrase(task_id: str, cause: Explanation | None, style: Style) ->
 
 def _position_phrase(reason: ExplanationReason) -> str:
     taken = "the only one is taken" if reason.count == 1 else f"all {reason.count} are taken"
+    if reason.is_overdue:
+        taken += " by a thread past its timeout" if reason.count == 1 else " by threads past their timeouts"
     if reason.ahead is None:
         return f": {taken}"
     others = "1 ready task comes" if reason.ahead == 1 else f"{reason.ahead} ready tasks come"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Un
 
 import durable_queue
 from durable_queue._blocking.completions import each_of
+from durable_queue._blocking.ctrl_c import warn_if_wait_lasts
 from durable_queue._blocking.events import BlockingSubscription as BlockingSubscription
 from durable_queue._blocking.exiting import EXIT_SECONDS, close_unclosed, end_if_idle, unclosed
 from durable_queue._blocking.inline import Deadline, Fallback, InlineCalls
@@ -421,8 +422,15 @@ class BlockingQueue:
 
     def __exit__(self, *exc_info: object) -> None:
         # A forked child that leaves the block has nothing to close.
-        if self._thread is None or not self._thread.process.in_forked_child:
-            self.close(grace=self._stop_grace)
+        if self._thread is not None and self._thread.process.in_forked_child:
+            return
+        if any(isinstance(one, KeyboardInterrupt) for one in exc_info):
+            engine = engine_of(self.asynchronous)
+            # First, because the signal may be making handlers fail right now (S7.10).
+            engine.lifecycle.notice_stop()
+            with suppress(QueueClosedError):
+                self._call_sync(partial(warn_if_wait_lasts, engine.slots))
+        self.close(grace=self._stop_grace)
 
     @property
     def _asks_consumer(self) -> bool:

@@ -74,6 +74,8 @@ class ExplanationReason:
         is_for_task: for `STORAGE` whether the write that fails is this task's own claim or outcome. Other tasks may
             run meanwhile.
         is_for_standby: for `QUEUE_IDLE` whether the queue is a standby, which has not taken over yet.
+        is_overdue: for `RUNNING` whether the task's thread goes on although its timeout passed some seconds ago. For
+            `SLOTS` whether such threads have all the slots.
     """
 
     kind: ReasonKind
@@ -90,6 +92,7 @@ class ExplanationReason:
     storage_fault: str | None = None
     is_for_task: bool = False
     is_for_standby: bool = False
+    is_overdue: bool = False
 
 
 @attrs.frozen(kw_only=True)

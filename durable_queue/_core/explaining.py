@@ -66,6 +66,7 @@ class Situation:
         slots: the number of slots.
         free_slots: how many of them are free.
         running: the ids of the tasks that hold one.
+        overdue: those of them whose threads go on although their timeouts passed some seconds ago.
         storage: the failure of the storage that concerns every task, or None.
         has_handler: whether a handler is registered for a type name.
         parked_failure: why this program cannot run a task at all, or None.
@@ -81,6 +82,7 @@ class Situation:
     slots: int
     free_slots: int
     running: Collection[str]
+    overdue: Collection[str] = ()
     storage: ExplanationReason | None
     has_handler: Callable[[str], bool]
     parked_failure: Callable[[StoredTask], TaskFailure | None]
@@ -263,7 +265,8 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
         reasons.append(ExplanationReason(kind=kind, is_for_standby=situation.run_state is RunState.STANDBY))
     reasons += storage
     if not reasons and situation.free_slots <= 0:
-        reasons.append(ExplanationReason(kind=ReasonKind.SLOTS, count=situation.slots))
+        is_overdue = len(situation.overdue) >= situation.slots
+        reasons.append(ExplanationReason(kind=ReasonKind.SLOTS, count=situation.slots, is_overdue=is_overdue))
     return reasons or [ExplanationReason(kind=ReasonKind.NEXT)]
 
 
@@ -280,7 +283,11 @@ def _running_reason(task: StoredTask, situation: Situation) -> ExplanationReason
         return ExplanationReason(kind=ReasonKind.INTERRUPTED)
     # A request to stop, or a hold, has changed the record since.
     is_as_claimed = not (task.cancel_requested or task.held)
-    return ExplanationReason(kind=ReasonKind.RUNNING, since=task.updated_at if is_as_claimed else None)
+    return ExplanationReason(
+        kind=ReasonKind.RUNNING,
+        since=task.updated_at if is_as_claimed else None,
+        is_overdue=task.id in situation.overdue,
+    )
 
 
 def _task_reasons(task: StoredTask, situation: Situation) -> list[ExplanationReason]:

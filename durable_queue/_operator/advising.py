@@ -28,6 +28,9 @@ _FOR_THE_PROGRAM = {
     ReasonKind.QUEUE_STOPPING: "The program has to start it again.",
 }
 _FOR_THE_CLUSTER = "Look at the cluster and at the program's log."
+_FOR_A_THREAD = (
+    'Only the end of the program stops a thread. With run_in="process", a timeout kills the task instead.'
+)
 
 
 @attrs.frozen
@@ -111,6 +114,8 @@ def _advice_on(reason: ExplanationReason) -> str | None:
     """Return what to do about an obstacle, or None if the reason is not an obstacle."""
     if reason.kind is ReasonKind.STORAGE:
         return advice_on_fault(reason.storage_fault)
+    if reason.is_overdue:
+        return _FOR_A_THREAD
     return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM.get(reason.kind)
 
 

@@ -16,6 +16,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops, running_loop
 from tests.platforms import signal_main_thread
 from tests.support import Work
+from tests.waiting import until
 
 
 class Interrupting(MemoryQueueStorage):
@@ -46,6 +47,37 @@ def test_signals_still_wake_the_event_loop_of_the_program(make_queue):
         finally:
             after = signal.set_wakeup_fd(before)
         assert after == own.fileno()
+
+
+@pytest.mark.parametrize(("error", "is_told"), [(KeyboardInterrupt, True), (LookupError, False)])
+def test_the_end_of_the_block_says_what_it_waits_for_after_ctrl_c(
+    make_queue, monkeypatch, caplog, error, is_told
+):
+    """S13.4."""
+    monkeypatch.setattr("durable_queue._blocking.ctrl_c.QUIET_SECONDS", 0)
+    began = threading.Event()
+
+    def work(task, context):
+        began.set()
+        until(lambda: queue.run_state is RunState.STOPPING and (caplog.messages or not is_told))
+
+    with suppress(error), make_queue(work=work) as queue:
+        queue.enqueue(Work())
+        began.wait()
+        raise error
+
+    advice = "press Ctrl+C again to stop at once, or limit this wait with stop_grace="
+    assert caplog.messages == [f"waiting for 1 running task of 'work'; {advice}"] * is_told
+
+
+def test_ctrl_c_in_an_idle_block_gets_no_word(make_queue, monkeypatch, caplog):
+    """S13.4."""
+    monkeypatch.setattr("durable_queue._blocking.ctrl_c.QUIET_SECONDS", 0)
+
+    with suppress(KeyboardInterrupt), make_queue():
+        raise KeyboardInterrupt
+
+    assert caplog.messages == []
 
 
 def test_ctrl_c_leaves_nothing_half_done(make_queue):

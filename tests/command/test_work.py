@@ -75,6 +75,7 @@ def make(kind=DurableQueue, **options):
     return kind(storage, tasks=[step, fail, echo, evaluate, block], **options)
 
 queue, blocking, standby = make(), make(BlockingQueue), make(standby=True)
+blocking_standby = make(BlockingQueue, standby=True)
 impatient, impatient_blocking = make(stop_grace=0), make(BlockingQueue, stop_grace=0)
 
 def plain():
@@ -246,6 +247,15 @@ def test_a_queue_that_ends_without_a_signal_gives_status_1(name, code, told, cap
     assert error.startswith(f"durable-queue: shop:{name} has stopped: ")
     assert told in error
     assert sys.modules["shop"].notes == ([] if name in ("queue", "blocking") else [True])
+
+
+def test_an_exit_ends_a_blocking_standby_too(capsys):
+    """S13.7."""
+    enqueue(("step", "sys.exit(0)"))
+
+    assert main(["work", "shop:blocking_standby"]) == 1
+
+    assert "SystemExit" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

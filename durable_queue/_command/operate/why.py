@@ -68,6 +68,7 @@ class _Finding:
     reasons: list[str]
     cause_id: str | None = None
     storage_fault: str | None = None
+    is_overdue: bool = False
     is_stuck: bool = False
     command: str | None = None
     purpose: str = ""
@@ -185,15 +186,13 @@ class _Examiner:
         """Print the counts, and return a finding for each cause; those with a command come last."""
         store, out = self.store, self.out
         asked = await search.to_ask_about() if self._can_ask else []
-        answers, refused, tasks, counts = await asyncio.gather(
+        answers, hidden, tasks, counts = await asyncio.gather(
             asyncio.gather(*map(self._ask, asked)),
-            self._refused_outcomes(search.other_running),
+            self._stuck_among(search.other_running),
             search.stored(),
             store.counts(),
         )
-        findings = [
-            one for one in (*answers, *refused) if one is not None and not one.task.status.is_terminal
-        ]
+        findings = [one for one in (*answers, *hidden) if one is not None and not one.task.status.is_terminal]
         # Keep the consumer's answer about a hand-off only if the task is stuck. Otherwise the record says enough.
         findings = [one for one in findings if one.is_stuck or category_of(one.task) != "handed off"]
         for finding in findings:
@@ -241,11 +240,17 @@ class _Examiner:
         except TaskNotFoundError:
             return None
 
-    async def _refused_outcomes(self, running: Sequence[StoredTask]) -> list[_Finding]:
-        """Return the findings of those tasks whose outcome the storage refuses; no record shows that."""
-        if not running or not (await self.store.queue.health()).storage_failures:
-            return []
-        return [one for one in await asyncio.gather(*map(self._ask, running)) if one and one.storage_fault]
+    async def _stuck_among(self, running: Sequence[StoredTask]) -> list[_Finding]:
+        """Return the findings of running tasks that are past their timeout, or whose outcome the storage refuses.
+
+        No record shows either, so the consumer is asked.
+        """
+        if running and not (await self.store.queue.health()).storage_failures:
+            # Of each type, the task that started first passes its timeout first.
+            latest_first = sorted(running, key=lambda task: task.started_at or task.updated_at, reverse=True)
+            running = list({task.type: task for task in latest_first}.values())
+        found = await asyncio.gather(*map(self._ask, running))
+        return [one for one in found if one and (one.storage_fault or one.is_overdue)]
 
     async def _stored(self, task: StoredTask) -> Explanation:
         # Inside a snapshot the consumer is not asked.
@@ -321,6 +326,7 @@ class _Examiner:
             reasons=[reason.kind.value for reason in explanation.reasons if reason.kind is not hidden],
             cause_id=explanation.cause.task_id if explanation.cause else None,
             storage_fault=explanation.storage_fault or next(filter(None, faults), None),
+            is_overdue=any(reason.is_overdue for reason in explanation.reasons),
             details=details,
         )
 

@@ -80,6 +80,7 @@ def _situation(parts: Parts) -> Situation:
         slots=parts.slots.count,
         free_slots=parts.slots.count - parts.failed.slots_used,
         running=parts.slots.attempts.keys(),
+        overdue={one.task.id for one in parts.slots.running if one.is_overdue},
         storage=_common_failure(parts),
         has_handler=parts.registry.has_handler,
         parked_failure=failure_if_parked,

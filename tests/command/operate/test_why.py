@@ -6,7 +6,8 @@ import threading
 import attrs
 import pytest
 
-from durable_queue import ManualGate, RetryPolicy, TaskFailure
+from durable_queue import BlockingQueue, ManualGate, RetryPolicy, TaskFailure
+from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.operate.support import (
     DEADLINE,
     FUTURE,
@@ -20,6 +21,8 @@ from tests.command.operate.support import (
     store_earlier_release,
     task,
 )
+from tests.support import Work
+from tests.waiting import until
 
 
 def test_the_sentence_has_names_and_ends_with_the_command(cli):
@@ -236,3 +239,23 @@ def test_a_task_counts_as_expired_by_the_kind_of_its_failure(cli, kind, heading,
 
     assert f"{heading}: a" in result.lines
     assert result.status == status
+
+
+@pytest.mark.parametrize("is_oldest", [True, False])
+def test_a_thread_that_goes_on_after_its_timeout_is_stuck(cli, monkeypatch, caplog, is_oldest):
+    """S5.7: also beside an older task that merely takes long."""
+    monkeypatch.setattr("durable_queue._engine.attempts.attempt.OVERDUE_SECONDS", 0)
+    may_end = threading.Event()
+    store(*([] if is_oldest else [task("long", type="work", payload={})]), task("late"))
+    queue = BlockingQueue(SqliteQueueStorage("q.db"), max_concurrent_tasks=3)
+    queue.register(Mail, lambda mail, context: may_end.wait(60), timeout=0.001)
+    queue.register(Work, lambda work, context: may_end.wait(60))
+
+    with queue:
+        until(lambda: "goes on after its timeout" in caplog.text)
+        status, said, _ = cli("why q.db")
+        may_end.set()
+
+    assert status == 1
+    assert "its timeout has passed, but its thread goes on. Only the end of the program" in said
+    assert "Nothing is stuck" not in said

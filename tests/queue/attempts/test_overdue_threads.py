@@ -4,6 +4,7 @@ from unittest.mock import patch
 
 from tests.queue.common import HOUR, assert_task, memory_only, started
 from tests.queue.handlers import Threaded
+from tests.support import Work
 from tests.waiting import eventually
 
 pytestmark = memory_only
@@ -11,7 +12,7 @@ pytestmark = memory_only
 overdue_at_once = patch("durable_queue._engine.attempts.attempt.OVERDUE_SECONDS", 0)
 
 
-async def test_the_log_names_the_type_and_the_way_out(queue, clock, caplog):
+async def test_the_log_and_the_explanations_say_so(queue, clock, caplog):
     """S5.7: the handler may still complete its task."""
     handler = Threaded()
     task_id = await started(queue, handler, timeout=HOUR)
@@ -23,6 +24,9 @@ async def test_the_log_names_the_type_and_the_way_out(queue, clock, caplog):
     [message] = caplog.messages
     assert message.startswith("a task of 'work' goes on after its timeout")
     assert 'run_in="process"' in message
+    assert str(await queue.explain(task_id)).endswith("; its timeout has passed, but its thread goes on.")
+    waiting = await queue.explain(await queue.enqueue(Work(2)))
+    assert "the only one is taken by a thread past its timeout, and it is the next" in str(waiting)
     handler.released.set()
     assert_task(await queue.wait(task_id), "completed")
 
