@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.docs.quiet import twice_without_warnings
 
 STATIONS = {
     "coast": "2024-03-01 06:00,4.0,0.5\n2024-03-01 18:00,,\n,9.0,9.0\n2024-03-03 06:00,8.0,2.5\n",
@@ -16,6 +17,7 @@ STATIONS = {
 
 
 @pytest.mark.medium
+@twice_without_warnings("weather.py")
 def test_it_runs_at_the_first_try_and_then_from_its_cache(tmp_path):
     """S2.2: NaN, pandas' timestamps and numpy's scalars pass between the stages without a warning."""
     for name, rows in STATIONS.items():

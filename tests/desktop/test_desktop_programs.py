@@ -10,6 +10,7 @@ import pytest
 from durable_queue import BlockingQueue
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.desktop.conftest import CONTENT, SIZE
+from tests.docs.quiet import twice_without_warnings
 from tests.platforms import needs_linux
 from tests.sqlite.support import run_python
 from tests.waiting import until
@@ -64,6 +65,7 @@ def test_progress_pause_cancel_retry_and_why_not(start, server, tmp_path):
     assert saved(tmp_path) == {"late": SIZE, "next": SIZE}
 
 
+@twice_without_warnings("downloads.py", "downloads_tk.py", "downloads_qt.py")
 def test_a_paused_download_stays_paused_and_resumes_where_it_was(start, server, tmp_path):
     program = start("slow", "slowplain", "slowlast")
     program.shows(slow="running 50%", slowplain="running 50%", slowlast="pending")
@@ -86,6 +88,8 @@ def test_a_paused_download_stays_paused_and_resumes_where_it_was(start, server, 
         program.shows(**{name: "completed"})
     assert [offset >= SIZE * 0.49 for offset in server.offsets[3:]] == [True, False, False]
     assert [file.read_bytes() == CONTENT for file in tmp_path.glob("??????-*")] == [True] * 3
+    program.do("close")
+    program.ends_cleanly()
 
 
 def test_the_window_responds_while_a_call_waits_for_the_file(start, server, tmp_path):

@@ -10,6 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.docs.quiet import twice_without_warnings
 
 pytestmark = pytest.mark.integration
 
@@ -56,6 +57,7 @@ def run(folder, program, *arguments):
     return subprocess.check_output(command, cwd=folder, text=True, timeout=120)
 
 
+@twice_without_warnings("crawl.py")
 def test_the_crawler_retries_a_page_and_repeats_nothing_in_a_second_run(tmp_path, make_site):
     sites = [make_site(), make_site()]
     for site in sites:
@@ -69,11 +71,13 @@ def test_the_crawler_retries_a_page_and_repeats_nothing_in_a_second_run(tmp_path
     assert (sites[0].requests.total(), sites[1].requests.total()) == (19, 19)
 
 
+@twice_without_warnings("crawl_site.py")
 def test_the_crawler_that_spawns_fetches_each_page_of_a_site_with_cycles_once(tmp_path, make_site):
     site = make_site()
     site.pages = {
         f"/{n}": "".join(f'<a href="/{link % 40}#top">' for link in (0, n, n + 1, 3 * n)) for n in range(40)
     }
 
-    assert run(tmp_path, "crawl_site.py", f"{site.url}/0") == "40 pages, 0 failed\n"
+    for _ in range(2):
+        assert run(tmp_path, "crawl_site.py", f"{site.url}/0") == "40 pages, 0 failed\n"
     assert site.requests == Counter(site.pages.keys())

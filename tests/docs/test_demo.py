@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.docs.quiet import twice_without_warnings
 
 pytestmark = pytest.mark.integration
 
@@ -18,6 +19,7 @@ def demo(cwd, folder):
 
 
 @pytest.mark.slow
+@twice_without_warnings("kill_and_resume.py", "count_lines.py")
 def test_the_demo_is_killed_goes_on_and_then_skips_every_file(tmp_path):
     """S30.3, S30.9: and it draws no bar into a pipe."""
     for number in range(3000):
@@ -38,6 +40,9 @@ def test_the_demo_is_killed_goes_on_and_then_skips_every_file(tmp_path):
     assert "skipped 3,000 of 3,000 files" in third
     assert third.endswith(" run\n")
     assert "\r" not in printed
+
+    (tmp_path / "empty").mkdir()
+    assert demo(tmp_path, "empty")[0] == 0
 
 
 def test_the_demo_ends_at_a_folder_that_does_not_exist(tmp_path):

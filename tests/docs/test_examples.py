@@ -17,6 +17,7 @@ import signal
 import subprocess
 import sys
 import types
+from contextlib import nullcontext
 from datetime import timedelta
 from pathlib import Path
 
@@ -25,6 +26,7 @@ import pytest
 from durable_queue import task
 from durable_queue.serialization import make_converter
 from tests.docs.pages import PAGES, ROOT, Block, blocks, name_of
+from tests.docs.quiet import python_path, twice_without_warnings
 
 pytestmark = pytest.mark.integration
 
@@ -171,14 +173,15 @@ def test_the_commands_of_a_page_run(page: Path, tmp_path: Path) -> None:
     assert marked, "the mark stands before no console block"
     for block in marked:
         lines = [line.removeprefix("$ ") for line in block.code.splitlines()]
-        subprocess.run(
-            ["sh", "-e", "-c", "\n".join(lines)],
-            cwd=tmp_path,
-            env={**os.environ, "PATH": path, "PYTHONPATH": str(ROOT)},
-            stdin=subprocess.DEVNULL,
-            check=True,
-            timeout=120,
-        )
+        with twice_without_warnings("primes.py") if "primes.py" in block.code else nullcontext():
+            subprocess.run(
+                ["sh", "-e", "-c", "\n".join(lines)],
+                cwd=tmp_path,
+                env={**os.environ, "PATH": path, "PYTHONPATH": python_path()},
+                stdin=subprocess.DEVNULL,
+                check=True,
+                timeout=120,
+            )
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)

@@ -14,6 +14,7 @@ from urllib.parse import unquote
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.docs.quiet import python_path, twice_without_warnings
 from tests.platforms import needs_posix
 
 pytestmark = pytest.mark.slow
@@ -78,7 +79,7 @@ def upload(tmp_path, stack):
         process = subprocess.Popen(
             [sys.executable, PROGRAM, ".", *(server.url for server in servers)],
             cwd=tmp_path,
-            env={**os.environ, "PYTHONPATH": str(ROOT), "no_proxy": "127.0.0.1"},
+            env={**os.environ, "PYTHONPATH": python_path(), "no_proxy": "127.0.0.1"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -100,6 +101,10 @@ def once(files):
     return {name: [content] for name, content in files.items()}
 
 
+@twice_without_warnings(
+    "upload_folder.py",
+    expected=[r"task '\w+' of type '(send' failed .*: HTTPError|pack' failed .*: \w+Error) at .*"],
+)
 def test_the_report_names_what_failed_and_the_next_run_sends_only_that(tmp_path, serve, upload):
     first, second = serve(), serve()
     # More refusals than attempts.

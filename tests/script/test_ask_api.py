@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.docs.quiet import python_path, twice_without_warnings
 from tests.script.edited import ADVICE, NO_EFFECTS
 from tests.script.paid_api import answer_to, serving
 from tests.waiting import until
@@ -57,7 +58,12 @@ class Desk:
     def started(self, limit=None):
         self.api.requests.clear()
         options = [] if limit is None else ["--limit", str(limit)]
-        settings = {"API_URL": self.api.url, "API_KEY": self.key, "no_proxy": "*", "PYTHONPATH": str(ROOT)}
+        settings = {
+            "API_URL": self.api.url,
+            "API_KEY": self.key,
+            "no_proxy": "*",
+            "PYTHONPATH": python_path(),
+        }
         with subprocess.Popen(
             [sys.executable, self.tool, "reviews.csv", "answers.csv", *options],
             cwd=self.path,
@@ -110,6 +116,7 @@ def desk(tmp_path):
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Ctrl+C cannot be sent to one process")
+@twice_without_warnings("ask_api.py", expected=["the queue ends: a handler has raised SystemExit"])
 def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
     """S29.2, S29.5, S29.7, S29.8, S29.11, S29.12, S29.13, S29.14, S30.2, S30.4, S30.5, S30.8."""
     # A wrong key leaves an unfinished run, and is not remembered as the answer of a row.

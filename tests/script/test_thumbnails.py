@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.docs.quiet import WITNESS, python_path, twice_without_warnings
 from tests.script.edited import ADVICE
 from tests.waiting import until
 
@@ -23,14 +24,15 @@ SLOTS = 4
 NAMES = [f"{number}.jpg" for number in range(10)]
 
 # Python imports this before the tool. It notes each call in a file of its own, and holds a call for as long as its
-# photo has a file in "held".
-SPY = """
+# photo has a file in "held". Python imports only one such file, so this one runs the witness of warnings.
+SPY = f"""
 import time, uuid
 from pathlib import Path
+exec(Path({str(WITNESS)!r}).read_text(), dict())
 from PIL import Image
 
 def spy(photo, open=Image.open):
-    Path("calls", f"{uuid.uuid4().hex}-{photo.name}").touch()
+    Path("calls", uuid.uuid4().hex + "-" + photo.name).touch()
     while Path("held", photo.name).exists():
         time.sleep(0.01)
     return open(photo)
@@ -64,7 +66,7 @@ class Desk:
         with subprocess.Popen(
             [sys.executable, self.tool, folder],
             cwd=self.path,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join([str(self.path / "spy"), str(ROOT)])},
+            env={**os.environ, "PYTHONPATH": python_path(self.path / "spy")},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -154,6 +156,7 @@ def test_a_corrupt_photo_fails_alone_until_it_is_fixed(desk):
     assert desk.run() == ["1.jpg"]
 
 
+@twice_without_warnings("thumbnails.py")
 def test_each_change_makes_only_the_thumbnails_that_it_concerns(desk):
     """S29.2, S29.3, S29.5, S30.2."""
     assert desk.run() == NAMES

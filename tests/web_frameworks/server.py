@@ -15,6 +15,7 @@ import psutil
 from durable_queue import BlockingQueue
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.pages import ROOT
+from tests.docs.quiet import python_path
 from tests.waiting import until
 
 PATIENCE = 90
@@ -86,7 +87,7 @@ def serve(name, folder, *, workers=2, grace=600, is_down=False):
         process = subprocess.Popen(
             [sys.executable, *COMMANDS[name].format(port=port, workers=workers).split()],
             cwd=folder,
-            env={**os.environ, "PYTHONPATH": str(ROOT), "UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "600"},
+            env={**os.environ, "PYTHONPATH": python_path(), "UVICORN_TIMEOUT_WORKER_HEALTHCHECK": "600"},
             stdin=subprocess.DEVNULL,
             stdout=stack.enter_context((folder / "log").open("a")),
             stderr=subprocess.STDOUT,

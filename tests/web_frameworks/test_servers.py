@@ -10,6 +10,7 @@ import pytest
 
 from durable_queue import TaskStatus
 from tests.docs.pages import ROOT
+from tests.docs.quiet import twice_without_warnings
 from tests.platforms import needs_posix
 from tests.waiting import until
 from tests.web_frameworks.server import PATIENCE, edit, has_exited, serve
@@ -17,7 +18,18 @@ from tests.web_frameworks.server import PATIENCE, edit, has_exited, serve
 pytestmark = needs_posix
 
 
+def serve_one_more(name, folder, **options):
+    """Start a server again on the state that it has left, run one task, and stop it."""
+    with serve(name, folder, workers=1, **options) as server:
+        (folder / "down").unlink(missing_ok=True)
+        until(server.queue.consumer)
+        assert server.outcome(server.post("/reports?pages=1")).result == "1 pages"
+        server.process.terminate()
+        server.process.wait(PATIENCE)
+
+
 @pytest.mark.parametrize("name", ["fastapi", "flask", "django", "django-gevent"])
+@twice_without_warnings("web_fastapi.py", "web_flask.py", "web_django.py", "web_tasks.py", "web_gunicorn.py")
 def test_every_worker_streams_and_cancels_and_a_killed_consumer_is_replaced(name, tmp_path):
     with serve(name, tmp_path) as server:
         assert server.request("POST", "/reports?pages=many")[0] == 422
@@ -36,9 +48,11 @@ def test_every_worker_streams_and_cancels_and_a_killed_consumer_is_replaced(name
         until(lambda: has_exited(consumer))
         server.busy.unlink()
         assert list(events)[-1] == ["completed", "1 pages"]
+    serve_one_more(name, tmp_path)
 
 
 @pytest.mark.parametrize("name", ["fastapi", "flask"])
+@twice_without_warnings("web_outage.py")
 def test_a_worker_that_starts_during_an_outage_serves_logs_a_refusal_and_later_runs_tasks(name, tmp_path):
     with serve(name, tmp_path, workers=1, is_down=True) as server:
         (tmp_path / "down").rename(tmp_path / "refusing")
@@ -49,6 +63,7 @@ def test_a_worker_that_starts_during_an_outage_serves_logs_a_refusal_and_later_r
         server.process.terminate()
         server.process.wait(PATIENCE)
         assert server.queue.consumer() is None
+    serve_one_more(name, tmp_path, is_down=True)
 
 
 @pytest.mark.parametrize("name", ["fastapi", "flask"])

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import durable_queue
 from tests.command.jobs.conftest import job, script
+from tests.docs.quiet import twice_without_warnings
 from tests.sqlite.support import run_python
 
 THREE_JOBS = (
@@ -251,9 +252,13 @@ def test_the_example_packs_the_documentation(bench):
     docs = Path(durable_queue.__file__).parents[1] / "docs"
     shutil.copytree(docs, bench.folder / "docs")
 
-    ended = bench.run("--db", "run-demo/pack_docs.db", "--jobs", "2", file="docs/examples/pack_docs.toml")
+    with twice_without_warnings("pack_docs.toml", "pack_docs.py"):
+        for again in ([], ["--again"]):
+            options = "--db", "run-demo/pack_docs.db", "--jobs", "2", *again
+            ended = bench.run(*options, file="docs/examples/pack_docs.toml")
+            # The check sees the jobs. The command runs in this process, and its log is among its errors.
+            assert (ended.status, ended.errors) == (0, "")
 
-    assert (ended.status, ended.errors) == (0, "")
     (report,) = bench.read("run-demo/report.txt")
     count = len([path for path in docs.rglob("*") if path.is_file() and "__pycache__" not in path.parts])
     assert report.startswith(f"{count} files, ")
