@@ -51,3 +51,4 @@ class RegisterOptions(TypedDict, total=False):
     replace: bool
     run_in: durable_queue.queue.RunIn
     cache: Caching
+    cache_by: Callable[..., object] | None

@@ -122,7 +122,7 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
     if is_generator_function(function):
         raise TypeError("a task function must not be a generator function; return the result, without yield")
     name = getattr(function, "__name__", type(function).__name__)
-    decorated = _wrapped(function, name if options.get("cache") else None)
+    decorated = _wrapped(function, name if options.get("cache") or options.get("cache_by") else None)
     declaration = vars(decorated)["bind"] = Declaration(function, decorated, options)
     for parameter in declaration.signature.parameters.values():
         if _is_context(parameter.annotation):

@@ -275,6 +275,7 @@ class DurableQueue:
         replace: bool = False,
         run_in: RunIn = "thread",
         cache: bool | Literal["arguments"] = False,
+        cache_by: Callable[..., object] | None = None,
     ) -> None:
         """Add a task function, or a task class with its handler.
 
@@ -304,6 +305,11 @@ class DurableQueue:
                 arguments and in the result, so return each file that the function writes. The code includes the
                 functions, classes and plain globals that the function uses from your own modules. With ``"arguments"``,
                 code and globals do not count, so increase `version` when the results are out of date.
+            cache_by: a function that says which call this is, for an effect that must happen only once. It takes some
+                of the task's arguments by name, such as ``lambda address, campaign: (address, campaign)``. A call is
+                skipped if one with the same value and `version` has completed, and gets that call's result. Nothing
+                else counts. It may return any value that can be stored, or None for a call that is not cached. If it
+                raises, the task fails before it is called. It cannot be combined with `cache`.
             max_concurrent: how many tasks of this function may run at once. The queue's `max_concurrent_tasks` still
                 applies.
             rate_limit: how often tasks of this function may start. ``RateLimit(10, per=1)`` allows ten starts a second.
@@ -360,6 +366,7 @@ class DurableQueue:
             version=version,
             migrate=migrate,
             cache=cache,
+            cache_by=cache_by,
             replace=replace,
             accept=partial(self._accept, run_in),
         )

@@ -96,9 +96,10 @@ class Engine(Parts):
     def accept_type(self, task_type: TaskType, runner: Runner | None) -> None:
         """Prepare the parts for a type that is being registered, or raise if this queue cannot run it."""
         if task_type.cache and Capability.CACHE not in self.storage.capabilities:
+            on, off = ("cache_by", "cache_by=None") if task_type.cache_by else ("cache=True", "cache=False")
             raise TypeError(
-                f"{task_type.name!r} has cache=True, and this storage does not declare Capability.CACHE; "
-                "use a built-in storage, or register the function with cache=False"
+                f"{task_type.name!r} has {on}, and this storage does not declare Capability.CACHE; "
+                f"use a built-in storage, or register the function with {off}"
             )
         if task_type.is_plain:
             check_synchronous(self.hooks.middleware, task_type.name)

@@ -7,6 +7,9 @@ warning for each topic. They name types, parameters and keywords that look like 
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from durable_queue._util import json_text
@@ -16,6 +19,18 @@ logger = logging.getLogger("durable_queue")
 
 _MOST_TOPICS = 100
 """How many warnings one function gets at most. The names of dropped keywords are topics, and may be endless."""
+
+_is_muted = ContextVar("durable_queue_notices_are_muted", default=False)
+
+
+@contextmanager
+def muted() -> Iterator[None]:
+    """Drop the warnings of a block that only looks at the arguments of a task, and does not run it."""
+    token = _is_muted.set(True)
+    try:
+        yield
+    finally:
+        _is_muted.reset(token)
 
 
 class Notice(NamedTuple):
@@ -39,7 +54,7 @@ class Notices:
 
     def warn(self, notice: Notice) -> None:
         """Log a warning, unless there has been one on its topic."""
-        if notice.topic not in self.given and len(self.given) < _MOST_TOPICS:
+        if notice.topic not in self.given and len(self.given) < _MOST_TOPICS and not _is_muted.get():
             self.given.add(notice.topic)
             text = notice.text.replace("{}", repr(self._task_type), 1)
             logger.warning("%s", text, extra={"task_id": None, "task_type": self._task_type})

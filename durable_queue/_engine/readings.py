@@ -126,15 +126,19 @@ def type_of_function(declaration: Declaration, fields: Mapping[str, Any]) -> Tas
     try:
         return make()
     except TypeError:
-        # Its `limit_by` may name a parameter that the wrapper does not name.
-        if (second := second_type()) is None or (limit_by := second.limit_by) is None:
+        # Its `limit_by` or `cache_by` may name a parameter that the wrapper does not name.
+        if (second := second_type()) is None:
             raise
-        signature = unwrapped.signature
-        return make(
-            limit_by=lambda *args, **kwargs: limit_by(
-                arguments_of(signature, signature.bind(*args, **kwargs).arguments)
-            )
-        )
+        options = {"limit_by": second.limit_by, "cache_by": second.cache_by}
+        adapted: dict[str, Any] = {
+            name: _called_as(unwrapped.signature, option) for name, option in options.items() if option
+        }
+        return make(**adapted)
+
+
+def _called_as(signature: inspect.Signature, option: Callable[..., object]) -> Callable[..., object]:
+    """Return a function with these parameters, which passes them to an option as `Arguments`."""
+    return lambda *args, **kwargs: option(arguments_of(signature, signature.bind(*args, **kwargs).arguments))
 
 
 def _shape(signature: inspect.Signature) -> list[tuple[object, ...]]:

@@ -32,6 +32,10 @@ async def recover(parts: Parts, writer: Writer, check_lock: Callable[[], None]) 
             random_fraction=parts.settings.draw_jitter,
             keep_failures=parts.settings.keep_failures,
         )
+        if parts.services.cache.is_used:
+            # An effect marker may have completed a task.
+            for task in recovered[0].tasks:
+                await parts.services.cache.by_value.remember(tx, tx.records.get(task.id) or task)
         # Without the lock, the running tasks that were just read may be those of the next consumer.
         check_lock()
         return recovered

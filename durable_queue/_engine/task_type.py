@@ -80,6 +80,7 @@ class TaskType:
         codecs: encode results.
         all_types: the types of its queue by name, among which it finds the functions of its outputs.
         notices: logs the warnings about it.
+        cache: ``"arguments"`` also for a function with `cache_by`, which takes the results that this option has stored.
         has_explicit_version: whether the application has given `version`, even as 1.
         is_plain: whether the handler is a plain function, which by default runs in a thread.
         gates: the names of the gates that must be open, from `requires` and `defer_on`.
@@ -105,6 +106,7 @@ class TaskType:
     version: int = FIRST_VERSION
     migrate: Migrate | None = None
     cache: Caching = False
+    cache_by: Callable[..., object] | None = None
     has_explicit_version: bool = attrs.field(init=False)
     is_plain: bool = attrs.field(init=False)
     gates: frozenset[str] = attrs.field(init=False)
@@ -161,14 +163,23 @@ class TaskType:
         self.version = self.version if self.has_explicit_version else 1
         check_count(self.version, "version", at_least=1, at_most=MAX_VERSION)
         check_plain(self.migrate, "migrate")
+        self._check_caching()
+        if self.migrate is not None and not _takes_two_arguments(self.migrate):
+            raise TypeError("migrate must take two arguments: migrate(payload, version)")
+
+    def _check_caching(self) -> None:
         if not (isinstance(self.cache, bool) or (isinstance(self.cache, str) and self.cache == "arguments")):
             given = repr(self.cache) if isinstance(self.cache, str) else type(self.cache).__name__
             raise TypeError(f'cache must be True, False or "arguments", not {given}')
-        if self.cache and self.signature is None:
-            option = f"cache={self.cache!r}"
+        check_plain(self.cache_by, "cache_by")
+        if self.cache and self.cache_by is not None:
+            raise ValueError("give cache or cache_by, not both; cache_by alone turns the cache on")
+        if self.signature is None and (self.cache or self.cache_by is not None):
+            option = f"cache={self.cache!r}" if self.cache else "cache_by=..."
             raise TypeError(f"{option} is for task functions; write the handler as one, with @task({option})")
-        if self.migrate is not None and not _takes_two_arguments(self.migrate):
-            raise TypeError("migrate must take two arguments: migrate(payload, version)")
+        if self.signature is not None and self.cache_by is not None:
+            self.cache_by = taking_arguments(self.cache_by, self.signature, "cache_by")
+            self.cache = "arguments"
 
     def decode(self, task: StoredTask, results: Results | None = None, *, with_defaults: bool = False) -> Any:
         """Return the task instance, or the `Arguments`, for a stored payload.

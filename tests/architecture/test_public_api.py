@@ -94,7 +94,8 @@ SIGNATURES = {
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retries, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "
-        "max_concurrent, rate_limit, limit_by, requires, defer_on, version, migrate, replace, run_in, cache"
+        "max_concurrent, rate_limit, limit_by, requires, defer_on, version, migrate, replace, run_in, cache, "
+        "cache_by"
     ),
     DurableQueue.handler: "task_class, **options",
     DurableQueue.enqueue: "task, **options",

@@ -82,7 +82,19 @@ def shout_twice(calls: str) -> str:
     return shout(calls, "a") * 2
 
 
+@task(cache_by=lambda calls, address: (calls, address))
+def send(calls: str, address: str, go_on: str | None = None) -> str:
+    """With `go_on`, wait for that file or for a request to stop, and then return all the same."""
+    _note(calls)
+    if go_on is not None:
+        context = TaskContext.current()
+        context.report_progress(0, "has sent")
+        until(lambda: Path(go_on).exists() or context.cancellation_requested)
+    return f"sent to {address}"
+
+
 ALL = [
+    send,
     read,
     shout,
     copy,

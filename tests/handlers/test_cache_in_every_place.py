@@ -149,6 +149,45 @@ def test_a_stop_does_not_wait_for_the_cluster_because_of_an_equal_call(place, pr
     assert [task.result for task in map(place.wait, (first, second))] == ["old", "old"]
 
 
+def test_cache_by_skips_a_call_with_the_same_value(program, caplog):
+    """S29.21, S29.22."""
+    first = program.run(cached.send, "ADA")
+    program.go_on.touch()
+
+    second = program.run(cached.send, "ADA", str(program.go_on))
+
+    assert [(one.result, one.skipped) for one in (first, second)] == [
+        ("sent to ADA", False),
+        ("sent to ADA", True),
+    ]
+    assert (program.count, caplog.messages) == (1, [])
+
+
+@plain
+def test_with_cache_by_an_equal_call_waits_for_the_one_that_runs(place, program):
+    """S29.13, S29.21."""
+    first = program.queue.enqueue(program.bind(cached.send, "ada", str(program.go_on)), group="test")
+    until(lambda: program.queue.progress_of(first))
+    second = program.queue.enqueue(program.bind(cached.send, "ada"), group="test")
+    until(lambda: program.queue.get_task(second).status is TaskStatus.RUNNING)
+
+    program.go_on.touch()
+
+    assert ([place.wait(one).skipped for one in (first, second)], program.count) == ([False, True], 1)
+
+
+@only_in("thread", "process")
+def test_with_cache_by_a_call_that_returns_after_a_cancel_is_remembered(place, program):
+    """S29.22."""
+    first = program.queue.enqueue(program.bind(cached.send, "ada", str(program.go_on)), group="test")
+    until(lambda: program.queue.progress_of(first))
+
+    program.queue.cancel(first)
+
+    assert_task(place.wait(first), "completed")
+    assert program.run(cached.send, "ada").skipped
+
+
 def test_a_function_that_reads_its_metadata_is_warned_of(program, caplog):
     """S29.15."""
     assert program.run(cached.for_tenant, metadata={"tenant": "a"}).result == "a"

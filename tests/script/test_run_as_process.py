@@ -207,8 +207,18 @@ def converting(*arguments, options="", returns="Path", method=None):
         ({"method": "forkserver", "options": "cache=True"}, "whole"),
         ({"returns": "str"}, "half"),
         ({"options": "rerun_interrupted=False"}, "half"),
+        ({"options": "cache_by=lambda: 1"}, "whole"),
+        ({"options": "cache_by=lambda: 1", "returns": "str"}, "half"),
     ],
-    ids=["path", "fork server", "cached with a fork server", "text", "only once"],
+    ids=[
+        "path",
+        "fork server",
+        "cached with a fork server",
+        "text",
+        "only once",
+        "cache_by",
+        "cache_by and text",
+    ],
 )
 def test_a_call_that_returns_a_path_after_ctrl_c_has_ended_its_subprocess_runs_again(how, left):
     """S30.8, S29.7: any other uncached call may have sent a mail."""

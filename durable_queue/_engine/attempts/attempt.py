@@ -77,8 +77,9 @@ from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
+from durable_queue._engine.caching.by_value import identify
 from durable_queue._engine.caching.cache import Miss
-from durable_queue._engine.caching.calls import CachedCall
+from durable_queue._engine.caching.turns import AnyCall
 from durable_queue._engine.notices import OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
@@ -159,6 +160,7 @@ class Attempt:
         main_task: the asyncio task that runs it.
         outcome: how it ended; None while it runs, and if the program exits meanwhile.
         new_tasks: the tasks to store with that outcome, or None.
+        entry_name: for a function with `cache_by`, the name under which its result is to be stored; or None.
         raised_at: the file and line where the handler's error was raised; None without one.
         early_report: a hand-off report that came before the hand-off was stored, and the future of its answer.
         is_in_thread: whether the handler runs or is about to run in a thread, which cannot be cancelled.
@@ -182,12 +184,13 @@ class Attempt:
     _timers: tuple[TimerHandle, ...] = ()
 
     # The cached call whose turn it has to give back, and the event that it waits on until it has that turn.
-    _cached_call: CachedCall | None = None
+    _cached_call: AnyCall | None = None
     _turn_is_free: asyncio.Event | None = None
 
     # What is to be written.
     outcome: Outcome | None = None
     new_tasks: NewTasks | None = None
+    entry_name: str | None = None
     raised_at: str | None = None
     early_report: tuple[Report, asyncio.Future[bool]] | None = None
     _time_and_jitter: tuple[datetime, float] | None = None
@@ -302,7 +305,7 @@ class Attempt:
         Every task comes through here, so each part that most tasks do not need is skipped before it is awaited.
         """
         services, task_type = self._services, self._type
-        if services.storage.has_markers:
+        if services.storage.has_markers and not (task_type and task_type.cache_by):
             await services.raise_if_marked(self.task)
         if task_type is None or task_type.handler is None:
             raise UnknownTaskTypeError(no_handler(self.task.type))
@@ -312,7 +315,8 @@ class Attempt:
         instance = task_type.decode(task, results)
         miss = None
         if task_type.cache:
-            found = await self._ask_cache(task, task_type, instance, results)
+            ask = self._ask_cache if task_type.cache_by is None else self._ask_cache_by_value
+            found = await ask(task, task_type, instance, results)
             if isinstance(found, Completed | Requeued):
                 return found
             miss = found
@@ -350,7 +354,7 @@ class Attempt:
         result = None if self._backend.taken else value
         interruptions = self._owner.interruptions
         return await interruptions.may_have_spoiled(
-            self.task, result, subprocesses, is_cached=bool(task_type.cache)
+            self.task, result, subprocesses, is_cached=bool(task_type.cache) and task_type.cache_by is None
         )
 
     async def _ask_cache(
@@ -360,16 +364,42 @@ class Attempt:
         cache = self._services.cache
         if (call := cache.call_of(task, task_type, instance, results)) is None:
             return None
-        if cache.turns.is_taken(call) and not await self._wait_for_turn(call):
+        if not await self._take_turn(call):
             return Requeued(has_started=False)
-        cache.turns.take(call)
-        self._cached_call = call
         found = await cache.look_up(call, instance)
         if isinstance(found, Miss) and not self._has_own_thread(task_type):
             await cache.look_before(found)
         return found
 
-    async def _wait_for_turn(self, call: CachedCall) -> bool:
+    async def _ask_cache_by_value(
+        self, task: StoredTask, task_type: TaskType, instance: object, results: Results | None
+    ) -> Completed | Requeued | None:
+        """Return the cached outcome of a function with `cache_by`, or note under which name to store its result."""
+        services, cache = self._services, self._services.cache
+        cache.end_hand_off(task.id)
+        if call := identify(task, task_type, results):
+            if not await self._take_turn(call):
+                return Requeued(has_started=False)
+            if hit := await cache.by_value.look_up(call):
+                return hit
+            self.entry_name = call.name
+            if earlier := await cache.result_by_arguments(task, task_type, instance, results):
+                return cache.by_value.outcome_of(task, earlier)
+        # Only now, so that a call which its marker completes gets an entry too.
+        if services.storage.has_markers:
+            await services.raise_if_marked(task)
+        return None
+
+    async def _take_turn(self, call: AnyCall) -> bool:
+        """Keep equal calls from running until `_end_turn`; return False if the task is not to start any more."""
+        turns = self._services.cache.turns
+        if turns.is_taken(call) and not await self._wait_for_turn(call):
+            return False
+        turns.take(call)
+        self._cached_call = call
+        return True
+
+    async def _wait_for_turn(self, call: AnyCall) -> bool:
         """Wait until no equal call runs; return False if the task is not to start any more."""
         turns = self._services.cache.turns
         while self._owner.may_claim and not self._backend.is_cancel_requested:
@@ -407,17 +437,19 @@ class Attempt:
                 requested=self._backend.requested,
                 duration=self._elapsed(),
             )
-        if miss is not None:
-            await self._remember(miss, returned, outcome)
+        if self._cached_call is not None and (miss or self.entry_name):
+            await self._remember(self._cached_call, miss, returned, outcome)
         return outcome
 
-    async def _remember(self, miss: Miss, returned: HandlerReturn, outcome: Outcome) -> None:
+    async def _remember(
+        self, call: AnyCall, miss: Miss | None, returned: HandlerReturn, outcome: Outcome
+    ) -> None:
         cache = self._services.cache
         if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
             self._cached_call = None
-            cache.begin_hand_off(miss)
+            cache.begin_hand_off(call, miss)
         # A function that was stopped may have returned a part of its result.
-        elif self.new_tasks is None and not self._stop_reasons:
+        elif miss is not None and self.new_tasks is None and not self._stop_reasons:
             await cache.remember(miss, returned.for_cache(), outcome)
 
     async def _finish_steps(self) -> None:
@@ -473,7 +505,7 @@ class Attempt:
         finally:
             # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
             self._phase = "ended"
-            if not (isinstance(self.outcome, Completed) and self.outcome.entry):
+            if not (isinstance(self.outcome, Completed) and (self.outcome.entry or self.entry_name)):
                 self._end_turn()
             self._owner.attempt_ended(self)
 

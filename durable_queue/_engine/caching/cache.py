@@ -23,10 +23,11 @@ from durable_queue._caching.files import paths_in, possible_file_names_in
 from durable_queue._caching.states import Reason
 from durable_queue._caching.watch import Watch
 from durable_queue._engine.caching import folders, sentences
+from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
 from durable_queue._engine.caching.drift import Degree, Drift, Ran
 from durable_queue._engine.caching.reports import Reports
-from durable_queue._engine.caching.turns import Turns
+from durable_queue._engine.caching.turns import AnyCall, Turns
 from durable_queue._engine.caching.upgrading import upgraded, with_files_by_role
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.hooks import Hooks
@@ -81,6 +82,7 @@ class Cache:
     Attributes:
         is_used: whether any registered function is cached.
         say: writes the lines about why calls run again; None for the log. It counts from the next start.
+        by_value: serves the functions with `cache_by`.
         turns: which calls run now, and which equal calls wait.
     """
 
@@ -105,6 +107,7 @@ class Cache:
         """Forget what an earlier start has found out: code and globals may have changed since."""
         self.is_used = any(task_type.cache for task_type in list(self._registry.types.values()))
         self.turns = Turns()
+        self.by_value = ByValue(self._storage, self._registry, self._with_retries)
         self._is_disk_slow = False
         self._functions = CachedFunctions()
         self._folders = folders.Folders()
@@ -112,7 +115,7 @@ class Cache:
         self._drift = Drift(self._registry, self._hooks)
         self._prefetched: dict[str, CachedCall] = {}
         self._prefetched_ids_by_name: dict[str, list[str]] = {}
-        self._handed_off: dict[str, Miss] = {}
+        self._handed_off: dict[str, tuple[AnyCall, Miss | None]] = {}
 
     def note_type(self, task_type: TaskType) -> None:
         """Note that a type has been registered."""
@@ -154,6 +157,15 @@ class Cache:
         texts = [] if call.task_type in self._checked_for_names else possible_file_names_in(vars(arguments))
         named = call.state.paths if len(call.state.paths) <= sentences.MOST_GLOBAL_PATHS else ()
         return Miss(call, Watch(call.paths, named, texts, self._reports.constants_of(call)), drift)
+
+    async def result_by_arguments(
+        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    ) -> Result | None:
+        """Return the result that ``cache="arguments"`` has for a call of a function which now has `cache_by`."""
+        call = self._functions.call_of(task, task_type, arguments, results)
+        await self._with_retries("get_entries", partial(self._read_entries, [call]))
+        [found] = await self._find([call]) if call.results else [None]
+        return None if found is None else found.result
 
     async def _has_steps(self, task: StoredTask) -> bool:
         read = partial(self._storage.get_step_names, task)
@@ -208,37 +220,41 @@ class Cache:
                 outcome, call, result, [one for one in call.results if not state.has_code_of(one)]
             )
 
-    def finish(self, call: CachedCall) -> None:
+    def finish(self, call: AnyCall) -> None:
         """End the turn of a call, once the storage has all that this call will put into its entry."""
         self.turns.give_back(call)
+        if isinstance(call, IdentifiedCall):
+            return
         self._drift.end_call(call, has_returned=False)
         for task_id in self._prefetched_ids_by_name.pop(call.name, ()):
             self._prefetched.pop(task_id, None)
 
     # A call on a cluster
 
-    def begin_hand_off(self, miss: Miss) -> None:
+    def begin_hand_off(self, call: AnyCall, miss: Miss | None) -> None:
         """Keep the miss of a call that goes to a cluster. The call keeps its turn until `end_hand_off`."""
-        self._handed_off[miss.call.task.id] = miss
+        self._handed_off[call.task.id] = call, miss
 
     def miss_of_hand_off(self, task_id: str) -> Miss | None:
         """Return what `begin_hand_off` has kept."""
-        return self._handed_off.get(task_id)
+        return self._handed_off[task_id][1] if task_id in self._handed_off else None
 
     def end_hand_off(self, task_id: str) -> None:
         """Note that a task has no call on a cluster any more."""
-        if miss := self._handed_off.pop(task_id, None):
-            self.finish(miss.call)
+        if kept := self._handed_off.pop(task_id, None):
+            self.finish(kept[0])
 
     # Many hits at once
 
     def may_hit(self, task: StoredTask) -> bool:
         """Whether a ready task is worth a place in `leading_hits`: it can be judged alone, and has not missed."""
-        return self._may_hit(task, self._prefetched_for(task))
+        return self._may_hit(task, self._prefetched_for(task)) or self.by_value.may_hit(task)
 
     def _may_hit(self, task: StoredTask, call: CachedCall | None) -> bool:
         task_type = self._registry.types.get(task.type)
         if task_type is None or not task_type.cache or task_type.gates or task.takes_outputs:
+            return False
+        if task_type.cache_by is not None:
             return False
         has_missed = call is not None and (call.has_missed or self.turns.is_taken(call))
         return not (has_missed or self._is_disk_slow) and self._registry.reason_to_park(task) is None
@@ -248,6 +264,8 @@ class Cache:
 
         A hit behind any other task has to wait for its turn, because that task may write one of its files.
         """
+        if self.by_value.may_hit(tasks[0]):
+            return await self.by_value.leading_hits(tasks)
         if self._prefetched_for(tasks[0]) is None:
             await self._prefetch(tasks)
         calls, working_directory = [], cache(os.getcwd)
@@ -278,7 +296,9 @@ class Cache:
     async def _prefetch(self, tasks: Sequence[StoredTask]) -> None:
         # The directory is read once, because each system call releases the GIL. `_prefetched_for` notices a change.
         calls, working_directory = {}, cache(os.getcwd)
-        for task in filter(self.may_hit, tasks):
+        for task in tasks:
+            if not self._may_hit(task, self._prefetched_for(task)):
+                continue
             task_type = self._registry.types[task.type]
             if task.type != tasks[0].type and not self._functions.has_taken(task_type):
                 # A task before it may yet set one of its globals.
@@ -310,7 +330,8 @@ class Cache:
         """Return which of some completed, cached tasks would not get the same result from the cache now."""
         # Not those of this start: the tasks that run first may yet set a global.
         functions, calls, found = CachedFunctions(), [], Comparison({}, set())
-        for task in tasks:
+        settled = await self.by_value.with_entries(tasks, results_of)
+        for task in (one for one in tasks if one.id not in settled):
             task_type = self._registry.types[task.type]
             try:
                 results = await results_of(task) if task.takes_outputs else None

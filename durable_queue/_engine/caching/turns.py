@@ -9,31 +9,35 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from typing import TypeAlias
 
+from durable_queue._engine.caching.by_value import IdentifiedCall
 from durable_queue._engine.caching.calls import CachedCall
+
+AnyCall: TypeAlias = CachedCall | IdentifiedCall
 
 
 class Turns:
     """The calls that have a turn, and the attempts that wait for one."""
 
     def __init__(self) -> None:
-        self._holders: dict[str, CachedCall] = {}
+        self._holders: dict[str, AnyCall] = {}
         self._waiting: dict[str, list[asyncio.Event]] = {}
 
-    def is_taken(self, call: CachedCall) -> bool:
+    def is_taken(self, call: AnyCall) -> bool:
         """Whether an equal call has the turn."""
         return call.name in self._holders
 
-    def take(self, call: CachedCall) -> None:
+    def take(self, call: AnyCall) -> None:
         """Give a call the turn, which must be free."""
         self._holders[call.name] = call
 
-    def when_free(self, call: CachedCall) -> asyncio.Event:
+    def when_free(self, call: AnyCall) -> asyncio.Event:
         """Return an event that is set when the turn is given back, or when the queue begins to stop."""
         self._waiting.setdefault(call.name, []).append(event := asyncio.Event())
         return event
 
-    def give_back(self, call: CachedCall) -> None:
+    def give_back(self, call: AnyCall) -> None:
         """End the turn of a call, if it has one."""
         if self._holders.get(call.name) is call:
             del self._holders[call.name]

@@ -147,6 +147,8 @@ class HandOffs:
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep
         )
+        if new is None:
+            await self._parts.services.cache.by_value.remember(tx, task)
         if task.status.is_terminal:
             await settle(tx, [task])
         return True

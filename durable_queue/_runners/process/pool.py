@@ -139,7 +139,7 @@ class ProcessRunner(Runner):
             lock_name,
             _current_directory(),
             ChildLog.style,
-            bool(task_type.cache),
+            bool(task_type.cache) and task_type.cache_by is None,
         )
         try:
             value = await self._call(message, backend, on_start)

@@ -1,0 +1,182 @@
+"""The cache of the functions with `cache_by`, whose calls the user identifies.
+
+Such a call usually has an effect, such as a mail, that must not happen twice. So nothing is compared: the name of its
+entry has all that counts, and the entry says that the call has completed. A result that cannot be used fails the task,
+where the rest of the cache would call the function again.
+
+The entry is made from the completed record, and not from what the function has returned. So it does not matter how the
+task has completed: by a return, by the report of a hand-off, or by an effect marker.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import takewhile
+from typing import Any, NamedTuple
+
+from durable_queue._caching.entries import Result, entry_name, results_in, text_of
+from durable_queue._core.outputs import argument_results
+from durable_queue._core.transaction import Transaction
+from durable_queue._engine import notices
+from durable_queue._engine.registry import Registry
+from durable_queue._engine.task_type import TaskType
+from durable_queue._util.json_text import JsonText
+from durable_queue._util.templates import Results
+from durable_queue.capabilities import CacheEntry
+from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
+from durable_queue.outcomes import Completed
+from durable_queue.serialization._untyped import comparable_json
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask, TaskStatus
+
+_MARK = "cache_by"
+"""Stands where the other entries have their arguments and the digest of their code."""
+
+
+class IdentifiedCall(NamedTuple):
+    """A task for which `cache_by` has returned a value, and the name of its entry."""
+
+    task: StoredTask
+    name: str
+
+
+def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> IdentifiedCall | None:
+    """Return the call of a task; None if `cache_by` says that this call is not cached.
+
+    Raises:
+        PayloadError: the arguments do not decode, or `cache_by` gives no value that can be stored.
+    """
+    assert task_type.cache_by is not None
+    arguments = task_type.decode(task, results, with_defaults=True)
+    try:
+        value = task_type.cache_by(arguments)
+    except Exception as error:
+        raise PayloadError(
+            f"cache_by of {task.type!r} raised {type(error).__name__}, so the function was not called"
+        ) from error
+    if value is None:
+        return None
+    try:
+        text = json.dumps(comparable_json(task_type.codecs.converter, value), sort_keys=True)
+    except (ArithmeticError, PayloadError, RecursionError) as error:
+        raise PayloadError(
+            f"cache_by of {task.type!r} returned a value that cannot be stored, so the function was not called; "
+            "return something like a text, a number, or a tuple of these"
+        ) from error
+    return IdentifiedCall(task, entry_name(task.type, task_type.version, _MARK, text))
+
+
+def add_entry(tx: Transaction, name: str, task: StoredTask) -> None:
+    """Have the write that completes a task store its result under a name. Any other record gets no entry."""
+    if task.status is TaskStatus.COMPLETED:
+        result = Result(_MARK, result_text=task.result_text, result_facts=task.result_facts)
+        tx.entries[task.id] = [CacheEntry(name, text_of(result, ()), tx.now)]
+
+
+class ByValue:
+    """Finds the entries of these calls.
+
+    Args:
+        storage: has the entries.
+        registry: has the functions.
+        with_retries: makes a read of the storage, and waits out its failures.
+    """
+
+    def __init__(
+        self,
+        storage: QueueStorage,
+        registry: Registry,
+        with_retries: Callable[[str, Callable[[], Awaitable[Any]]], Awaitable[Any]],
+    ) -> None:
+        self._storage, self._registry, self._with_retries = storage, registry, with_retries
+        self._missed: set[str] = set()
+
+    async def look_up(self, call: IdentifiedCall) -> Completed | None:
+        """Return the outcome of a hit, or None; raise what `outcome_of` raises."""
+        entries = await self._with_retries("get_entries", lambda: self._storage.get_entries([call.name]))
+        return self._hit(call, entries[call.name]) if entries else None
+
+    def outcome_of(self, task: StoredTask, result: Result) -> Completed:
+        """Return the outcome of a task that takes a stored result.
+
+        Raises:
+            PayloadError: the result does not fit the return annotation.
+        """
+        text = None if result.result_text is None else JsonText(result.result_text)
+        try:
+            self._registry.decode_result(task.type, text, result.result_facts)
+        except Exception as error:
+            raise _unusable(task, "does not fit the return annotation. Restore the annotation, or") from error
+        return Completed(result_text=text, result_facts=result.result_facts, skipped=True)
+
+    def _hit(self, call: IdentifiedCall, entry: CacheEntry) -> Completed:
+        if not (results := results_in(entry.text)):
+            raise _unusable(call.task, "cannot be read. If the call may be repeated,")
+        return self.outcome_of(call.task, results[0])
+
+    def may_hit(self, task: StoredTask) -> bool:
+        """Whether a ready task can be judged without an attempt, and has not just missed."""
+        task_type = self._registry.types.get(task.type)
+        if task_type is None or task_type.cache_by is None or task_type.gates or task.takes_outputs:
+            return False
+        return task.id not in self._missed and self._registry.reason_to_park(task) is None
+
+    async def leading_hits(self, tasks: Sequence[StoredTask]) -> list[Completed]:
+        """Return the outcomes of the first tasks that are hits. An error is left to the attempt of its task."""
+        calls = {task.id: self._call_or_none(task) for task in takewhile(self.may_hit, tasks)}
+        entries = await self._storage.get_entries({call.name for call in calls.values() if call})
+        outcomes = {}
+        for task_id, call in calls.items():
+            if call is not None and call.name in entries:
+                with suppress(PayloadError):
+                    outcomes[task_id] = self._hit(call, entries[call.name])
+        # Otherwise each claim of a first run would look at all the ready tasks again.
+        self._missed = (calls.keys() - outcomes.keys()) or self._missed
+        return [outcomes[task_id] for task_id in takewhile(outcomes.__contains__, calls)]
+
+    async def remember(self, tx: Transaction, task: StoredTask) -> None:
+        """Give a task its entry, if a transaction completes it while it has no attempt that knows the name."""
+        task_type = self._registry.types.get(task.type)
+        if task_type is None or task_type.cache_by is None or task.status is not TaskStatus.COMPLETED:
+            return
+        # The work is done, so an input that has been deleted since must not fail the write.
+        with suppress(DecryptionError, TaskNotFoundError):
+            results = await argument_results(tx, task) if task.takes_outputs else None
+            if call := self._call_or_none(task, results):
+                add_entry(tx, call.name, task)
+
+    async def with_entries(
+        self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]
+    ) -> set[str]:
+        """Return the ids of the completed tasks among these that have `cache_by` and an entry.
+
+        A task whose entry cannot be looked for counts too, as after one of its parameters has been renamed.
+        """
+        names, unknown = {}, set()
+        for task in tasks:
+            if (task_type := self._registry.types[task.type]).cache_by is None:
+                continue
+            try:
+                results = await results_of(task) if task.takes_outputs else None
+                with notices.muted():
+                    if call := identify(task, task_type, results):
+                        names[task.id] = call.name
+            except (PayloadError, TaskNotFoundError):
+                unknown.add(task.id)
+        entries = await self._storage.get_entries(set(names.values())) if names else {}
+        return unknown | {task_id for task_id, name in names.items() if name in entries}
+
+    def _call_or_none(self, task: StoredTask, results: Results | None = None) -> IdentifiedCall | None:
+        # The hooks of the application can raise anything.
+        with suppress(Exception):
+            return identify(task, self._registry.types[task.type], results)
+        return None
+
+
+def _unusable(task: StoredTask, why: str) -> PayloadError:
+    return PayloadError(
+        f"this call of {task.type!r} has completed before, and its stored result {why} increase version= to call the "
+        "function again for every value of cache_by"
+    )
