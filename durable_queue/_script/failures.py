@@ -5,6 +5,7 @@ from __future__ import annotations
 import reprlib
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import partial
 from pathlib import PurePath
 
 from durable_queue._operator.display import describe_count, label, short_id, visible
@@ -54,10 +55,11 @@ class FailureList:
         for task in self.tasks:
             groups[task.type, _how(task)].append(task)
         lines = [self.heading]
+        describe = partial(with_arguments, messages=self.messages) if with_data else self.messages.call
         for (function, how), tasks in list(groups.items())[:MOST_GROUPS]:
             lines.append(visible(f"  {describe_count(len(tasks), 'call')} of {function} {how}:"))
             for task in tasks[:MOST_EXAMPLES]:
-                call = self._with_arguments(task) if with_data else self.messages.call(task, self.run)
+                call = describe(task, self.run)
                 lines.append(f"    {call}, task {short_id(task.id)}{_first_line(task) if with_data else ''}")
             if tasks[MOST_EXAMPLES:]:
                 lines.append(f"    and {len(tasks) - MOST_EXAMPLES:,} more")
@@ -72,11 +74,13 @@ class FailureList:
         is_about_loop = any(words in text for text in texts for words in _OF_ANOTHER_LOOP)
         return [_ABOUT_EVENT_LOOPS] if is_about_loop else []
 
-    def _with_arguments(self, task: StoredTask) -> str:
-        if (arguments := self.run.arguments_of(task)) is None:
-            return self.messages.call(task, self.run)
-        shown = ", ".join(f"{name}={_shortened(value)}" for name, value in arguments.items())
-        return (f"{label(task)}: " if task.name else "") + visible(f"{task.type}({shown})")
+
+def with_arguments(task: StoredTask, run: StoredRun, messages: Messages) -> str:
+    """Return a task as a call with all its arguments, shortened. They may hold secrets."""
+    if (arguments := run.arguments_of(task)) is None:
+        return messages.call(task, run)
+    shown = ", ".join(f"{name}={_shortened(value)}" for name, value in arguments.items())
+    return (f"{label(task)}: " if task.name else "") + visible(f"{task.type}({shown})")
 
 
 def _how(task: StoredTask) -> str:

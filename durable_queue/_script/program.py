@@ -56,6 +56,10 @@ class Program:
             dict(self.outlines[function].digests), was_cached=bool(self._types[function].cache)
         )
 
+    def has_cache_by(self, function: str) -> bool:
+        """Whether a function has that option."""
+        return function in self._types and self._types[function].cache_by is not None
+
     def new_policies(self, tasks: Iterable[StoredTask], record: Record) -> dict[str, RetryPolicy]:
         """Return, by id, the new retry policy of each task whose function has declared another than it does now."""
         found, default = {}, RetryPolicy.none()

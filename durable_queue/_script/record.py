@@ -10,6 +10,7 @@ import hashlib
 import json
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple, TypeAlias
 
 from durable_queue._options import OWN_METADATA
 from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
@@ -21,6 +22,35 @@ MIXED = ""
 _LARGE_FILE = 8_000_000
 """The size in bytes from which a file is compared by its size and its time, and is not read."""
 
+KeptKeys: TypeAlias = dict[str, list[str]]
+"""By a digest of a function and its values, the idempotency keys of the equal calls, in their order."""
+
+
+class Forgotten(NamedTuple):
+    """The unfinished calls of one function that a new beginning has deleted.
+
+    Attributes:
+        number: how many there were.
+        calls: some of them with their arguments, as they are shown on a terminal.
+    """
+
+    number: int
+    calls: list[str]
+
+
+class Carried(NamedTuple):
+    """What a run has taken over from the unfinished runs of the same call that were there before it.
+
+    Attributes:
+        root_key: the idempotency key of the root.
+        keys: those of the other calls that had started and not completed.
+        forgotten: by function.
+    """
+
+    root_key: str
+    keys: KeptKeys
+    forgotten: dict[str, Forgotten]
+
 
 class FunctionRecord:
     """What a function was when its tasks finished. A task has finished once its function has returned.
@@ -29,7 +59,7 @@ class FunctionRecord:
 
     Attributes:
         digests: see `Outline`.
-        was_cached: whether it was cached for all of these tasks.
+        was_cached: whether it was cached for all of these tasks. With `cache_by`, each must have stored its result.
         has_spawned: whether any of them has spawned.
         assigned: the variables that it has set for other functions. By reader and variable, this has the digest from
             before that, or None if the variable did not exist.
@@ -58,6 +88,7 @@ class Record:
         policies: the retry policies that the functions have declared in that process.
         functions: those that have finished tasks, by type name.
         files: by path, a digest of the files among the root's arguments, and of the modules that it imports itself.
+        carried: None unless it has taken the place of an unfinished run of the same call.
     """
 
     def __init__(self, folder: str, process: str, policies: dict[str, RetryPolicy]) -> None:
@@ -66,6 +97,7 @@ class Record:
         self.policies = policies
         self.functions: dict[str, FunctionRecord] = {}
         self.files: dict[str, str] = {}
+        self.carried: Carried | None = None
 
     def to_text(self) -> str:
         """Return the value of the entry."""
@@ -75,6 +107,7 @@ class Record:
             "policies": {name: policy_to_json(policy) for name, policy in self.policies.items()},
             "functions": {name: vars(function) for name, function in self.functions.items()},
             "files": self.files,
+            "carried": self.carried,
         }
         return json.dumps(data, separators=(",", ":"))
 
@@ -87,6 +120,11 @@ def record_in(root: StoredTask) -> Record | None:
         record = Record(data["folder"], data["process"], policies)
         record.functions = {name: FunctionRecord(**function) for name, function in data["functions"].items()}
         record.files = data["files"]
+        if carried := data.get("carried"):
+            root_key, keys, forgotten = carried
+            record.carried = Carried(
+                root_key, keys, {name: Forgotten(*one) for name, one in forgotten.items()}
+            )
     except (KeyError, TypeError, ValueError):
         return None
     return record

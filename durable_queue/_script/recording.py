@@ -54,6 +54,8 @@ class Recorder:
                 self._add_function(task, tx)
                 self._added.add(task.type)
                 self._is_stored = False
+            if self._program.has_cache_by(task.type) and self._has_stored_nothing(task, tx):
+                self._note_uncached(task.type)
         for function in filter(None, map(self._record.functions.get, tx.spawners)):
             self._is_stored &= function.has_spawned
             function.has_spawned = True
@@ -66,6 +68,16 @@ class Recorder:
             else:
                 metadata[OWN_METADATA] = text
                 tx.put(changed(root, metadata_text=json_text.encode(metadata, sort_keys=True)))
+
+    def _has_stored_nothing(self, task: StoredTask, tx: Transaction) -> bool:
+        is_new = has_finished(task) and task.id not in self._finished
+        return is_new and not task.skipped and task.id not in tx.entries
+
+    def _note_uncached(self, name: str) -> None:
+        """Note a call without an entry now, because its arguments may not decode any more after an edit."""
+        if function := self._record.functions.get(name):
+            self._is_stored &= not function.was_cached
+            function.was_cached = False
 
     def _add_function(self, task: StoredTask, tx: Transaction) -> None:
         if (name := task.type) not in self._program.outlines:

@@ -79,7 +79,8 @@ class Resuming:
         return GoingOn(self.run, self.root, self._record, not_taken_up)
 
     def _check_can_be_replaced(self, *, is_elsewhere: bool) -> None:
-        completed = [one for one in self.run.completed() if not self.run.is_cached(one)]
+        effects = filter(self.run.may_have_effect, self.run.completed())
+        completed = list(filter(self._is_uncached, effects))
         if loss := describe_count(len(completed), "completed task") if completed else self._other_loss():
             record = record_in(self.root)
             where = messages.elsewhere(record.folder if record else None) if is_elsewhere else ""
@@ -97,7 +98,7 @@ class Resuming:
             return f"that would forget {loss}"
         if parents := [one for one in run.parents if one is not self.root and not self._was_cached(one)]:
             return messages.calls_are_repeated(parents, "finished")
-        if any(one.status is TaskStatus.RUNNING and not run.is_cached(one) for one in run.tasks.values()):
+        if any(one.status is TaskStatus.RUNNING and run.may_have_effect(one) for one in run.tasks.values()):
             return "that would forget work that a task has handed off"
         # An uncached function that is in the record and has no finished task left has lost them to a purge.
         if purged := [
@@ -118,13 +119,17 @@ class Resuming:
 
     def _was_cached(self, task: StoredTask) -> bool:
         """Whether the function of a task is cached, and was so when its tasks ran."""
+        if not self.run.is_cached(task):
+            return False
         then = self._record.functions.get(task.type)
-        return self.run.is_cached(task) and (then is None or then.was_cached)
+        return then is None or then.was_cached
 
     def _is_uncached(self, task: StoredTask) -> bool:
         """Whether a new beginning would repeat a completed call, although nothing has changed."""
         if not self._was_cached(task):
             return not task.skipped or not self.run.is_cached(task)
+        if self.run.has_cache_by(task):
+            return task.id in self._cache.without_entry
         # The cache keeps no call that has spawned. It does keep the other calls of the same function.
         then = self._record.functions.get(task.type)
         return then is not None and then.has_spawned and task.id in self._cache.without_entry

@@ -8,6 +8,7 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -24,6 +25,7 @@ from durable_queue._script.internals import Internals, ScriptQueue
 from durable_queue._script.messages import Messages, say
 from durable_queue._script.program import Program
 from durable_queue._script.progress import Progress, Tick, showing
+from durable_queue._script.record import Forgotten, Record
 from durable_queue._script.recording import Recorder
 from durable_queue._script.storages import storage_for
 from durable_queue._script.stored_run import StoredRun, has_finished
@@ -139,14 +141,44 @@ class Session:
         self._start()
         program = Program(self._registry)
         has_returned = self._has_last_run_returned()
-        if not (fresh or has_returned) and (going_on := self._going_on(identity, program)):
-            return self._go_on(going_on, program, call, progress)
-        self._forget_last_run(has_returned=has_returned)
-        root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
-        self._internals.call_before_writes(
-            Recorder(program.new_record(), program, call, root_id, ()).before_write
+        record = program.new_record()
+        if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
+            if going_on := self._going_on(last, identity, program):
+                return self._go_on(going_on, program, call, progress)
+            from durable_queue._script.carrying import carried_from
+
+            record.carried = carried_from(last, identity, self._messages)
+            # Its tasks may take much memory.
+            del last
+        self._forget_last_run(identity, record, has_returned=has_returned)
+        root_id = self._enqueue_root(call, identity, record)
+        self._add_to_writes(Recorder(record, program, call, root_id, ()), record, ())
+        return self._finish(root_id, record, progress)
+
+    def _enqueue_root(self, call: Call[Any], identity: marks.Identity, record: Record) -> str:
+        # The id of the root is the same in every run, so it cannot serve as its idempotency key.
+        key = record.carried.root_key if record.carried else os.urandom(16).hex()
+        return self._queue.enqueue(
+            call,
+            key=marks.ROOT_KEY,
+            metadata={marks.ENTRY: marks.mark_for(identity)},
+            idempotency_key=call.enqueue_options.get("idempotency_key") or key,
         )
-        return self._finish(root_id, progress)
+
+    def _add_to_writes(self, recorder: Recorder, record: Record, tasks: Collection[StoredTask]) -> None:
+        """Have each write keep the record up to date, and give out the idempotency keys that the record has."""
+        if not (record.carried and record.carried.keys):
+            self._internals.call_before_writes(recorder.before_write)
+            return
+        from durable_queue._script.keys import Keys
+
+        keys = Keys(record.carried.keys, tasks)
+
+        async def add(tx: Transaction) -> None:
+            await keys.before_write(tx)
+            await recorder.before_write(tx)
+
+        self._internals.call_before_writes(add)
 
     def _check_before_start(self) -> None:
         first = [
@@ -168,20 +200,31 @@ class Session:
         oldest = StoredRun(self._queue.get_tasks(limit=1), self._registry)
         return oldest.root is not None and oldest.unfinished_root is None
 
-    def _going_on(self, identity: marks.Identity, program: Program) -> GoingOn | None:
-        """Return how the call goes on with the last run; None if it begins anew."""
+    def _last_run(self, identity: marks.Identity) -> StoredRun:
+        """Return the stored tasks; raise if they are not of a run, or if this call's run has lost its root."""
         last = StoredRun(self._queue.get_tasks(), self._registry)
         self._refuse_foreign(last.tasks.values())
         if orphan := last.orphan_of(identity):
             raise self._messages.outputs_are_deleted(orphan)
+        return last
+
+    def _going_on(self, last: StoredRun, identity: marks.Identity, program: Program) -> GoingOn | None:
+        """Return how the call goes on with the last run; None if it begins anew."""
         if (root := last.unfinished_root) is None:
             return None
         from durable_queue._script.resuming import Resuming
 
         return Resuming(last, root, program, self._messages, self._internals).decide(identity)
 
-    def _forget_last_run(self, *, has_returned: bool) -> None:
-        if ids := self._ids_of_last_run(has_returned=has_returned):
+    def _forget_last_run(self, identity: marks.Identity, record: Record, *, has_returned: bool) -> None:
+        """Delete the stored tasks. What the record of the new run has taken over from them stays stored."""
+        ids = self._ids_of_last_run(has_returned=has_returned)
+        if record.carried:
+            from durable_queue._script.carrying import move_into_root, replace_by_placeholder
+
+            self._internals.write(partial(replace_by_placeholder, ids=ids, identity=identity, record=record))
+            self._internals.call_before_writes(partial(move_into_root, record=record))
+        elif ids:
             self._internals.forget(ids)
 
     def _ids_of_last_run(self, *, has_returned: bool) -> Collection[str]:
@@ -220,12 +263,13 @@ class Session:
             await recorder.before_write(tx)
 
         self._internals.write(reopen)
-        self._internals.call_before_writes(recorder.before_write)
+        self._add_to_writes(recorder, going_on.record, last.tasks.values())
         completed = last.completed()
         for line in (*not_taken_up, messages.continuing(root, last)):
             say(line)
         try:
-            return self._finish(root.id, progress, sum(task.skipped for task in completed), not_taken_up)
+            hits = sum(task.skipped for task in completed)
+            return self._finish(root.id, going_on.record, progress, hits, not_taken_up)
         except (QueueStateError, TaskFailedError) as error:
             note = messages.has_kept(plan=bool(last.parents) or last.has_spawned, results=bool(completed))
             if note and not not_taken_up:
@@ -233,7 +277,12 @@ class Session:
             raise
 
     def _finish(
-        self, root_id: str, progress: Progress, hits: int = 0, not_taken_up: Sequence[str] = ()
+        self,
+        root_id: str,
+        record: Record,
+        progress: Progress,
+        hits: int = 0,
+        not_taken_up: Sequence[str] = (),
     ) -> Any:
         root = self._queue.get_task(root_id)
         try:
@@ -244,14 +293,25 @@ class Session:
             if not self._internals.is_storage_failing:
                 say(messages.WORK_IS_KEPT)
             raise
+        if record.carried:
+            self._tell_of_dropped_calls(record.carried.forgotten)
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
-            run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
-            Ending(run, self._queue, self._messages, not_taken_up).report()
+            Ending(self._this_run(), self._queue, self._messages, not_taken_up).report()
         result = self._queue.result(root_id)
         self._internals.call_before_writes(None)
         self._internals.write(partial(marks.mark_returned, root_id=root_id))
         return result
+
+    def _this_run(self) -> StoredRun:
+        return StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
+
+    def _tell_of_dropped_calls(self, forgotten: dict[str, Forgotten]) -> None:
+        from durable_queue._script.dropped import lines_about
+
+        if forgotten and (run := self._this_run()).has_made_all_calls:
+            for line in lines_about(run, forgotten, self._messages):
+                say(line)
 
     def _work(self, tick: Tick) -> None:
         try:

@@ -8,8 +8,10 @@ from functools import cached_property
 
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import needed_outputs
+from durable_queue._engine import notices
 from durable_queue._engine.registry import Registry
 from durable_queue._script.marks import RETURNED, ROOT_KEY, Identity, identity_in, mark_of
+from durable_queue._util.templates import Results
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 
@@ -73,6 +75,27 @@ class StoredRun:
         found = self._registry.types.get(task.type)
         return found is not None and bool(found.cache)
 
+    def has_cache_by(self, task: StoredTask) -> bool:
+        """Whether the function of a task has `cache_by`, and so is safe to call again only with a stored result."""
+        found = self._registry.types.get(task.type)
+        return found is not None and found.cache_by is not None
+
+    def may_have_effect(self, task: StoredTask) -> bool:
+        """Whether the function of a task has not declared with `cache` that it only computes a result."""
+        return not self.is_cached(task) or self.has_cache_by(task)
+
+    def unfinished_effects(self) -> list[StoredTask]:
+        """Return the tasks that may have an effect and have not completed, except for the root."""
+        return [one for one in self.uncompleted() if one is not self.root and self.may_have_effect(one)]
+
+    @property
+    def has_made_all_calls(self) -> bool:
+        """Whether no call is left that may be a parent in a run which can begin anew: the root, or a cached call."""
+        if all(task.status is TaskStatus.COMPLETED for task in self.tops):
+            return True
+        unfinished = (task for task in self.tasks.values() if not has_finished(task))
+        return all(task is not self.root and self.may_have_effect(task) for task in unfinished)
+
     def completed(self) -> list[StoredTask]:
         """Return the tasks that have completed."""
         return [one for one in self.tasks.values() if one.status is TaskStatus.COMPLETED]
@@ -108,19 +131,27 @@ class StoredRun:
         fatal = {task.id for task in self.fatal_failures()}
         return [task for task in self.tasks.values() if _has_own_failure(task) and task.id not in fatal]
 
+    def results_for(self, task: StoredTask) -> Results | None:
+        """Return the results that a task takes as arguments, as far as they are there; None if one was deleted."""
+        if not all(id_ in self.tasks for id_ in task.output_ids):
+            return None
+        return self._results_of(task.output_ids)
+
+    def _results_of(self, ids: Iterable[str]) -> Results:
+        return {
+            one.id: (one.result_text, one.result_facts, one.type)
+            for one in filter(None, map(self.tasks.get, ids))
+            if one.status is TaskStatus.COMPLETED
+        }
+
     def arguments_of(self, task: StoredTask) -> dict[str, object] | None:
         """Return the arguments of a task in the order of its signature; None if they cannot be read."""
         found = self._registry.types.get(task.type)
         if found is None:
             return None
-        inputs = filter(None, map(self.tasks.get, task.output_ids))
-        results = {
-            one.id: (one.result_text, one.result_facts, one.type)
-            for one in inputs
-            if one.status is TaskStatus.COMPLETED
-        }
         try:
-            given = vars(found.decode(task, results))
+            with notices.muted():
+                given = vars(found.decode(task, self._results_of(task.output_ids)))
         except Exception:  # noqa: BLE001 - the hooks of the application can raise anything
             return None
         order = found.signature.parameters if found.signature else given

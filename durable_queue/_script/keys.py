@@ -1,0 +1,82 @@
+"""Gives the calls of a run that has begun anew the idempotency keys of the run before it.
+
+A call that has started and not completed may have had its effect: a payment has arrived, and only the answer was lost.
+The new run has new tasks, whose ids would be new keys. So an equal call gets the old key, in the write that starts it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import deque
+from collections.abc import Collection
+from contextlib import suppress
+from hashlib import blake2b
+
+from durable_queue._core.outputs import argument_results
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
+from durable_queue._script.record import KeptKeys
+from durable_queue._script.stored_run import StoredRun
+from durable_queue._util import json_text
+from durable_queue._util.templates import Results, filled
+from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
+from durable_queue.events import TaskStarted
+from durable_queue.tasks import StoredTask, TaskStatus
+
+
+def keys_to_keep(run: StoredRun, earlier: KeptKeys) -> KeptKeys:
+    """Return the keys of the calls that have started and not completed, after those that the run was given itself."""
+    spent = {task.idempotency_key for task in run.completed()}
+    kept: KeptKeys = {
+        call: left for call, keys in earlier.items() if (left := [key for key in keys if key not in spent])
+    }
+    for task in run.unfinished_effects():
+        # A task that has a key got it from the earlier ones, or from the user, who will give it again.
+        has_used_its_id = task.started_at is not None and task.idempotency_key is None
+        if has_used_its_id and (results := run.results_for(task)) is not None:
+            with suppress(PayloadError):
+                kept.setdefault(_call_of(task, results), []).append(task.id)
+    return kept
+
+
+class Keys:
+    """Hands out the kept keys during one call of `run`.
+
+    Args:
+        kept: all that the run was given.
+        tasks: those that the run has already. Their keys are taken.
+    """
+
+    def __init__(self, kept: KeptKeys, tasks: Collection[StoredTask]) -> None:
+        taken = {task.idempotency_key for task in tasks}
+        self._free = {call: deque(key for key in keys if key not in taken) for call, keys in kept.items()}
+        # Each task is decided once. Its first start may be written twice, and no later attempt may change its key.
+        self._decided: dict[str, str | None] = {one.id: None for one in tasks if one.started_at is not None}
+
+    async def before_write(self, tx: Transaction) -> None:
+        """Give each task that a transaction starts for the first time the next free key of an equal call."""
+        for task_id in [task_id for task_id, _, event, _ in tx.journal if event is TaskStarted]:
+            task = tx.records[task_id]
+            if task is None or task.status is not TaskStatus.RUNNING or task.idempotency_key is not None:
+                continue
+            if task_id not in self._decided:
+                self._decided[task_id] = await self._take_key(tx, task)
+            if key := self._decided[task_id]:
+                tx.put(changed(task, idempotency_key=key))
+
+    async def _take_key(self, tx: Transaction, task: StoredTask) -> str | None:
+        # The attempt of the task reports these errors.
+        with suppress(DecryptionError, MemoryError, PayloadError, TaskNotFoundError):
+            results = await argument_results(tx, task) if task.takes_outputs else {}
+            if free := self._free.get(_call_of(task, results)):
+                return free.popleft()
+        return None
+
+
+def _call_of(task: StoredTask, results: Results) -> str:
+    """Return a digest of the function and the values of a task, whether they were given or are outputs."""
+    if task.takes_outputs:
+        values, _ = filled(task.payload_text, task.payload_facts, results)
+    else:
+        values = json_text.decode(task.payload_text)
+    return blake2b(json.dumps([task.type, values], sort_keys=True).encode(), digest_size=12).hexdigest()

@@ -1,0 +1,178 @@
+"""A run that begins anew by itself keeps the idempotency keys of the calls that had started."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from durable_queue import TaskContext, TaskFailedError, run, task
+from durable_queue._script import session
+from durable_queue.encryption import Keys, new_key
+from tests.script import world
+
+seen = []
+prices = {}
+
+
+@pytest.fixture(autouse=True)
+def _empty():
+    seen.clear()
+    prices.clear()
+
+
+@task(cache=True)
+def price(order: int) -> int:
+    world.enter("price")
+    return 500 * order
+
+
+def pay(cents):
+    context = TaskContext.current()
+    seen.append((cents, context.idempotency_key, context.step_key("card")))
+    world.enter("charge")
+    return cents
+
+
+@task
+def charge(cents: int) -> int:
+    return pay(cents)
+
+
+@task(cache_by=lambda cents: cents)
+def charge_once(cents: int) -> int:
+    return pay(cents)
+
+
+@task(cache=True)
+def quote(cents: int) -> int:
+    return pay(cents)
+
+
+@task
+def note() -> None:
+    world.enter("note")
+
+
+@task
+def bill(function: str = "charge", key: str | None = None) -> list[int | None]:
+    """Make a cached call, so that an unfinished run begins anew, and a payment for each of `prices`."""
+    world.enter("bill")
+    pays = {"charge": charge, "charge_once": charge_once, "quote": quote}[function]
+    amounts = prices.get("cents") or [price.bind(1).output]
+    calls = [pays.bind(one).options(idempotency_key=prices.get("key", key)).output for one in amounts]
+    return [price.bind(2).output, *calls, *([note.bind().output] if "note" in prices else [])]
+
+
+def keys_of(store, *broken, call=None, **options):
+    """Run once, and return the keys that the payments have seen."""
+    world.broken.update(broken)
+    with pytest.raises(TaskFailedError) if broken else nullcontext():
+        run(call or bill.bind(), store, **options)
+    world.broken.clear()
+    found = list(seen)
+    seen.clear()
+    return found
+
+
+@pytest.mark.parametrize("function", ["charge", "charge_once"])
+def test_a_payment_keeps_its_keys_until_the_run_has_returned(store, function):
+    """S30.17."""
+    call = bill.bind(function)
+    [first] = keys_of(store, "charge", call=call)
+
+    assert keys_of(store, "charge", call=call) == [first]
+    assert keys_of(store, "bill", call=call) == []
+    assert keys_of(store, call=call) == [first]
+    assert world.calls.count("bill") == 4
+    assert first not in keys_of(store, call=call)
+
+
+def test_a_value_and_an_output_that_gives_it_are_equal(store):
+    """S30.17."""
+    first = keys_of(store, "charge")
+    prices["cents"] = [500]
+
+    assert keys_of(store) == first
+
+
+def test_equal_payments_take_the_keys_in_order_and_others_get_new_ones(store):
+    """S30.17."""
+    prices["cents"] = [5, 5, 7]
+    one, two, seven = keys_of(store, "charge")
+    prices["cents"] = [8, 5, 5, 5]
+
+    eight, *fives = keys_of(store, "charge")
+    prices["cents"] = [7, 5, 5, 5]
+
+    assert fives[:2] == [one, two]
+    assert len({key for _, key, _ in [one, two, seven, eight, fives[2]]}) == 5
+    assert keys_of(store) == [seven, *fives]
+
+
+def test_a_run_that_goes_on_gives_out_only_the_keys_that_are_left(store):
+    """S30.17: the completed note makes the third run go on, and the payment of the output starts only then."""
+    prices["cents"] = [1500, 1500]
+    one, two = keys_of(store, "charge")
+    prices.update(cents=[1500, price.bind(3).output], note=True)
+
+    assert keys_of(store, "charge", "price") == [one]
+    assert keys_of(store) == [one, two]
+    assert world.calls.count("bill") == 2
+
+
+def test_an_explicit_key_wins(store):
+    """S30.17."""
+    keys_of(store, "charge")
+    prices["key"] = "order 1"
+
+    assert [key for _, key, _ in keys_of(store)] == ["order 1"]
+
+
+@pytest.mark.parametrize(
+    "second", [{"fresh": True}, {"call": bill.bind("charge", None)}], ids=["fresh", "other"]
+)
+def test_fresh_and_another_call_give_new_keys(store, second):
+    """S30.17."""
+    [first] = keys_of(store, "charge")
+    [again] = keys_of(store, **second)
+
+    assert first[1] != again[1]
+
+
+def test_a_cached_call_gets_a_new_key(store):
+    """S30.17: its code may have been edited, and a service would give the old answer for the old key."""
+    [first] = keys_of(store, "charge", call=bill.bind("quote"))
+    [again] = keys_of(store, call=bill.bind("quote"))
+
+    assert first[1] != again[1]
+
+
+@pytest.mark.parametrize("root", [charge, quote])
+def test_the_root_keeps_its_key_by_the_same_rules(store, root):
+    """S30.17: although its id is the same in every run."""
+    call = root.bind(price.bind(1).output)
+    first = keys_of(store, "charge", call=call)
+
+    assert keys_of(store, "charge", call=call) == first
+    after_fresh = keys_of(store, "charge", call=call, fresh=True)
+    assert keys_of(store, call=call) == after_fresh
+    others = [*keys_of(store, call=root.bind(7)), *keys_of(store, call=charge.bind(7))]
+    assert len({key for _, key, _ in [*first, *after_fresh, *others]}) == 4
+    explicit = charge.bind(7).options(idempotency_key="mine")
+    assert keys_of(store, call=explicit)[0][1] == "mine"
+
+
+def test_the_keys_outlast_a_crash_between_the_old_run_and_the_new(store, monkeypatch):
+    """S30.17."""
+    encryption = Keys([new_key()])
+    first = keys_of(store, "charge", encryption=encryption)
+
+    def crash(*_):
+        raise SystemExit
+
+    with monkeypatch.context() as patched:
+        patched.setattr(session.Session, "_enqueue_root", crash)
+        for _ in range(2):
+            with pytest.raises(SystemExit):
+                run(bill.bind(), store, encryption=encryption)
+
+    assert keys_of(store, encryption=encryption) == first
